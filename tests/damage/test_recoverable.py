@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -154,15 +155,19 @@ def test_count_loads_none_of_the_code_that_it_checks() -> None:
     assert not {f"requorum.{name}" for name in ("verdict", "survey", "evidence", "etcdfiles")} & {*loaded}
 
 
-def test_backup_next_to_one_member_clusters_is_offered(restored: cases.Killed, tmp_path: Path) -> None:
+@pytest.mark.parametrize("left", ["backup", "wal"])
+def test_data_next_to_one_member_clusters_is_offered(restored: cases.Killed, tmp_path: Path, left: str) -> None:
     stage = Stage(restored, tmp_path, cases.copy_cluster(restored, tmp_path), Random(1))
     for member in stage.members:
+        if left == "wal":
+            os.renames(member.data_dir / "member/wal", member.directory / "elsewhere/wal")
         shutil.rmtree(member.data_dir)
         argv = [restored.etcd_dir / "etcdutl", "snapshot", "restore", restored.backups["early"]]
         subprocess.run([*argv, "--data-dir", member.data_dir], check=True, capture_output=True)
-    backups.place_all(stage, BackupSet(files=(Backup(name="late", place="next to a data dir"),)))
+    if left == "backup":
+        backups.place_all(stage, BackupSet(files=(Backup(name="late", place="next to a data dir"),)))
     trial._write_inventory(stage)
     verdict = json.loads(Requorum(tmp_path)("survey", *trial._input_args(stage), "--verify", "-o", "json", code=0).out)[
         "verdict"
     ]
-    assert contents(stage, "late").revision in {source["revision"] for source in verdict["sources"]}
+    assert contents(stage, "late").revision <= max(source["revision"] for source in verdict["sources"])

@@ -9,7 +9,7 @@ from requorum.etcdfiles.wal import waldir
 from tests.contract.wal_rewrite import rewrite_wal
 
 from .recording import TOKEN, record
-from .scene import corrupt
+from .scene import codes, corrupt
 
 DB = "member/snap/db"
 
@@ -151,3 +151,38 @@ def test_empty_majority_is_not_preferred_to_the_only_disk_with_data(scene, etcd)
     verdict = scene.assess().verdict
     offered = verdict.sources if verdict.kind == "undecided" else verdict.sources[:1]
     assert etcd.moments["end"].revision in {source.revision for source in offered}
+
+
+def test_abandoned_backup_is_recognized_after_compaction(scene, tmp_path_factory, etcd_dir):
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        etcd.save("origin")
+        etcd.puts("abandoned", 10)
+        etcd.save("abandoned")
+        etcd.restore("origin")
+        for number in range(20):
+            etcd.put("/short-lived", f"value {number}")
+            etcd.delete("/short-lived")
+        etcd.compact()
+        etcd.puts("end", 5)
+        etcd.save("end")
+    scene.disk(etcd.moments["end"])
+    name = scene.backup(etcd.moments["abandoned"])
+    assert not next(source for source in scene.assess().verdict.sources if source.id == name).loss.known
+
+
+def test_db_with_other_metadata_voids_the_proof_of_reverted_wals(scene, tmp_path_factory, etcd_dir):
+    with record(tmp_path_factory, etcd_dir, members=3) as etcd:
+        etcd.puts("early", 10)
+        etcd.save("early")
+        etcd.puts("late", 10)
+        etcd.save("late")
+    data = scene.disk(etcd.moments["late"])
+    shutil.rmtree(data / "member/wal")
+    db = data / DB
+    db.write_bytes(db.read_bytes().replace(b"clusterVersion3.5.0", b"clusterVersion3.4.0"))
+    for name in ("m2", "m3"):
+        scene.disk(etcd.moments["early"], name)
+    verdict = scene.assess().verdict
+    assert "db-contradicted" in codes(verdict)
+    assert verdict.basis.unproven
+    assert not scene.rebuilds(etcd.moments["late"], source="m1: bare db").loss.proven_none

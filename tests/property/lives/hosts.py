@@ -36,6 +36,10 @@ class SimulatedHost:
         """Report no altered record: the simulation does not model the bytes of values."""
         return ""
 
+    def align_with_entries(self, *_, **__):
+        """Locate nothing: the simulation does not model the search for a restored db's last entry."""
+        return Unknown(code="undetermined", unknown="not simulated")
+
     def surviving_hashes(self, db, revision, _key):
         """Return the writes themselves. Each write has a key of its own, so all of them survive."""
         return self._disk(db).data[: revision - 1]

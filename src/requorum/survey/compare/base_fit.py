@@ -11,7 +11,7 @@ from requorum.etcdfiles.replay.alignment import CONCLUSIVE_MATCHES, MIN_MATCHES
 from requorum.evidence.backup_dates import parse_time
 from requorum.evidence.bases import Base
 from requorum.evidence.leftovers import RECEIVED_DB
-from requorum.evidence.model import BaseFit, Comparison, DbEvidence, MemberEvidence, Unknown, WalCopy
+from requorum.evidence.model import BaseFit, Comparison, DbEvidence, MemberEvidence, Unknown, WalAlignment, WalCopy
 from requorum.evidence.wal_timeline import Timeline
 from requorum.grammar import format_count
 from requorum.hosts.system import commands, files, net
@@ -19,7 +19,7 @@ from requorum.survey.compare import merge, pairwise
 from requorum.survey.compare.merge import OpenPath
 from requorum.survey.compare.pairwise import DbFile
 from requorum.survey.member.copies import Mirror
-from requorum.survey.readers import bases, originals
+from requorum.survey.readers import bases, data_dir, originals
 
 WINDOWS = (5000, 200, 16)
 """How many entries to compare on each side of a db's index. The first size that fits ``MAX_WINDOW_BYTES`` is used."""
@@ -58,7 +58,28 @@ def check(
         guess = replace(fit, index=timeline.restored_at, stated=stated)
         restored = _compare_data(guess, base, timeline, open_path, (lambda: "") if stated else None)
         fit = restored if restored.kind != "mismatch" else fit
+    if not fit.confirmed and (located := _locate_restored_db(base, timeline, open_path)):
+        moved = _compare_data(replace(fit, index=located), base, timeline, open_path)
+        fit = moved if moved.kind == "proven" else fit
     return fit
+
+
+def _locate_restored_db(base: Base, timeline: Timeline, open_path: OpenPath) -> int:
+    """Return the entry that wrote the last records of a db whose index and members a restore has reset, or 0."""
+    db = base.db
+    if db.applied_index != len(db.peers) or any(peer.id == timeline.wal.member_id for peer in db.peers):
+        return 0
+    first = timeline.wal.last_index + 1
+    for wal_slice in reversed(timeline.proven_slices(first - MAX_DISTANCE, first)):
+        first = wal_slice.first if wal_slice.last == first - 1 else first
+    slices = timeline.proven_slices(first, timeline.wal.last_index)
+    try:
+        host, locate_wal = open_path(base.host, db.path), merge.locator([*timeline.disks, *timeline.rivals], open_path)
+        entries = merge.fetch_entries(slices, locate_wal, MAX_WINDOW_BYTES) if host.has_python else None
+        found = entries and host.call(data_dir.align_with_entries, db.path, entries, begins_empty=timeline.begins_empty)
+    except (RequorumError, OSError):
+        return 0
+    return found.index if isinstance(found, WalAlignment) and found.kind == "moved" else 0
 
 
 def check_header(db: DbEvidence, timeline: Timeline) -> str:

@@ -71,6 +71,11 @@ def combine(
             # A backup that matches the WAL can show that one with a higher revision was abandoned.
             others = (check(base) for base in bases if not base.member and base not in needed)
             fits += [fit for fit in others if fit.kind == "proven"]
+        if in_full and timeline.restored_at:
+            # An older backup may be from the timeline that the restore abandoned.
+            checked = {fit.base for fit in fits if fit.follows == timeline.head.name}
+            older = (check(base) for base in bases if base.name not in checked and _is_uncompared(base, compared))
+            fits += [fit for fit in older if fit.kind == "mismatch"]
         if not is_complete:
             plans += merge_plan.plan_replays(timeline, fitted)
     merged = tuple(merge.predict(plan, [*members, *copies], open_path, in_full=in_full) for plan in plans)
@@ -83,6 +88,14 @@ def _bases_to_check(timeline: Timeline, bases: Sequence[Base], is_complete: bool
         return [*bases]
     covered = max((base.db.revision for base in bases if base.member and is_complete), default=0)
     return [base for base in bases if not base.member and base.db.revision > covered]
+
+
+def _is_uncompared(base: Base, compared: Sequence[Comparison]) -> bool:
+    """Return whether a backup's latest records were compared with no db, because compaction has removed them."""
+    return not base.member and not any(
+        comparison.records_up_to >= base.db.revision and any(value.member == base.name for value in comparison.stands)
+        for comparison in compared
+    )
 
 
 def _is_complete(timeline: Timeline, plans: Sequence[MergePlan], outvoted: Sequence[str]) -> bool:

@@ -101,8 +101,11 @@ def _locations(
 
 def _is_of_cluster(directory: LeftoverDir, members: Sequence[MemberEvidence]) -> bool:
     """Return whether a directory has the members' cluster ID or, if they have no WAL, one of their IDs or peer URLs."""
-    if cluster_ids := {member.wal.cluster_id for member in members if member.wal}:
-        return directory.cluster_id in cluster_ids
+    wals = [member.wal for member in members if member.wal]
+    if any(wal.cluster_id == directory.cluster_id for wal in wals):
+        return True
+    if wals and not (len(members) > 1 and all(wal.restored_at == 1 for wal in wals)):  # restores without flags
+        return False
     ids = {peer.id for member in members if member.readable_db for peer in member.readable_db.peers}
     urls = {url for member in members if member.known_config for url in member.known_config.peer_urls}
     return directory.member_id in ids or not urls.isdisjoint(directory.urls)

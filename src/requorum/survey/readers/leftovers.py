@@ -38,6 +38,8 @@ MAX_DBS = 8
 MAX_DIRECTORIES = 8
 MAX_WAL_BYTES = 1 << 30
 """The size limit, in bytes, for reading a leftover WAL to find its last entry."""
+DEFAULT_PEER_URL = "http://localhost:2380"
+"""The URL that a restore without flags stores. It does not show which directories were the member's."""
 HEADER_RECORDS = 8
 """The number of records at the start of a WAL to search for the member id."""
 
@@ -154,10 +156,10 @@ def _describe_directories(scanner: Scanner, member_id: int, urls: set[str]) -> I
             continue
         if directory.path not in scanner.unrelated or _belongs_to_member(directory.path, member_id, urls):
             yield _describe_directory(directory, scanner)
-        elif not os.path.exists(_layout(directory.path).db) and urls & set(
-            (described := _describe_directory(directory, scanner)).urls
-        ):
-            yield described
+        elif not os.path.exists(_layout(directory.path).db):
+            described = _describe_directory(directory, scanner)
+            if urls & set(described.urls) or urls == {DEFAULT_PEER_URL}:
+                yield described
 
 
 def _belongs_to_member(path: str, member_id: int, urls: set[str]) -> bool:

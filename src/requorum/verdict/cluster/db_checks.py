@@ -223,6 +223,8 @@ def _was_forced(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bo
         return bool(set(wal.voter_sets[-1].voters) & set(db.removed))
     if head_wal is None or db is None or not set(head_wal.voter_sets[-1].voters) & set(db.removed):
         return False
+    if sum(peer.id in head_wal.voter_sets[-1].voters for peer in db.peers) > 1:
+        return False  # an ordinary removal, which the other WALs do not reach
     return not (wal and wal.end_is_read and wal.last_index >= db.consistent_index)
 
 

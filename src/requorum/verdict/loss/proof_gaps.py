@@ -59,12 +59,13 @@ def _check_applied_entries(cluster: ClusterView) -> Doubt | None:
         db = holder.sound_db
         if db is None or (holder.wal and holder.wal.last_index >= db.applied_index):
             continue
-        if holder.name in cluster.db_checks.contradicted or holder.name in cluster.diverged:
-            continue
+        checks = cluster.db_checks
+        if holder.name in (*checks.rejected, *checks.altered, *cluster.diverged):
+            continue  # any other db is trusted as a source, even if it must not be started
         next_term_index = (
             min((entries.first for entries in head_wal.runs if entries.term > db.term), default=0) if db.term else 0
         )
-        if next_term_index and next_term_index <= db.applied_index:
+        if 0 < next_term_index <= db.applied_index and holder.name not in checks.unstartable:
             return Reason(
                 "committed-on-other-timeline",
                 f"entries were committed on two timelines, so more writes may have been lost: {holder.name}'s "

@@ -229,7 +229,7 @@ def _account_for_incarnations(source: Source, other_incarnations: Mapping[str, s
 
 def loss_order(loss: Loss) -> tuple[bool, int, bool, bool]:
     """Return a sort key that puts bounded losses first, smallest first. Ties favor proven counts, then exact ones."""
-    return not loss.known, loss.at_most, bool(loss.unproven), not loss.exact
+    return not loss.known, loss.at_most, bool(loss.unproven) or not loss.known, not (loss.exact and loss.known)
 
 
 def _rank(source: Source, contradicted: bool, baseline: LossBaseline) -> tuple[object, ...]:
