@@ -48,7 +48,8 @@ def command(sizes: tuple[int, ...], rounds: int, output: str) -> None:
     except LabError as err:
         raise click.ClickException(str(err)) from err
     lines = (", ".join(f"{name.replace('_', ' ')} {value}" for name, value in result.items()) for result in runs)
-    click.echo(json.dumps({"runs": runs}, indent=1) if output == "json" else "\n".join(lines))
+    worst = {name: max(result[name] for result in runs) for name in ("ratio", "peak_mb")}
+    click.echo(json.dumps({**worst, "runs": runs}, indent=1) if output == "json" else "\n".join(lines))
 
 
 def _measure(megabytes: int, rounds: int, etcd_dir: Path) -> dict[str, float]:
