@@ -1,5 +1,6 @@
 """Populate the lab hosts' disks before their first boot, using Kubespray's paths."""
 
+import json
 import os
 import shutil
 from collections.abc import Mapping, Sequence
@@ -124,6 +125,11 @@ def write_node(
     write_environment(root, identity, identities, options, "new")
     for service in SERVICES:
         _install_unit(root, service, kubespray.service_unit(service))
+    # Without this, requorum applies kubelet's default disk thresholds to the disk of the machine that runs the lab.
+    config = root / "var/lib/kubelet/config.yaml"
+    config.parent.mkdir(parents=True, exist_ok=True)
+    header = {"apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration"}
+    config.write_text(json.dumps({**header, **kubeadm.KUBELET_OVERRIDES}))
 
 
 def _write_engine(root: Path, identity: HostIdentity, options: Options) -> None:
