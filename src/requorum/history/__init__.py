@@ -1,0 +1,1 @@
+"""Read the versions and deletions that survive in a db and its WAL."""

@@ -1,0 +1,1 @@
+"""Build a working db from the pages and records that survive in damaged ones."""
