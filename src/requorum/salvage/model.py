@@ -1,0 +1,196 @@
+"""The result of a salvage, and the interface through which other files fill its gaps."""
+
+import enum
+import struct
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple, Protocol
+
+REVISION_KEY = struct.Struct(">QcQ")
+START, END = b"", b"\xff"
+"""Bounds below and above every key of the ``key`` bucket."""
+AUTH_BUCKETS = ("auth", "authRoles", "authUsers")
+
+
+def revision_key(main: int, sub: int = 0) -> bytes:
+    """Return the key of a put in the ``key`` bucket. A deletion's key has a ``t`` appended."""
+    return REVISION_KEY.pack(main, b"_", sub)
+
+
+def main_of(key: bytes) -> int:
+    """Return the main revision of a key of the ``key`` bucket."""
+    return int.from_bytes(key[:8], "big")
+
+
+class NothingToSalvage(Exception):
+    """The file cannot be opened, or none of etcd's records survives in it."""
+
+
+class Record(NamedTuple):
+    """An item of the ``key`` bucket as stored: a revision key and an encoded ``mvccpb.KeyValue``."""
+
+    key: bytes
+    value: bytes
+
+
+@dataclass(frozen=True)
+class Gap:
+    """A range of the ``key`` bucket, [``low``, ``high``), from which records may be missing."""
+
+    low: bytes
+    high: bytes
+
+    @property
+    def first(self) -> int:
+        """The first revision that may be incomplete."""
+        return max(main_of(self.low), 2)
+
+    @property
+    def last(self) -> int | None:
+        """The last revision that may be incomplete, or None if the db's newest revision is unknown."""
+        if self.high == END:
+            return None
+        main = main_of(self.high)
+        return main if self.high[:17] > revision_key(main) else main - 1
+
+
+class Origin(enum.StrEnum):
+    """Where in the damaged db a record was found."""
+
+    TREE = "tree"
+    OLDER_TREE = "older-tree"
+    ORPHAN = "orphan"
+    PARTIAL_LEAF = "partial-leaf"
+
+
+class BucketState(enum.StrEnum):
+    """How much of a bucket survives, from best to worst."""
+
+    INTACT = "intact"
+    FILLED = "filled"
+    """Taken from a filler, exactly as it was at the db's consistent index."""
+    STALE = "stale"
+    """Taken from a page that may be out of date."""
+    PARTIAL = "partial"
+    LOST = "lost"
+
+    @property
+    def exact(self) -> bool:
+        """Whether the bucket is known to be complete and current."""
+        return self in (BucketState.INTACT, BucketState.FILLED)
+
+
+@dataclass(frozen=True)
+class PageDamage:
+    """A damaged page and what is wrong with it."""
+
+    page: int
+    detail: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class SalvageResult:
+    """What a salvaged snapshot holds, and what it may lack."""
+
+    revision: int
+    """The revision at which etcd starts. See ``revision_may_be_lower``."""
+    compact_revision: int = 0
+    consistent_index: int = 0
+    """The last raft entry that the snapshot reflects, or 0 if that is unknown. Replay no WAL on top if it is 0."""
+    term: int = 0
+    size: int = 0
+    sha256: str = ""
+    records: Mapping[str, int] = field(default_factory=dict)
+    """The number of records by :class:`Origin` value or filler name."""
+    live_keys: int = 0
+    damage: tuple[PageDamage, ...] = ()
+    gaps: tuple[Gap, ...] = ()
+    """The ranges that nothing filled. Keys that were written only there are missing, and their names may be unknown."""
+    missing_keys: tuple[bytes, ...] = ()
+    """Keys that the snapshot lacks, but that a damaged or withheld record names."""
+    stale_keys: tuple[bytes, ...] = ()
+    """Live keys that a lost record may have changed."""
+    resurrected_keys: tuple[bytes, ...] = ()
+    """Live keys that a lost record may have deleted."""
+    unverified_keys: tuple[bytes, ...] = ()
+    """Live keys whose value is well formed but lies next to damage, or looks like damage."""
+    withheld_records: int = 0
+    """Well-formed records in gaps that were left out because they may be compacted, uncommitted or overwritten."""
+    buckets: Mapping[str, BucketState] = field(default_factory=dict)
+    """The state of each bucket other than ``key``."""
+    lost_leases: tuple[int, ...] = ()
+    """The leases that live keys refer to but that the snapshot lacks. These keys no longer expire."""
+    auth_enabled: bool | None = False
+    """Whether authentication is on in the snapshot. None means that it is off, but may have been on in the db."""
+    rolled_back: bool = False
+    """Whether the snapshot may be of an earlier transaction than the db's last. Replaying the WAL makes up for that."""
+    newest_revision_seen: int = 0
+    """The highest revision on any page that was read, committed or not."""
+    checksum_mismatch: bool = False
+    """Whether the input is a snapshot whose SHA-256 is wrong although no page shows damage, so any value may be altered."""
+
+    @property
+    def leases(self) -> BucketState:
+        """The state of the leases."""
+        return self.buckets.get("lease", BucketState.INTACT)
+
+    @property
+    def auth(self) -> BucketState:
+        """The worst state among the authentication setting, the users and the roles."""
+        return max((self.buckets.get(name, BucketState.INTACT) for name in AUTH_BUCKETS), key=list(BucketState).index)
+
+    @property
+    def revision_may_be_lower(self) -> bool:
+        """Whether the db may have had a higher revision than the snapshot."""
+        return self.rolled_back or any(gap.last is None or gap.last > self.revision for gap in self.gaps)
+
+    @property
+    def exact(self) -> bool:
+        """Whether the snapshot is the complete state at ``consistent_index``, so that a WAL replays correctly on it."""
+        doubts = self.gaps or self.missing_keys or self.stale_keys or self.resurrected_keys or self.unverified_keys
+        return not doubts and not self.checksum_mismatch and all(state.exact for state in self.buckets.values())
+
+    @property
+    def lossless(self) -> bool:
+        """Whether the snapshot holds everything that the db held, as far as a file without checksums can show."""
+        return self.exact and not self.rolled_back
+
+
+class Remains(Protocol):
+    """What survives of a db before filling. A filler compares itself with this to prove that it has the same history."""
+
+    revision: int
+    """The newest revision that survives. The db's own was possibly higher if the last gap ends at ``END``."""
+    compact_revision: int
+    consistent_index: int
+    """0 if unknown."""
+    term: int
+    gaps: Sequence[Gap]
+    buckets: Mapping[str, Mapping[bytes, bytes]]
+    states: Mapping[str, BucketState]
+
+    def records(self, low: bytes = START, high: bytes = END) -> Iterator[Record]:
+        """Yield the surviving records in [``low``, ``high``), in order."""
+
+
+class Filler(Protocol):
+    """Another file that may hold what a db lost. The first filler that has a record supplies it."""
+
+    @property
+    def name(self) -> str:
+        """The label for this filler in ``SalvageResult.records``."""
+
+    def accepts(self, remains: Remains) -> bool:
+        """Return whether this filler provably has the db's history. Called once, first, and only if something is lost."""
+
+    def records(self, gap: Gap) -> Iterable[Record]:
+        """Yield records that the db held in ``gap``, in order.
+
+        Leave out those written after the db's consistent index, and puts that the db's compaction removed.
+        """
+
+    def covered(self, gap: Gap) -> Iterable[Gap]:
+        """Return the parts of ``gap`` for which :meth:`records` yielded everything. Called after it."""
+
+    def bucket(self, name: str) -> Mapping[bytes, bytes] | None:
+        """Return a bucket exactly as it was at the db's consistent index, or None if that is unknown."""
