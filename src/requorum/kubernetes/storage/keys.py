@@ -1,0 +1,123 @@
+"""Name the Kubernetes object that an etcd key holds, without loading any schema.
+
+A key is ``PREFIX/PATH/[NAMESPACE/]NAME``. The path of a custom resource is ``GROUP/PLURAL``.
+"""
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+import msgspec
+
+from requorum import decoding
+from requorum.kubernetes.storage import kinds
+
+PROTOBUF = b"k8s\0"
+ENCRYPTED = b"k8s:enc:"
+CBOR = b"\xd9\xd9\xf7"
+_USUAL_PREFIXES = ("registry", "kubernetes.io", "openshift.io")
+_INTERNAL_PATHS = ("masterleases", "peerserverleases", "ranges")
+"""The API server's own records. They are encoded like objects, but the API does not serve them."""
+_TYPE_META = re.compile(rb"k8s\0\n[\x80-\xff]?[\0-\x7f]\n.([\w./-]+)\x12(.)", re.DOTALL)
+_VERSION = re.compile(r"v\d+((alpha|beta)\d+)?(\.|$)")
+
+
+@dataclass(frozen=True, order=True)
+class ObjectName:
+    """The identity of an object. ``group`` is empty for the core group, and ``namespace`` for a cluster-scoped object.
+
+    A key does not contain the kind of a custom resource. Without a readable value, ``kind`` is ``PLURAL.GROUP``.
+    """
+
+    group: str
+    resource: str
+    kind: str = field(compare=False)
+    namespace: str
+    name: str
+
+    @property
+    def title(self) -> str:
+        """The name for display, such as ``Deployment shop/web``."""
+        return f"{self.kind} {self.namespace}/{self.name}" if self.namespace else f"{self.kind} {self.name}"
+
+    def matches(self, kind: str, aliases: Iterable[str] = ()) -> bool:
+        """Return whether a kind as kubectl accepts it, such as ``deploy`` or ``deployments.v1.apps``, is this one.
+
+        ``aliases`` are more names, such as the short names in a custom resource's definition.
+        """
+        word, _, group = kind.lower().partition(".")
+        built_in = kinds.BUILT_IN.get((self.group, self.kind))
+        names = {self.resource, self.kind.lower(), *aliases, *(built_in.short_names if built_in else ())}
+        if word not in names and kinds.plural(word) != self.resource:
+            return False
+        if version := _VERSION.match(group):
+            group = group[version.end() :]
+        groups = [self.group or "core", *(["events.k8s.io"] if built_in and self.kind == "Event" else [])]
+        return not group or any(f"{known}.".startswith(f"{group}.") for known in groups)
+
+
+class _TypeMeta(msgspec.Struct, rename="camel"):
+    api_version: str
+    kind: str
+
+
+def type_of(value: bytes) -> tuple[str, str] | None:
+    """Return the apiVersion and kind that a protobuf or JSON value declares, or None."""
+    if match := _TYPE_META.match(value):
+        return match[1].decode(), value[match.end() : match.end() + match[2][0]].decode(errors="replace")
+    if not value.startswith(b"{"):
+        return None
+    try:
+        meta = decoding.from_json(value, _TypeMeta)
+    except decoding.ERRORS:
+        return None
+    return meta.api_version, meta.kind
+
+
+def parse(key: bytes, value: bytes = b"") -> ObjectName | None:
+    """Return the name of the object at ``key``, or None for a plain key.
+
+    Pass any value that the key has had, even for a deletion. It supplies the kind of a custom resource. Under an
+    unusual ``--etcd-prefix``, it is also the only proof that the key belongs to Kubernetes.
+    """
+    try:
+        root, *parts = key.decode().split("/")
+    except UnicodeDecodeError:
+        return None
+    if root or len(parts) < 2 or not all(parts):
+        return None
+    if parts[0] in _USUAL_PREFIXES and (name := _built_in(parts[1:])):
+        return name
+    declared = type_of(value)
+    proven = declared or value.startswith((PROTOBUF, ENCRYPTED))
+    after_usual = [parts[index + 1 :] for index, part in enumerate(parts) if part in _USUAL_PREFIXES]
+    tails = [*after_usual, *(parts[-length:] for length in (4, 3, 2) if proven)]
+    for tail in tails:
+        if len(tail) == 2 and tail[0] in _INTERNAL_PATHS:
+            return None
+        if tail and tail[0] in _USUAL_PREFIXES:
+            continue
+        name = _built_in(tail)
+        if name and (not declared or declared[1] == name.kind):
+            return name
+        if name := _other(tail, declared):
+            return name
+    return None
+
+
+def _built_in(parts: list[str]) -> ObjectName | None:
+    for length in (1, 2):
+        kind = kinds.BY_PATH.get("/".join(parts[:length]))
+        if kind and len(parts) == length + kind.namespaced + 1:
+            return ObjectName(kind.group, kind.resource, kind.kind, parts[-2] if kind.namespaced else "", parts[-1])
+    return None
+
+
+def _other(parts: list[str], declared: tuple[str, str] | None) -> ObjectName | None:
+    """Name a custom resource, or a kind that only a newer or extended API server has."""
+    group, kind = (declared[0].rpartition("/")[0], declared[1]) if declared else ("", "")
+    if len(parts) in (3, 4) and "." in parts[0] and (not declared or group == parts[0]):
+        return ObjectName(parts[0], parts[1], kind or f"{parts[1]}.{parts[0]}", "".join(parts[2:-1]), parts[-1])
+    if len(parts) in (2, 3) and kind and parts[0] == kinds.plural(kind).lower():
+        return ObjectName(group, parts[0], kind, "".join(parts[1:-1]), parts[-1])
+    return None
