@@ -7,7 +7,7 @@ import select
 import ssl
 import subprocess
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -25,9 +25,11 @@ LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 class ApiServer:
     """A kube-apiserver process and its client. ``inventory`` and ``kubeconfig`` are the files to pass to requorum."""
 
-    def __init__(self, directory: Path, etcd_dir: Path) -> None:
+    def __init__(self, directory: Path, etcd_dir: Path, version: str = kubernetes.VERSION) -> None:
         self.directory = directory
-        self.binaries = kubernetes.binaries()
+        self.binaries = kubernetes.binaries(version)
+        self.flags: dict[str, object] = {}
+        """More flags for the next start."""
         self.inventory = directory / "inventory.yaml"
         self.kubeconfig = directory / "kubeconfig"
         (self.etcd,) = cluster.write_configs(directory, 1, etcd_dir, "nodes")
@@ -64,6 +66,7 @@ class ApiServer:
             "service-account-signing-key-file": key,
             "service-cluster-ip-range": "10.96.0.0/24",
             "disable-admission-plugins": "ServiceAccount",
+            **self.flags,
         }
         argv = [str(self.binaries / "kube-apiserver"), *(f"--{name}={value}" for name, value in flags.items())]
         with log.open("ab") as output:
@@ -108,6 +111,25 @@ class ApiServer:
             raise LabError(f"{method} {path}: {text[:600]}")
         return json.loads(text) if text.startswith("{") else text
 
+    def kubectl(self, *args: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        """Run kubectl against this server. The caller checks the exit code."""
+        options = [f"--kubeconfig={self.kubeconfig}", f"--cache-dir={self.directory / 'kubectl-cache'}"]
+        argv = [str(self.binaries / "kubectl"), *options, *args]
+        return subprocess.run(argv, input=stdin, capture_output=True, text=True, timeout=START_SECONDS, check=False)
+
+    @contextmanager
+    def controllers(self) -> Iterator[None]:
+        """Run kube-controller-manager for the duration of the block."""
+        argv = [str(self.binaries / "kube-controller-manager"), f"--kubeconfig={self.kubeconfig}", "--secure-port=0"]
+        argv += ["--leader-elect=false", f"--flex-volume-plugin-dir={self.directory / 'plugins'}"]
+        with (self.directory / "controllers.log").open("ab") as log:
+            process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        try:
+            yield
+        finally:
+            process.kill()
+            process.wait()
+
     def node_names(self, *, cordoned: bool) -> list[str]:
         """Return the names of the cordoned nodes, or of the schedulable nodes if ``cordoned`` is false."""
         nodes = self.request("GET", f"{NODES}?fieldSelector=spec.unschedulable={json.dumps(cordoned)}")
@@ -115,9 +137,12 @@ class ApiServer:
 
 
 @contextmanager
-def running(directory: Path, etcd_dir: Path) -> Iterator[ApiServer]:
+def running(
+    directory: Path, etcd_dir: Path, version: str = kubernetes.VERSION, flags: Mapping[str, object] | None = None
+) -> Iterator[ApiServer]:
     """Run etcd and the API server for the duration of the block, with their files in ``directory``."""
-    server = ApiServer(directory, etcd_dir)
+    server = ApiServer(directory, etcd_dir, version)
+    server.flags.update(flags or {})
     members = []
     try:
         members = cluster.start([server.etcd], etcd_dir)
