@@ -32,6 +32,10 @@ def decode(key: bytes, value: bytes, keyring: encryption.Keyring | None = None) 
 
 
 def _decode_plaintext(value: bytes) -> tuple[dict[str, Any], tuple[Problem, ...]]:
+    if value.startswith(keys.PROTOBUF):
+        from requorum.kubernetes.storage import protobuf
+
+        return protobuf.decode(value)
     if value.startswith(keys.CBOR):
         raise Undecodable("unknown-encoding", "the value is stored as CBOR, which is not supported")
     if not value.startswith(b"{"):
