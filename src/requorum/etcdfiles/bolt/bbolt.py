@@ -303,7 +303,7 @@ def parse_bucket(value: checksum.Buffer, pgid: int) -> Bucket:
     return Bucket(0, Page(pgid, flags, count, 0, data))
 
 
-def _parse_meta(raw: bytes, slot: int) -> Meta:
+def parse_meta(raw: bytes, slot: int) -> Meta:
     """Parse a meta page and check it like bbolt's ``meta.validate``. Raises ValueError if it is invalid."""
     if len(raw) < HEADER_SIZE + _META.size:
         raise ValueError("is truncated")
@@ -328,7 +328,7 @@ def _read_meta(fd: int, offset: int, slot: int) -> Meta:
         if err.errno not in BAD_SECTOR:
             raise
         raise ValueError("cannot be read from the disk") from err
-    return _parse_meta(raw, slot)
+    return parse_meta(raw, slot)
 
 
 def _read_metas(fd: int, file_size: int) -> Tuple[List[Meta], List[str]]:
