@@ -70,7 +70,7 @@ class BucketState(enum.StrEnum):
     FILLED = "filled"
     """Taken from a filler, exactly as it was at the db's consistent index."""
     STALE = "stale"
-    """Taken from a page that may be out of date."""
+    """Taken, at least in part, from pages that may be out of date. Items may also be missing."""
     PARTIAL = "partial"
     LOST = "lost"
 
@@ -107,13 +107,13 @@ class SalvageResult:
     gaps: tuple[Gap, ...] = ()
     """The ranges that nothing filled. Keys that were written only there are missing, and their names may be unknown."""
     missing_keys: tuple[bytes, ...] = ()
-    """Keys that the snapshot lacks, but that a damaged or withheld record names."""
+    """Keys that the snapshot lacks, but that a damaged record names."""
     stale_keys: tuple[bytes, ...] = ()
     """Live keys that a lost record may have changed."""
     resurrected_keys: tuple[bytes, ...] = ()
     """Live keys that a lost record may have deleted."""
     unverified_keys: tuple[bytes, ...] = ()
-    """Live keys whose value is well formed but lies next to damage, or looks like damage."""
+    """Live keys whose value is well formed, but looks like damage or disagrees with another record."""
     withheld_records: int = 0
     """Well-formed records in gaps that were left out because they may be compacted, uncommitted or overwritten."""
     buckets: Mapping[str, BucketState] = field(default_factory=dict)

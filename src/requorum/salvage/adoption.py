@@ -1,0 +1,168 @@
+"""Fill the gaps of a tree from the other pages of the same file.
+
+A revision's record never changes, so any copy will do. Two things need proof: that compaction had not removed the
+record, and that it was committed.
+"""
+
+from collections.abc import Iterator
+from itertools import groupby, pairwise
+
+from requorum.salvage import keytree, leaves, pieces, ranges, values
+from requorum.salvage.basis import Basis
+from requorum.salvage.keytree import KeyTree
+from requorum.salvage.model import END, START, Gap, main_of, revision_key
+from requorum.salvage.orphans import Orphans
+
+_MAX_EARLIER_TREES = 3
+_MAX_UNSPLIT = 4
+"""bbolt splits a leaf that has more records than this and does not fit in one page (node.go, splitTwo)."""
+
+
+class Adoption:
+    """Adds records to ``tree``, and narrows its gaps."""
+
+    def __init__(self, tree: KeyTree, basis: Basis, scan: Orphans) -> None:
+        self.tree, self.basis, self.scan = tree, basis, scan
+        self.file, self.root = tree.file, basis.root
+        self.withheld = 0
+        self.index_known = not basis.loose
+        self._uncompacted = revision_key(self.root.compact + 1) if self.root.compact else START
+
+    def run(self) -> None:
+        """Take what earlier trees hold, and then what orphaned pages hold."""
+        root, older = self.root, self.basis.older
+        limit = self._committed_limit()
+        earlier = [other for other in self.scan.roots if other.index <= root.index and other != older]
+        earlier.sort(key=lambda other: -other.index)
+        for other in [*([older] if older else []), *earlier][:_MAX_EARLIER_TREES]:
+            if other.finished == root.compact and other.buckets["key"] != root.buckets.get("key") and self.tree.gaps:
+                span = Gap(self.tree.gaps[0].low, self.tree.gaps[-1].high)
+                self._take_tree(KeyTree(self.file, other).walk(span), limit, named=other is older)
+        if self.tree.gaps:
+            self._take_orphans(limit)
+
+    def _committed_limit(self) -> bytes:
+        """Return the key from which orphaned records may belong to a later transaction than the root."""
+        root, older, scan, tree = self.root, self.basis.older, self.scan, self.tree
+        if self.basis.loose or tree.gaps[-1].high != END:
+            return END
+        newest = main_of(scan.newest)
+        later = [other for other in scan.roots if other.index > root.index]
+        unfinished = bool(later) or self.basis.rolled_back or any(scan.end > m.hwm for m in self.file.metas[:1])
+        # One raft entry adds at most one revision.
+        floors = [newest - (other.index - root.index) for other in later if other.last == scan.newest]
+        if older and older.last is not None:
+            floors.append(max(main_of(older.last), older.compact, 1))
+            unfinished |= newest > floors[-1] + root.index - older.index
+            unfinished |= newest > floors[-1] and not tree.lost_depths
+        if not unfinished:
+            return END
+        if tree.pieces.last and (tree.leaf_depth in tree.lost_depths or not tree.lost_depths):
+            floors.append(tree.gaps[-1].first)
+        if not floors:
+            self.index_known = False
+            return END
+        return revision_key(max(*floors, root.compact, tree.gaps[-1].first) + 1)
+
+    def _take_tree(self, other: KeyTree, limit: bytes, *, named: bool) -> None:
+        """Take records from an earlier tree in which the same compaction had finished."""
+        first = next(other.pieces.between(), None)
+        if first is None or other.root.last is None:
+            return
+        high = revision_key(main_of(other.root.last) + 1) if named else ranges.after(other.root.last)
+        if named and other.root.index == self.root.index and not self.basis.loose:
+            high = END
+        # A freed root can point to a reused page, which may be only a part of some tree.
+        low = START if named or not self._has_orphans_below(first.first) else first.first
+        left = ranges.subtract(
+            self.tree.gaps, ranges.subtract([Gap(low, high if named else min(high, limit))], other.gaps)
+        )
+        for gap in ranges.subtract(self.tree.gaps, left):
+            for piece in other.pieces.between(gap.low, gap.high):
+                inside = gap.low <= piece.first and piece.last < gap.high
+                for part in [piece] if inside else keytree.split(self.file, piece):
+                    if gap.low <= part.first < gap.high:
+                        self.tree.pieces.add(part._replace(origin=pieces.OLDER_TREE))
+        self.tree.odd |= other.odd
+        self.tree.gaps = left
+
+    def _has_orphans_below(self, key: bytes) -> bool:
+        if key <= revision_key(2):
+            return False
+        return bool(self.scan.blank - self.tree.damage.keys()) or any(
+            run[0].key < key for _, run, _ in self.scan.runs()
+        )
+
+    def _take_orphans(self, limit: bytes) -> None:
+        tree, size = self.tree, self.file.page_size
+        found = pieces.Pieces()
+        complete: list[Gap] = []
+        absent: list[Gap] = []
+        whole: dict[int, bytes] = {}
+        for pgid, run, is_whole in self.scan.runs():
+            first, last = run[0].key[:17], run[-1].key[:17]
+            if not ranges.overlapping(tree.gaps, first, revision_key(main_of(last) + 1)):
+                continue
+            if is_whole:
+                whole[pgid] = first + last
+            complete.append(Gap(first, ranges.after(last)))
+            for left, right in pairwise(run):
+                if left.key < self._uncompacted and not ranges.follows(left.key, right.key, 0):
+                    absent.append(Gap(ranges.after(left.key), min(right.key[:17], self._uncompacted)))
+            for item in self._confirmed(run):
+                if ranges.contains(tree.gaps, item.key):
+                    found.add(pieces.of_record(item, pgid * size, pieces.ORPHAN if is_whole else pieces.PARTIAL_LEAF))
+                    if item.verdict == values.ODD:
+                        tree.odd.add(item.key)
+        disputed = self._keep(found, ranges.union(absent), limit)
+        complete += self.scan.links(whole)
+        complete += self._under_lost_branches()
+        # Below the compact revision a gap stays, because an orphan there may be a freed page.
+        proven = ranges.subtract(complete, [Gap(START, self._uncompacted), Gap(limit, END), *disputed, *self._breaks()])
+        tree.gaps = ranges.subtract(tree.gaps, proven)
+
+    def _confirmed(self, run: list[leaves.Item]) -> Iterator[leaves.Item]:
+        """Yield the records except those whose unconfirmed key breaks the sequence of revisions."""
+        for number, item in enumerate(run):
+            checked = number and self.root.whole and item.key[9:] != bytes(8)
+            if not checked or ranges.follows(run[number - 1].key, item.key, self.root.compact) or (number + 1 < len(run) and run[number + 1].key[:17] == ranges.after(item.key)):
+                yield item
+
+    def _keep(self, found: pieces.Pieces, compacted: list[Gap], limit: bytes) -> list[Gap]:
+        """Add one copy of each record that may be live, and return the places where copies disagree."""
+        disputed = []
+        for key, group in groupby(found.between(), key=lambda piece: piece.first):
+            copies = list(group)
+            piece = copies[0]
+            if piece.origin == pieces.ORPHAN:  # a whole leaf outranks a damaged one
+                copies = [copy for copy in copies if copy.origin == pieces.ORPHAN]
+            if key >= limit or (piece.key_size == 17 and ranges.contains(compacted, key)):
+                self.withheld += 1
+            elif len(copies) > 1 and len({self.file.read(copy.offset, copy.size) for copy in copies}) > 1:
+                self.withheld += 1
+                disputed.append(Gap(key, ranges.after(key)))
+            else:
+                self.tree.pieces.add(piece)
+        return disputed
+
+    def _under_lost_branches(self) -> Iterator[Gap]:
+        """Yield the gaps if only branches were destroyed, so that all their leaves are among the orphans."""
+        tree = self.tree
+        if self.basis.loose or not self.index_known or self.file.truncated or not tree.lost_depths:
+            return
+        if tree.leaf_depth is None:
+            live = [(piece.elements or 1, piece.size) for piece in tree.pieces.between(self._uncompacted)]
+            count, size = sum(n for n, _ in live), sum(size for _, size in live)
+            only_branches = tree.lost_depths == {0} and count > _MAX_UNSPLIT and size > 2 * self.file.page_size
+        else:
+            only_branches = max(tree.lost_depths) < tree.leaf_depth
+        if only_branches and all(pgid in tree.damage for pgid in self.scan.unexplained):
+            yield from tree.gaps
+
+    def _breaks(self) -> Iterator[Gap]:
+        """Yield the places where the sequence of revisions shows that records are missing."""
+        previous = START
+        for piece in self.tree.pieces.between():
+            if not ranges.follows(previous, piece.first, self.root.compact):
+                yield Gap(ranges.after(previous), piece.first)
+            previous = piece.last

@@ -1,0 +1,73 @@
+"""Choose the transaction that a salvage rebuilds."""
+
+from dataclasses import dataclass, replace
+
+from requorum.salvage import buckets, pages
+from requorum.salvage.buckets import Root
+from requorum.salvage.keytree import KeyTree
+from requorum.salvage.model import START, main_of
+from requorum.salvage.orphans import Orphans
+
+
+@dataclass(frozen=True)
+class Basis:
+    """A root page, and what is known about its age."""
+
+    root: Root
+    older: Root | None = None
+    """The root of the transaction before it, if a meta page names it."""
+    rolled_back: bool = False
+    loose: bool = False
+    """Whether the root is of unknown age, so that it says nothing about the newest records."""
+    remnant: Root | None = None
+    """The damaged root of the last transaction, whose intact buckets are current."""
+
+
+def choose(file: pages.PageFile, damage: dict[int, str]) -> Basis:
+    """Return the newest transaction whose root page survives, and add damaged meta and root pages to ``damage``."""
+    for slot in {0, 1} - {meta.slot for meta in file.metas}:
+        damage[slot] = "the meta page is invalid"
+    roots = [buckets.read_root(file, meta.root) for meta in file.metas]
+    current = roots[0] if roots else None
+    if current and not current.whole:
+        damage[current.pgid] = "the root page is damaged"
+    paired = len(roots) == 2 and file.metas[0].txid == file.metas[1].txid + 1
+    older = roots[1] if paired and roots[1].whole and roots[1].pgid != roots[0].pgid else None
+    if current and current.whole and (paired or file.is_snapshot):
+        if not older or older.index <= current.index:
+            return Basis(current, older)
+        if older.buckets["key"] == current.buckets["key"] and not buckets.read(file, current, "members").items:
+            return Basis(current)  # a restore lowers the index
+        # Either an unfinished commit reused the older root's page, or the write of the current root was lost.
+        if older.last is not None and (current.last is None or older.last < current.last):
+            damage[current.pgid] = "the root page is older than the one before it"
+            return Basis(older, rolled_back=True)
+        return Basis(current, rolled_back=older.last is not None and older.last > (current.last or START))
+    if older:
+        return Basis(older, rolled_back=True)
+    return _search(file, current, is_last=paired or (file.is_snapshot and bool(roots)))
+
+
+def _search(file: pages.PageFile, named: Root | None, *, is_last: bool) -> Basis:
+    """Look for root pages in the whole file. ``is_last`` says that ``named``, a meta page's root, was the newest."""
+    if named and is_last and "key" in named.buckets and not buckets.read(file, named, "meta").lost:
+        return Basis(named)
+    scan = Orphans(file, bytearray(file.pages))
+    found = sorted(
+        scan.roots, key=lambda root: (root.index, root.compact, root.finished, root.last or START, root == named)
+    )
+    best = found[-1] if found else None
+
+    def is_newest(root: Root) -> bool:
+        return root.last is not None and (root.last >= scan.newest or root.compact >= main_of(scan.newest))
+
+    # Damage that took a meta page may also have taken a newer root.
+    doubt = bool(scan.blank) or 2 in scan.unexplained[:1] or file.truncated
+    if best and not is_last and is_newest(best) and best != named and not KeyTree(file, best).walk().gaps:
+        return Basis(best, rolled_back=doubt or bool(named and not named.whole))
+    if named and named.whole:
+        return Basis(named, rolled_back=doubt or not is_newest(named) or best != named)
+    root = best or named or Root(0)
+    if named and is_last and named.last is not None:
+        root = replace(root, buckets=root.buckets | {"key": named.buckets["key"]}, key_offset=named.key_offset)
+    return Basis(replace(root, whole=False), rolled_back=True, loose=True, remnant=named if is_last else None)

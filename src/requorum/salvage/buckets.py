@@ -1,0 +1,191 @@
+"""Read a db's root page and its small buckets, and check each item against what etcd stores there."""
+
+import re
+from dataclasses import dataclass, field
+
+from requorum.etcdfiles import messages, protowire
+from requorum.etcdfiles.bolt import bbolt
+from requorum.etcdfiles.mvcc import dbfile
+from requorum.salvage import leaves, pages, values
+from requorum.salvage.model import START, main_of
+
+NAMES = tuple(sorted(name.decode() for name in dbfile.BUCKETS - {b"key"}))
+_COUNTER, _REVISION, _VERSION = rb"\0.{7}", rb"[\0-\x7f].{7}_\0{8}", rb"3\.\d+\.\d+"
+_SETTINGS = {
+    ("auth", b"authEnabled"): rb"[\0\x01]",
+    ("auth", b"authRevision"): _COUNTER,
+    ("cluster", b"clusterVersion"): _VERSION,
+    ("meta", b"consistent_index"): _COUNTER,
+    ("meta", b"finishedCompactRev"): _REVISION,
+    ("meta", b"scheduledCompactRev"): _REVISION,
+    ("meta", b"storageVersion"): _VERSION,
+    ("meta", b"term"): _COUNTER,
+}
+_WIRE_TYPES = {
+    "alarm": {1: 0, 2: 0},
+    "lease": {1: 0, 2: 0, 3: 0},
+    "authRoles": {1: 2, 2: 2},
+    "authUsers": {1: 2, 2: 2, 3: 2, 4: 2},
+}
+_BCRYPT = re.compile(rb"\$2[a-z]?\$\d\d\$[./A-Za-z0-9]{53}")
+
+
+@dataclass
+class Contents:
+    """The valid items of a bucket, the pages that were read, and the slots whose items may be lost."""
+
+    items: dict[bytes, bytes] = field(default_factory=dict)
+    pgids: set[int] = field(default_factory=set)
+    lost: list[pages.Slot] = field(default_factory=list)
+
+
+@dataclass
+class Root:
+    """The root page of one transaction. ``last`` is its newest revision key, or None if that is unreadable."""
+
+    pgid: int
+    buckets: dict[str, bbolt.Bucket] = field(default_factory=dict)
+    whole: bool = False
+    meta: dict[bytes, bytes] = field(default_factory=dict)
+    last: bytes | None = None
+    key_offset: int = 0
+    """The file offset of the ``key`` bucket's leaf, if it is inline."""
+
+    @property
+    def index(self) -> int:
+        """The consistent index."""
+        return main_of(self.meta.get(b"consistent_index", b""))
+
+    @property
+    def finished(self) -> int:
+        """The revision of the last compaction that ran to its end."""
+        return main_of(self.meta.get(b"finishedCompactRev", b""))
+
+    @property
+    def compact(self) -> int:
+        """The revision up to which records may have been compacted."""
+        return max(self.finished, main_of(self.meta.get(b"scheduledCompactRev", b"")))
+
+
+def read_root(file: pages.PageFile, pgid: int) -> Root:
+    """Read what survives of the root bucket at ``pgid``."""
+    root = Root(pgid, whole=True)
+    for slot in file.slots(pgid, set()):
+        found = pages.elements(slot.raw, 1) if pages.kind_of(slot.raw, slot.pgid) == bbolt.LEAF else None
+        if not found:
+            root.whole = False
+            if (slot.first and not slot.first.isascii()) or b"\0" in (slot.first or b""):
+                break  # this is another bucket's tree
+        for start, middle, end in found or ():
+            name = slot.raw[start:middle].decode("latin-1")
+            try:
+                root.buckets[name] = bucket = bbolt.parse_bucket(slot.raw[middle:end], slot.pgid)
+            except bbolt.BadPage:
+                root.whole = False
+                continue
+            if name == "key":
+                root.key_offset = slot.pgid * file.page_size + middle + 16
+            if end > len(slot.raw) or (bucket.root and end - middle != 16):
+                root.whole = False
+                del root.buckets[name]
+    known = {"key", *NAMES}
+    if not {"key", "meta"} <= root.buckets.keys() or (root.buckets.keys() - known and known - root.buckets.keys()):
+        root.whole = False  # an unknown name in place of a known one is a damaged name
+        root.buckets = {name: bucket for name, bucket in root.buckets.items() if name in known}
+    for name, bucket in root.buckets.items():
+        if name != "key" and bucket.inline and read(file, root, name).lost:
+            root.whole = False
+    root.meta = read(file, root, "meta").items
+    root.last = _last_key(file, root.buckets["key"]) if "key" in root.buckets else None
+    return root
+
+
+def _last_key(file: pages.PageFile, bucket: bbolt.Bucket) -> bytes | None:
+    if bucket.inline:
+        if pages.elements(bucket.inline.data) == []:
+            return START
+        items = leaves.read(file, bucket.inline.data, None)
+    else:
+        *_, slot = file.slots(bucket.root, set(), b"\xff")
+        items = leaves.read(file, slot.raw, slot.pgid) if pages.kind_of(slot.raw, slot.pgid) else []
+        if items and slot.first not in (None, items[0].key):
+            return None
+    return items[-1].key[:17] if items and items[-1].verdict != values.DAMAGED else None
+
+
+def read(file: pages.PageFile, root: Root, name: str) -> Contents:
+    """Read the valid items of a bucket other than ``key``."""
+    contents, bucket = Contents(), root.buckets.get(name)
+    everything = pages.Slot(root.pgid, None, None, 0, b"")
+    if bucket is None:
+        return contents if root.whole else Contents(lost=[everything])
+    if bucket.inline:
+        items, whole = leaf_items(name, bucket.inline.data)
+        return Contents(items, lost=[] if whole else [everything])
+    for slot in file.slots(bucket.root, contents.pgids):
+        items, whole = leaf_items(name, slot.raw) if pages.kind_of(slot.raw, slot.pgid) == bbolt.LEAF else ({}, False)
+        if not all(in_slot(slot, key) for key in items) or (whole and slot.first and slot.first not in items):
+            items = {}
+        if items:
+            contents.items |= items
+            contents.pgids.update(range(slot.pgid, slot.pgid + (len(slot.raw) // file.page_size if whole else 1)))
+        if not (items and whole):
+            contents.lost.append(slot._replace(raw=b""))
+    if not contents.items:
+        contents.pgids.clear()
+    return contents
+
+
+def in_slot(slot: pages.Slot, key: bytes) -> bool:
+    """Return whether ``key`` belongs in ``slot``."""
+    return (slot.first or b"") <= key and (slot.high is None or key < slot.high)
+
+
+def leaf_items(name: str, raw: bytes) -> tuple[dict[bytes, bytes], bool]:
+    """Return the items of a leaf that are valid in bucket ``name``, and whether all of them are."""
+    found = pages.elements(raw)
+    items: dict[bytes, bytes] = {}
+    previous = b""
+    for start, middle, end in found or ():
+        key, value = raw[start:middle], raw[middle:end]
+        if end <= len(raw) and _is_valid(name, key, value):
+            items[key], previous = value, key
+        elif name in _WIRE_TYPES and end <= len(raw):
+            items.pop(previous, None)  # the damage may begin inside the previous value
+    if found and name in _WIRE_TYPES and any(raw[found[-1][2] :][:32]):
+        items.pop(previous, None)
+    return items, found is not None and len(items) == len(found)
+
+
+def _is_valid(name: str, key: bytes, value: bytes) -> bool:
+    try:
+        if name in _WIRE_TYPES:
+            return _is_valid_message(name, key, value)
+        if name == "members_removed":
+            return bool(re.fullmatch(rb"[0-9a-f]{1,16}", key)) and value == b"removed"
+        if name == "members" or (name, key) in (("meta", b"confState"), ("cluster", b"downgrade")):
+            data = messages.decode_json(value)
+            return isinstance(data, dict) and (name != "members" or data.get("id") == int(key, 16))
+    except ValueError:
+        return False
+    pattern = _SETTINGS.get((name, key))
+    return bool(re.fullmatch(pattern, value, re.DOTALL)) if pattern else name not in NAMES
+
+
+def _is_valid_message(name: str, key: bytes, value: bytes) -> bool:
+    """Check a protobuf item. Raises WireError if it is malformed."""
+    fields = list(protowire.fields(key if name == "alarm" else value))
+    if not fields or any(_WIRE_TYPES[name].get(number) != wire for number, wire, _ in fields):
+        return False
+    if name == "alarm":
+        return not value
+    if name == "lease":
+        return len(key) == 8 and fields[0][2] == main_of(key) and len(fields) > 1 and all(f[2] for f in fields)
+    for number, _, content in fields[1:]:
+        assert isinstance(content, bytes)
+        if name == "authRoles" or number == 4:
+            if any((n, wire) not in ((1, 0), (2, 2), (3, 2)) for n, wire, _ in protowire.fields(content)):
+                return False
+        elif b"\0" in content or (number == 2 and not _BCRYPT.fullmatch(content)):
+            return False
+    return fields[0] == (1, protowire.BYTES, key)

@@ -1,0 +1,164 @@
+"""Walk one transaction's ``key`` bucket, and find the ranges that its damaged pages held."""
+
+from collections.abc import Callable, Iterator
+
+from requorum.salvage import leaves, pages, pieces, ranges, values
+from requorum.salvage.buckets import Root
+from requorum.salvage.leaves import Item
+from requorum.salvage.model import END, START, Gap, main_of
+
+
+class KeyTree:
+    """The records that can be reached from a root page."""
+
+    def __init__(self, file: pages.PageFile, root: Root) -> None:
+        self.file, self.root = file, root
+        self.pieces = pieces.Pieces()
+        self.gaps: list[Gap] = []
+        self.reached = bytearray(file.pages)
+        self.damage: dict[int, str] = {}
+        self.lost_depths: set[int] = set()
+        self.leaf_depth: int | None = None
+        self.odd: set[bytes] = set()
+        """The revision keys of records whose values look like damage."""
+        self.holes: dict[Gap, list[Item]] = {}
+        """The damaged items of each gap that has no other losses."""
+        self.named: dict[bytes, bytes] = {}
+        """The etcd keys of records that were left out, by revision key."""
+        self.starts_late = False
+        """Whether the oldest records are absent although no page before the first leaf is damaged."""
+        self._previous = START
+        self._compact = root.compact
+        self._low: bytes | None = None
+        self._hole: list[Item] | None = []
+
+    def walk(self, within: Gap | None = None, advance: Callable[[int], None] | None = None) -> "KeyTree":
+        """Read the leaves that overlap ``within``, or all of them."""
+        bucket = self.root.buckets.get("key")
+        branches: set[int] = set()
+        if bucket is None:
+            self._open_gap()
+        elif bucket.inline:
+            slot = pages.Slot(self.root.pgid, None, None, 0, bucket.inline.data)
+            if items := leaves.read(self.file, slot.raw, None):
+                self._take_records(slot, items, self.root.key_offset)
+            elif pages.elements(slot.raw) != []:
+                self._lose(slot)
+        else:
+            for slot in self.file.slots(bucket.root, branches, *((within.low, within.high) if within else ())):
+                self._visit(slot)
+                if advance:
+                    advance(len(slot.raw))
+        for pgid in branches:
+            self.reached[pgid] = 1
+        self._close_gap(END)
+        return self
+
+    def _visit(self, slot: pages.Slot) -> None:
+        pgid, first, high, depth, raw = slot
+        items = leaves.read(self.file, raw, pgid) if int.from_bytes(raw[:8], "little") == pgid else []
+        good = [item for item in items if item.verdict != values.DAMAGED]
+        if (
+            not items
+            or not (good or first == items[0].key)
+            or self.leaf_depth not in (None, depth)
+            or (first is not None and first != items[0].key and (good[0] is items[0] or good[0].key <= first))
+            or (good and (good[0].key[:17] <= self._previous or (high is not None and good[-1].key >= high)))
+        ):
+            self._lose(slot)
+            return
+        self.leaf_depth = depth
+        size = self.file.page_size
+        count = -(-min(items[-1].end, len(raw)) // size)
+        if raw[8:10] != b"\x02\0" or len(raw) > (count + 1) * size:
+            self.damage[pgid] = "the page header is damaged"
+        previous, compact = self._previous, self._compact
+        for item in items:
+            if item.verdict or not ranges.follows(previous, item.key, compact):
+                self.reached[pgid] = 1
+                if len(good) == len(items):
+                    self.reached[pgid : pgid + count] = b"\1" * count
+                self._take_records(slot, items, pgid * size)
+                return
+            previous = item.key
+        self.reached[pgid : pgid + count] = b"\1" * count
+        key = items[0].key
+        self._close_gap(key[:17])
+        self._previous = previous[:17]
+        self.pieces.add(pieces.Piece(key, pieces.TREE, len(key), previous, pgid * size, items[-1].end, len(items)))
+
+    def _take_records(self, slot: pages.Slot, items: list[Item], base: int) -> None:
+        """Take the sound records of a leaf one by one."""
+        origin = pieces.PARTIAL_LEAF if any(item.verdict == values.DAMAGED for item in items) else pieces.TREE
+        for item, following in zip(items, [*(item.key for item in items[1:]), slot.high], strict=True):
+            jumps = self._low is None and item.end - item.start > 17
+            jumps = jumps and not ranges.follows(self._previous, item.key, self._compact)
+            if item.verdict == values.DAMAGED or (jumps and item.key != slot.first and self._is_stray(item, following)):
+                self.damage[slot.pgid] = "some records of the leaf are damaged"
+                self.lost_depths.add(slot.depth)
+                self._open_gap(item.key[:17] if item.name and item.key[9:] == bytes(8) and not jumps else None, item)
+                if item.name:
+                    self.named[item.key] = item.name
+                continue
+            if jumps:
+                self.damage.setdefault(slot.pgid, f"records are missing before revision {main_of(item.key)}")
+                self.lost_depths.add(slot.depth)
+                self.starts_late |= not self._previous
+                self._open_gap()
+            if item.verdict == values.ODD:
+                self.odd.add(item.key)
+            self._close_gap(item.key[:17])
+            self._previous = item.key[:17]
+            self.pieces.add(pieces.of_record(item, base, origin))
+
+    def _is_stray(self, item: Item, following: bytes | None) -> bool:
+        """Return whether an out-of-sequence key is confirmed neither by its mod_revision nor by the next key."""
+        if item.key[9:] == bytes(8) or not self.root.whole:
+            return False
+        if following and item.key[9:17] == bytes(8):
+            return not ranges.follows(item.key, following, 0)
+        return not following or following[:17] != ranges.after(item.key)
+
+    def _lose(self, slot: pages.Slot) -> None:
+        has_header = pages.kind_of(slot.raw, slot.pgid)
+        if has_header:
+            detail = "the page is malformed or belongs elsewhere"
+        elif slot.pgid * self.file.page_size in self.file.bad_blocks.starts:
+            detail = "the page cannot be read from the disk"
+        else:
+            detail = "the page has no valid header" if slot.raw else "the page is outside the file"
+        self.damage[slot.pgid] = detail
+        self.lost_depths.add(slot.depth)
+        # If the page has a valid header, the fault may be in the parent's key instead.
+        first = slot.first
+        if first and not has_header and leaves.KEY.fullmatch(first) and first[:17] > self._previous:
+            self._open_gap(first[:17] if ranges.follows(self._previous, first, self._compact) else None)
+        else:
+            self._open_gap()
+
+    def _open_gap(self, low: bytes | None = None, item: Item | None = None) -> None:
+        if self._low is None:
+            self._low, self._hole = max(low or START, ranges.after(self._previous)), []
+        if item and self._hole is not None:
+            self._hole.append(item)
+        else:
+            self._hole = None
+
+    def _close_gap(self, high: bytes) -> None:
+        if self._low is None:
+            return
+        gap = Gap(self._low if self._low < high else ranges.after(self._previous), high)
+        self.gaps.append(gap)
+        if self._hole:
+            self.holes[gap] = self._hole
+        self._low = None
+
+
+def split(file: pages.PageFile, piece: pieces.Piece) -> Iterator[pieces.Piece]:
+    """Yield a piece for each record of ``piece``."""
+    if not piece.elements:
+        yield piece
+        return
+    raw = file.read(piece.offset, piece.size)
+    for start, middle, end in pages.elements(raw) or ():
+        yield pieces.of_record(Item(raw[start:middle], start, end, b"", values.SOUND), piece.offset, piece.origin)

@@ -1,0 +1,147 @@
+"""Find the records of the ``key`` bucket in a leaf, or in bytes that have lost their page header."""
+
+import functools
+import re
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from requorum.etcdfiles.faults import BLOCK
+from requorum.salvage import pages, values
+from requorum.salvage.model import main_of
+
+KEY = re.compile(rb"[\0-\x7f].{7}_\0{5}...t?", re.DOTALL)
+_VARINT = rb"([\x80-\xff]{0,9}[\x01-\x7f])"
+_NAME = re.compile(rb"\x0a" + _VARINT)
+_PUT = re.compile(rb"\x10%b\x18%b\x20%b(?:\x2a%b)?" % ((_VARINT,) * 4))
+_LEASE = re.compile(rb"\x30" + _VARINT)
+_SEPARATOR = re.compile(rb"_\0{5}...t?\x0a", re.DOTALL)
+
+Fields = tuple[bytes, int, int, int, int, int, int]
+"""A KeyValue's key, create_revision, version (0 in a deletion) and lease, its value's start and end, and its own end."""
+
+
+class Item(NamedTuple):
+    """A record at [start, end) of a buffer. ``name`` is its etcd key, or empty if that is unreadable."""
+
+    key: bytes
+    start: int
+    end: int
+    name: bytes
+    verdict: int
+
+
+@functools.lru_cache(maxsize=4096)
+def _number(varint: bytes) -> int:
+    number = 0
+    for byte in reversed(varint):
+        number = number << 7 | byte & 0x7F
+    return number
+
+
+def parse(raw: bytes, key: bytes, start: int) -> Fields | None:
+    """Parse the KeyValue at ``start``. Return None unless etcd could have written it under revision key ``key``."""
+    found = _NAME.match(raw, start)
+    if not found:
+        return None
+    start = found.end()
+    end = start + _number(found[1])
+    if end > len(raw):
+        return None
+    if len(key) == 18:
+        return raw[start:end], 0, 0, 0, end, end, end
+    put = _PUT.match(raw, end)
+    if not put:
+        return None
+    create, mod, version, size = map(_number, put.groups(b""))
+    if mod != main_of(key) or create > mod or (version == 1 and create != mod) or size >> 31 or version >> 63:
+        return None
+    value = put.end()
+    if lease := _LEASE.match(raw, value + size):
+        return raw[start:end], create, version, _number(lease[1]), value, value + size, lease.end()
+    return raw[start:end], create, version, 0, value, value + size, value + size
+
+
+def read(file: pages.PageFile, raw: bytes, pgid: int | None) -> list[Item]:
+    """Return all items of a leaf, or none if its element table is damaged. ``pgid`` is None for an inline leaf."""
+    items: list[Item] = []
+    previous = b""
+    for start, middle, end in pages.elements(raw) or ():
+        if middle - start not in (17, 18):
+            return []
+        key = raw[start:middle]
+        valid_key = len(key) == middle - start and KEY.fullmatch(key)
+        fields = parse(raw, key, middle) if valid_key else None
+        verdict = values.DAMAGED
+        if fields and fields[6] == end <= len(raw):
+            large = end - start > values.SECTOR and pgid is not None
+            verdict = values.assess(raw, fields[4], fields[5], file.page_size) if large else values.SOUND
+        elif valid_key and middle == end and key[9:] == bytes(8):
+            verdict = values.SOUND  # the empty record that --bump-revision writes
+        elif items and not valid_key and middle < len(raw) and not parse(raw, key, middle):
+            _condemn(items, -1)  # the damage may begin inside the previous value
+        items.append(Item(key, start, end, fields[0] if fields and fields[2] else b"", verdict))
+        if verdict != values.DAMAGED:
+            if key[:17] <= previous:
+                _condemn_unordered(items)
+            previous = key[:17]
+    if items and pgid is not None:
+        if not _ends_cleanly(raw, items[-1], file.page_size):
+            _condemn(items, -1)
+        for number, item in enumerate(items) if file.bad_blocks.starts else ():
+            if _is_unreadable(file, pgid, item):
+                _condemn(items, number)
+    return items
+
+
+def carve(file: pages.PageFile, raw: bytes, pgid: int) -> Iterator[Item]:
+    """Yield the records in ``raw`` that are directly followed by another record or by a leaf's padding."""
+    position = 8
+    while found := _SEPARATOR.search(raw, position):
+        start, middle, position = found.start() - 8, found.end() - 1, found.end()
+        key = raw[start:middle]
+        fields = parse(raw, key, middle) if KEY.fullmatch(key) else None
+        if not fields or fields[6] > len(raw):
+            continue
+        end = fields[6]
+        item = Item(key, start, end, fields[0], values.assess(raw, fields[4], fields[5], file.page_size))
+        if KEY.match(raw, end):
+            bounded = raw[end : end + 17] > key
+        else:
+            padding = raw[end : end + -end % file.page_size]
+            bounded = end % values.SECTOR > 0 and len(padding) > 3 and not any(padding) and any(raw[end - 2 : end])
+            bounded = bounded and _ends_cleanly(raw, item, file.page_size)
+        if bounded and item.verdict != values.DAMAGED and not _is_unreadable(file, pgid, item):
+            position = end
+            yield item
+
+
+def _condemn(items: list[Item], number: int) -> None:
+    items[number] = items[number]._replace(verdict=values.DAMAGED)
+
+
+def _condemn_unordered(items: list[Item]) -> None:
+    """Reject the last item and those that it should precede, except one whose key its mod_revision confirms."""
+    last = items[-1].key
+    rivals = [n for n, item in enumerate(items) if item.verdict != values.DAMAGED and item.key >= last[:17]]
+    confirmed = [n for n in rivals if items[n].key[9:] == bytes(8)]
+    for number in rivals:
+        if number not in confirmed or (number == len(items) - 1 and len(confirmed) > 1):
+            _condemn(items, number)
+
+
+def _ends_cleanly(raw: bytes, last: Item, page_size: int) -> bool:
+    """Return whether a leaf's last record is followed by zeros, which do not reach back to a sector boundary."""
+    end = last.end
+    if raw[end : end + min(-end % page_size, 32)].strip(b"\0"):
+        return False
+    if end > len(raw) or raw[end - 1] or end - last.start == 17:
+        return True
+    kept = last.start + len(raw[last.start : end].rstrip(b"\0"))
+    if raw[kept - 3 : end] == b'\x1a\0"\0':  # the end of every Kubernetes protobuf envelope
+        return True
+    return -kept % values.SECTOR >= min(4, end - kept)
+
+
+def _is_unreadable(file: pages.PageFile, pgid: int, item: Item) -> bool:
+    base = pgid * file.page_size
+    return any(base + item.start - BLOCK < block < base + item.end for block in file.bad_blocks.starts)

@@ -1,0 +1,106 @@
+"""Scan the pages that no tree reaches: children of lost branches, freed pages, and pages that were never committed."""
+
+from array import array
+from collections.abc import Iterator
+from itertools import pairwise
+
+from requorum.etcdfiles.bolt import bbolt
+from requorum.salvage import buckets, leaves, pages, ranges, values
+from requorum.salvage.model import START, Gap
+
+
+class Orphans:
+    """The page ids of the unreached pages, by what they hold."""
+
+    def __init__(self, file: pages.PageFile, reached: bytearray) -> None:
+        self.file = file
+        self.roots: list[buckets.Root] = []
+        self.leaves, self.branches, self.others = array("Q"), array("Q"), array("Q")
+        self.unexplained = array("Q")
+        """Pages that are part of no intact node. They are damaged, or are what is left of a freed leaf."""
+        self.blank: set[int] = set()
+        self.newest = START
+        self.end = max(reached.rfind(1) + 1, 2)
+        """The page after the last one that is known to have been written."""
+        pgid = 2
+        while (pgid := reached.find(0, pgid, file.pages)) >= 0:
+            pgid += self._classify(pgid)
+        limit = max(self.end, file.metas[0].hwm if file.metas else 0)
+        self.unexplained = array("Q", (n for n in self.unexplained if n < limit or n not in self.blank))
+        self.blank = {n for n in self.blank if n < limit}
+
+    def _classify(self, pgid: int) -> int:
+        """Record what a page holds, and return the number of pages that this explains."""
+        file = self.file
+        raw = file.node(pgid)
+        kind = pages.kind_of(raw, pgid)
+        if kind:
+            self.end = max(self.end, pgid + 1)
+        elif raw[:32] in (bytes(32), b"\xff" * 32):
+            self.blank.add(pgid)
+        keys, _ = pages.branch(raw, pgid)
+        items = leaves.read(file, raw, pgid) if kind == bbolt.LEAF else []
+        if good := [item for item in items if item.verdict != values.DAMAGED]:
+            self.leaves.append(pgid)
+            self.newest = max([self.newest, *(item.key[:17] for item in good if item.name or _is_plausible(good))])
+            if len(good) == len(items):
+                return -(-items[-1].end // file.page_size)
+        elif keys[:1] == [b"alarm"] or (kind == bbolt.LEAF and pages.elements(raw, 1)):
+            root = buckets.read_root(file, pgid)
+            if root.whole and "auth" in root.buckets:  # otherwise it may be one leaf of a larger root
+                self.roots.append(root)
+            return 1
+        elif keys:
+            self.branches.append(pgid)
+            return 1
+        elif kind == bbolt.LEAF and pages.elements(raw):
+            self.others.append(pgid)
+            if not items:
+                return 1
+        elif kind == bbolt.FREELIST:
+            return 1
+        self.unexplained.append(pgid)
+        return 1
+
+    def runs(self) -> Iterator[tuple[int, list[leaves.Item], bool]]:
+        """Yield (page id, records that were neighbors in a leaf, whether they are a whole leaf)."""
+        for pgid in self.leaves:
+            items = leaves.read(self.file, self.file.node(pgid), pgid)
+            for run in _neighbors([item for item in items if item.verdict != values.DAMAGED]):
+                yield pgid, run, len(run) == len(items)
+        size = self.file.page_size
+        spans: list[list[int]] = []
+        for pgid in self.unexplained:
+            if spans and spans[-1][1] == pgid and (pgid - spans[-1][0]) * size < pages.MAX_NODE_BYTES:
+                spans[-1][1] += 1
+            else:
+                spans.append([pgid, pgid + 1])
+        for first, stop in spans:
+            raw = self.file.read(first * size, (stop - first) * size)
+            for run in _neighbors(list(leaves.carve(self.file, raw, first))):
+                yield first, run, False
+
+    def links(self, whole: dict[int, bytes]) -> Iterator[Gap]:
+        """Yield the ranges between leaves that a branch lists as neighbors, which therefore hold no record.
+
+        ``whole`` has the first and last key of each intact leaf, joined, by page id.
+        """
+        for pgid in self.branches:
+            keys, children = pages.branch(self.file.node(pgid), pgid)
+            for (first, following), child in zip(pairwise(keys), children, strict=False):
+                ends = whole.get(child)
+                if ends and ends[:17] == first[:17] and ranges.follows(ends[17:], following, 0):
+                    yield Gap(ranges.after(ends[17:]), following[:17])
+
+
+def _is_plausible(items: list[leaves.Item]) -> bool:
+    """Return whether the last key continues the one before it. Nothing else confirms the revision of a deletion."""
+    return len(items) > 1 and ranges.follows(items[-2].key, items[-1].key, 0)
+
+
+def _neighbors(items: list[leaves.Item]) -> Iterator[list[leaves.Item]]:
+    start = 0
+    for stop in range(1, len(items) + 1):
+        if stop == len(items) or items[stop - 1].end != items[stop].start:
+            yield items[start:stop]
+            start = stop

@@ -1,0 +1,167 @@
+"""Read the pages of a bbolt file in which anything may be damaged, including both meta pages."""
+
+import contextlib
+import hashlib
+import os
+from collections import Counter
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from requorum.etcdfiles import faults
+from requorum.etcdfiles.bolt import bbolt
+from requorum.etcdfiles.bolt.bbolt import BRANCH, ELEMENT_SIZE, FREELIST, HEADER, HEADER_SIZE, LEAF
+from requorum.etcdfiles.mvcc import dbfile
+from requorum.salvage.model import NothingToSalvage
+
+PAGE_SIZES = tuple(1024 << shift for shift in range(7))
+MAX_NODE_BYTES = 64 << 20
+"""The most that is read on the word of a page header alone."""
+_CHUNK = 1 << 20
+_ENOUGH_VOTES = 16
+
+Element = tuple[int, int, int]
+"""The offsets of a leaf item's key, its value and its end."""
+
+
+class Slot(NamedTuple):
+    """A place in a tree that should hold a leaf. ``first`` and ``high`` bound its keys, where the parents do."""
+
+    pgid: int
+    first: bytes | None
+    high: bytes | None
+    depth: int
+    raw: bytes
+
+
+class PageFile:
+    """An open db. ``metas`` holds its valid meta pages, newest first."""
+
+    def __init__(self, fd: int) -> None:
+        self.fd = fd
+        self.size = os.fstat(fd).st_size
+        if self.size > bbolt.MAX_FILE_BYTES:
+            raise NothingToSalvage("the file is larger than any db that etcd could serve")
+        self.bad_blocks = faults.BadBlocks()
+        self.metas = sorted(self._metas(), key=lambda meta: -meta.txid)
+        self.page_size = self.metas[0].page_size if self.metas else self._detect_page_size()
+        self.pages = -(-self.size // self.page_size)
+        self.truncated = bool(self.metas) and self.metas[0].size > self.size
+        self.is_snapshot = self.size % self.page_size == dbfile.TRAILER and not self.truncated
+        self.pages -= self.is_snapshot
+
+    def read(self, offset: int, size: int) -> bytes:
+        """Read up to ``size`` bytes. Unreadable blocks are filled with 0xFF and added to ``bad_blocks``."""
+        if offset >= self.size:
+            return b""
+        return faults.read_tolerant(self.fd, min(size, self.size - offset), offset, self.bad_blocks)
+
+    def node(self, pgid: int) -> bytes:
+        """Read a page, with its overflow pages if its header is valid."""
+        size = self.page_size
+        raw = self.read(pgid * size, size) if pgid >= 2 else b""
+        if len(raw) < size:
+            return raw
+        stored, flags, count, overflow = HEADER.unpack_from(raw)
+        if stored != pgid or not overflow:
+            return raw
+        if flags == LEAF and 0 < count * ELEMENT_SIZE < size:
+            _, position, key, value = bbolt.LEAF_ELEMENT.unpack_from(raw, count * ELEMENT_SIZE)
+            needed = (count * ELEMENT_SIZE + position + key + value) // size
+            if overflow in (needed, needed - 1):
+                return raw + self.read((pgid + 1) * size, overflow * size)
+        return raw + self.read((pgid + 1) * size, min(overflow * size, MAX_NODE_BYTES))
+
+    def slots(self, root: int, branches: set[int], low: bytes = b"", high: bytes | None = None) -> Iterator[Slot]:
+        """Yield the leaves under ``root`` that overlap [low, high), and what stands in place of a damaged branch.
+
+        The valid branches are added to ``branches``. bbolt keeps a branch's key equal to its child's first key
+        (node.go, spill), which exposes most stale and misdirected pages.
+        """
+        todo: list[tuple[int, bytes | None, bytes | None, int]] = [(root, None, None, 0)]
+        while todo:
+            pgid, first, limit, depth = todo.pop()
+            if (limit is not None and limit <= low) or (high is not None and first is not None and first >= high):
+                continue
+            raw = self.node(pgid)
+            keys, children = branch(raw, pgid)
+            if keys and pgid not in branches and first in (None, keys[0]) and (limit is None or keys[-1] < limit):
+                branches.add(pgid)
+                limits = [*keys[1:], limit]
+                todo += [(children[n], keys[n], limits[n], depth + 1) for n in reversed(range(len(keys)))]
+            else:
+                yield Slot(pgid, first, limit, depth, raw)
+
+    def checksum_matches(self) -> bool:
+        """Return whether the file ends with the SHA-256 of the rest."""
+        digest, end = hashlib.sha256(), self.size - dbfile.TRAILER
+        for offset in range(0, end, _CHUNK):
+            digest.update(self.read(offset, min(_CHUNK, end - offset)))
+        return digest.digest() == self.read(end, dbfile.TRAILER)
+
+    def _metas(self) -> Iterator[bbolt.Meta]:
+        for offset in (0, *PAGE_SIZES):
+            with contextlib.suppress(ValueError):
+                meta = bbolt.parse_meta(self.read(offset, 128), int(offset > 0))
+                if offset in (0, meta.page_size):
+                    yield meta
+                    if offset:
+                        return
+
+    def _detect_page_size(self) -> int:
+        """Return the size at which most page headers hold their own page number."""
+        votes: Counter[int] = Counter()
+        for start in range(0, self.size, _CHUNK):
+            raw = self.read(start, _CHUNK)
+            for offset in range(0, len(raw) - HEADER_SIZE, PAGE_SIZES[0]):
+                pgid, flags, _, _ = HEADER.unpack_from(raw, offset)
+                if pgid and flags in (BRANCH, LEAF) and (start + offset) / pgid in PAGE_SIZES:
+                    votes[(start + offset) // pgid] += 1
+            if votes.total() >= _ENOUGH_VOTES:
+                break
+        return votes.most_common(1)[0][0] if votes else 4096
+
+
+def kind_of(raw: bytes, pgid: int) -> int:
+    """Return a page's type, or 0 if its header is not that of page ``pgid``."""
+    if len(raw) < HEADER_SIZE:
+        return 0
+    stored, flags, _, _ = HEADER.unpack_from(raw)
+    return flags if stored == pgid and flags in (BRANCH, LEAF, FREELIST) else 0
+
+
+def branch(raw: bytes, pgid: int) -> tuple[list[bytes], list[int]]:
+    """Return the keys and children of a branch, or empty lists if the page is not a well-formed branch."""
+    if kind_of(raw, pgid) != BRANCH:
+        return [], []
+    keys: list[bytes] = []
+    children = []
+    end = HEADER_SIZE + HEADER.unpack_from(raw)[2] * ELEMENT_SIZE
+    if end > len(raw):
+        return [], []
+    for number, (position, size, child) in enumerate(bbolt.BRANCH_ELEMENT.iter_unpack(raw[HEADER_SIZE:end])):
+        key = raw[end : end + size]
+        if HEADER_SIZE + number * ELEMENT_SIZE + position != end or len(key) != size or (keys and key <= keys[-1]):
+            return [], []
+        keys.append(key)
+        children.append(child)
+        end += size
+    return keys, children
+
+
+def elements(raw: bytes, flags: int = 0) -> list[Element] | None:
+    """Return a leaf's items, or None unless they all have ``flags`` and lie end to end, as bbolt writes them.
+
+    Items can extend past the end of ``raw``.
+    """
+    offset = HEADER_SIZE
+    end = offset + int.from_bytes(raw[10:12], "little") * ELEMENT_SIZE
+    if end > len(raw) or (end == offset and any(raw[offset:])):
+        return None
+    found = []
+    for stored, position, key, value in bbolt.LEAF_ELEMENT.iter_unpack(raw[offset:end]):
+        if stored != flags or offset + position != end or not key:
+            return None
+        found.append((end, end + key, end + key + value))
+        end += key + value
+        offset += ELEMENT_SIZE
+    return found

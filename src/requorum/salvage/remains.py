@@ -1,0 +1,162 @@
+"""Find everything that survives in one damaged db."""
+
+import errno
+import os
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from requorum.etcdfiles.bolt import bbolt
+from requorum.salvage import basis, buckets, leaves, pages, pieces, ranges, values
+from requorum.salvage.adoption import Adoption
+from requorum.salvage.keytree import KeyTree
+from requorum.salvage.model import END, START, BucketState, Gap, NothingToSalvage, Record, main_of, revision_key
+from requorum.salvage.orphans import Orphans
+
+
+class DbRemains:
+    """The records and buckets of a damaged db. Implements :class:`~requorum.salvage.model.Remains`."""
+
+    def __init__(self, file: pages.PageFile, advance: Callable[[int], None] | None, *, keep_newest: bool) -> None:
+        self.file = file
+        self.spool = -1
+        """The descriptor of the file that holds the records of fillers."""
+        self.damage: dict[int, str] = {}
+        self.basis = basis.choose(file, self.damage)
+        root = self.basis.root
+        self.tree = KeyTree(file, root).walk(advance=advance)
+        contents = {name: buckets.read(file, root, name) for name in sorted({*buckets.NAMES, *root.buckets} - {"key"})}
+        scan = self._scan(contents)
+        self._note_damage(contents)
+        checked = file.is_snapshot and not self.damage and not self.tree.damage
+        self.checksum_mismatch = checked and not file.checksum_matches()
+        sealed = checked and not self.checksum_mismatch
+        if keep_newest and self.basis.rolled_back and self._has_newer(scan):
+            self.basis = replace(self.basis, loose=True)
+        if sealed:
+            self.tree.odd.clear()
+        else:
+            scan = self._check_ends(scan, contents)
+            self._compare_copies(scan)
+        self.tree.gaps = ranges.subtract(self.tree.gaps, ())
+        adoption = Adoption(self.tree, self.basis, scan)
+        if self.tree.gaps:
+            adoption.run()
+        if not self.tree.pieces.last and not root.buckets.keys() & {"key", "auth", "lease"}:
+            raise NothingToSalvage("the file is empty" if not file.size else "no etcd record survives in the file")
+        if not self.basis.loose:
+            self.damage |= self.tree.damage
+        self.withheld = adoption.withheld
+        if self.basis.rolled_back and not self.withheld and self._has_newer(scan):
+            high = max(ranges.after(self.tree.pieces.last), revision_key(root.compact + 1))
+            self.withheld = len({item.key for _, run, _ in scan.runs() for item in run if item.key >= high})
+        recovered = {name: self._recover(name, found, scan) for name, found in contents.items()}
+        self.buckets: Mapping[str, Mapping[bytes, bytes]] = {name: items for name, (items, _) in recovered.items()}
+        self.states: Mapping[str, BucketState] = {name: state for name, (_, state) in recovered.items()}
+        self.gaps: Sequence[Gap] = self.tree.gaps
+        self.compact_revision = root.compact
+        self.revision = max(main_of(self.tree.pieces.last), root.compact, 1)
+        self.newest_seen = max(self.revision, main_of(scan.newest), *(main_of(key) for key in self.tree.named))
+        self.consistent_index = root.index if adoption.index_known else 0
+        self.term = main_of(root.meta.get(b"term", b"")) if self.consistent_index else 0
+
+    def load(self, piece: pieces.Piece) -> bytes:
+        """Return the bytes of a piece. Raises OSError if they have become unreadable."""
+        raw = os.pread(self.file.fd if piece.origin < len(pieces.ORIGINS) else self.spool, piece.size, piece.offset)
+        if len(raw) != piece.size:
+            raise OSError(errno.EIO, "a part of the db became unreadable during the salvage")
+        return raw
+
+    def records(self, low: bytes = START, high: bytes = END) -> Iterator[Record]:
+        """Yield the surviving records in [``low``, ``high``), in order."""
+        for piece in self.tree.pieces.between(low, high):
+            raw = self.load(piece)
+            for start, middle, end in (
+                (pages.elements(raw) or ()) if piece.elements else [(0, piece.key_size, len(raw))]
+            ):
+                if low <= raw[start:middle] < high:
+                    yield Record(raw[start:middle], raw[middle:end])
+
+    def _scan(self, contents: Mapping[str, buckets.Contents]) -> Orphans:
+        for found in contents.values():
+            for pgid in found.pgids:
+                self.tree.reached[pgid] = 1
+        return Orphans(self.file, self.tree.reached)
+
+    def _note_damage(self, contents: Mapping[str, buckets.Contents]) -> None:
+        file = self.file
+        for name, found in contents.items():
+            for slot in () if self.basis.loose else found.lost:
+                self.damage.setdefault(slot.pgid, f"a page of the {name} bucket is damaged")
+        for meta in file.metas[:1]:
+            if file.truncated:
+                self.damage[file.size // file.page_size] = f"the file is truncated to {file.size} of {meta.size} bytes"
+            if meta.freelist < meta.hwm and pages.kind_of(file.node(meta.freelist), meta.freelist) != bbolt.FREELIST:
+                self.damage[meta.freelist] = "the freelist is damaged"
+
+    def _has_newer(self, scan: Orphans) -> bool:
+        return scan.newest > self.tree.pieces.last and main_of(scan.newest) > self.basis.root.compact
+
+    def _check_ends(self, scan: Orphans, contents: Mapping[str, buckets.Contents]) -> Orphans:
+        """Open a gap if the tree's top page or last leaf may be stale. No parent's key can reveal that."""
+        tree, root, older = self.tree, self.basis.root, self.basis.older
+        last = tree.pieces.last
+        later = any(other.index > root.index for other in scan.roots)
+        short = self._has_newer(scan) and not later and not self.basis.rolled_back
+        if older and older.last is not None and main_of(older.last) > root.compact:
+            entries = root.index - older.index
+            short = older.last > last or (short and not 0 < entries == main_of(last) - main_of(older.last))
+        short = short and not (tree.gaps and tree.gaps[-1].high == END)
+        top = root.buckets["key"].root if "key" in root.buckets else 0
+        if top and (tree.starts_late or (tree.leaf_depth == 0 and (short or self.basis.loose))):
+            self.tree = KeyTree(self.file, root)
+            self.tree.gaps, self.tree.damage = [Gap(START, END)], {top: "the page may be stale"}
+            self.tree.lost_depths = {0}
+            return self._scan(contents)
+        if short or self.basis.loose:
+            tree.gaps.append(Gap(ranges.after(last), END))
+        if top and self.basis.loose and (first := next(tree.pieces.between(), None)):
+            tree.gaps.append(Gap(START, first.first))
+        return scan
+
+    def _compare_copies(self, scan: Orphans) -> None:
+        """Mark the records that differ from their copy on a freed page. Either one may be the damaged one."""
+        for pgid in scan.leaves:
+            raw = self.file.node(pgid)
+            items = leaves.read(self.file, raw, pgid)
+            if items and all(item.verdict == values.SOUND for item in items):
+                copies = {item.key: raw[item.start + len(item.key) : item.end] for item in items}
+                for key, value in self.records(items[0].key, ranges.after(items[-1].key)):
+                    if copies.get(key, value) != value:
+                        self.tree.odd.add(key)
+
+    def _recover(self, name: str, found: buckets.Contents, scan: Orphans) -> tuple[dict[bytes, bytes], BucketState]:
+        """Return the best version of a bucket, and how far it can be trusted."""
+        file, root, older = self.file, self.basis.root, self.basis.older
+        if self.basis.remnant and name != "meta" and not (current := buckets.read(file, self.basis.remnant, name)).lost:
+            return current.items, BucketState.INTACT
+        if not found.lost:
+            return found.items, BucketState.STALE if self.basis.loose else BucketState.INTACT
+        if older and name in ("authUsers", "authRoles") and not (before := buckets.read(file, older, name)).lost:
+            # Each change to a user or role raises authRevision.
+            if buckets.read(file, older, "auth").items == buckets.read(file, root, "auth").items:
+                return before.items, BucketState.STALE if self.basis.loose else BucketState.INTACT
+        spare = self._spare_items(name, scan) if name != "meta" else {}
+        lost = [key for key in spare.keys() - found.items.keys() if any(buckets.in_slot(s, key) for s in found.lost)]
+        if lost:
+            return found.items | {key: spare[key] for key in lost}, BucketState.STALE
+        return found.items, BucketState.PARTIAL if found.items else BucketState.LOST
+
+    def _spare_items(self, name: str, scan: Orphans) -> dict[bytes, bytes]:
+        """Return a bucket's items from orphaned pages, except users and roles whose copies disagree."""
+        versions: dict[bytes, set[bytes]] = {}
+        for pgid in scan.others if name in ("lease", "authUsers", "authRoles", "members", "members_removed") else ():
+            raw = self.file.node(pgid)
+            items, whole = buckets.leaf_items(name, raw)
+            if name == "lease" or (whole and not (name == "authUsers" and buckets.leaf_items("authRoles", raw)[1])):
+                for key, value in items.items():
+                    versions.setdefault(key, set()).add(value)
+        spare = {key: min(copies) for key, copies in versions.items() if len(copies) == 1 or name == "lease"}
+        others = [root for root in scan.roots if root.pgid != self.basis.root.pgid]
+        if others:
+            spare |= buckets.read(self.file, max(others, key=lambda root: root.index), name).items
+        return spare
