@@ -1,8 +1,44 @@
 """Turn stored objects into a list that ``kubectl apply`` accepts."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Literal
+
+from requorum.kubernetes.storage import conversion, stripping
+from requorum.kubernetes.storage.fields import Object, built_in_kind, entries, group_of, mapping, text
+
+NoteCode = Literal[
+    "owned",
+    "generated",
+    "finished",
+    "owner-removed",
+    "node-port-removed",
+    "token-removed",
+    "needs-volume",
+    "needs-definition",
+    "prerelease-version",
+]
+
+_ORDER = (
+    *("Namespace", "CustomResourceDefinition", "PriorityClass", "RuntimeClass", "StorageClass", "IngressClass"),
+    *("ServiceCIDR", "NetworkPolicy", "LimitRange", "ServiceAccount", "Secret", "ConfigMap"),
+    *(
+        "PersistentVolume",
+        "PersistentVolumeClaim",
+        "ClusterRole",
+        "Role",
+        "ClusterRoleBinding",
+        "RoleBinding",
+        "Service",
+    ),
+    "other built-in kinds",
+    "",  # custom resources
+    # Until their controllers or servers are ready, these would reject the objects after them.
+    *("ResourceQuota", "APIService", "MutatingAdmissionPolicyBinding", "ValidatingAdmissionPolicyBinding"),
+    *("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"),
+)
+_DISPOSABLE = ("Pod", "ReplicaSet", "ControllerRevision", "Job", "EndpointSlice", "ResourceClaim")
+"""The kinds that a controller makes from its own spec. Others, such as Secrets and claims, may hold unique data."""
 
 
 @dataclass(frozen=True)
@@ -10,7 +46,7 @@ class Note:
     """Why the object named ``title`` was left out, or what to know before applying it."""
 
     title: str
-    code: Literal["owned", "generated"]
+    code: NoteCode
     text: str
 
 
@@ -18,11 +54,126 @@ class Note:
 class Prepared:
     """The objects to apply, in order. Secret values are not hidden yet."""
 
-    objects: tuple[dict[str, Any], ...]
+    objects: tuple[Object, ...]
     left_out: tuple[Note, ...] = ()
     notes: tuple[Note, ...] = ()
 
 
-def prepare(objects: Iterable[dict[str, Any]], *, live_uids: Collection[str] = (), keep_all: bool = False) -> Prepared:
-    """Strip and order objects. References to owners in ``live_uids`` stay. ``keep_all`` leaves no object out."""
-    return Prepared(tuple(objects))
+def prepare(objects: Iterable[Object], *, live_uids: Collection[str] = (), keep_all: bool = False) -> Prepared:
+    """Strip and order decoded objects, without modifying them. With ``keep_all``, none is left out.
+
+    References to the owners in ``live_uids`` stay. Pass only UIDs that exist in the running cluster, never those of a
+    backup: the garbage collector deletes an object whose owners are gone.
+    """
+    ordered = sorted(objects, key=_rank)
+    included = {text(obj, "metadata", "uid") for obj in ordered}
+    live = set(live_uids) - included  # an owner that is applied too may get a new UID
+    available = included | live
+    types = {(group_of(obj), text(obj, "kind")) for obj in ordered}
+    kept, left_out, notes = [], [], []
+    for original in ordered:
+        title = _title(original)
+        if not keep_all and (reason := _reason_to_leave_out(original, available)):
+            left_out.append(Note(title, *reason))
+            continue
+        obj = stripping.strip(original, live)
+        if version := conversion.version_to_apply(obj, original):
+            obj["apiVersion"] = version
+        else:
+            notes.append(
+                Note(title, "prerelease-version", f"the cluster may not serve its version, {obj['apiVersion']}")
+            )
+        notes += [Note(title, *caveat) for caveat in _caveats(original, obj, types)]
+        kept.append(obj)
+    return Prepared(tuple(kept), tuple(left_out), tuple(notes))
+
+
+def _title(obj: Object) -> str:
+    path = f"{text(obj, 'metadata', 'namespace')}/{text(obj, 'metadata', 'name')}"
+    return f"{text(obj, 'kind')} {path.lstrip('/')}"
+
+
+def _rank(obj: Object) -> tuple[int, str]:
+    kind = built_in_kind(obj)
+    return _ORDER.index(kind if kind in _ORDER else "other built-in kinds"), _title(obj)
+
+
+def _reason_to_leave_out(obj: Object, available_uids: Collection[str]) -> tuple[NoteCode, str] | None:
+    kind = built_in_kind(obj)
+    for owner in entries(obj, "metadata", "ownerReferences"):
+        if owner.get("controller") and kind in _DISPOSABLE:
+            absent = "" if text(owner, "uid") in available_uids else ", if that owner exists"
+            return "owned", f"{text(owner, 'kind')} {text(owner, 'name')} creates a replacement as needed{absent}"
+    if kind == "Event":
+        return "generated", "an Event only records the past"
+    if _is_generated(obj):
+        return "generated", "Kubernetes creates it as needed"
+    if kind == "Job" and _has_finished(obj):
+        return "finished", "it had finished, and would run again"
+    return None
+
+
+def _is_generated(obj: Object) -> bool:
+    metadata = mapping(obj, "metadata")
+    match built_in_kind(obj):
+        case "ConfigMap":
+            return metadata.get("name") == "kube-root-ca.crt"
+        case "ServiceAccount":
+            plain = obj.keys() <= {"apiVersion", "kind", "metadata"} and not metadata.keys() & {"labels", "annotations"}
+            return plain and metadata.get("name") == "default"
+        case "Endpoints":
+            managers = {text(writer, "manager") for writer in entries(metadata, "managedFields")}
+            labeled = text(metadata, "labels", "endpoints.kubernetes.io/managed-by") == "endpoint-controller"
+            return labeled or managers in ({"kube-controller-manager"}, {"kube-apiserver"}, {"k3s"})
+        case "Lease":
+            identity = text(metadata, "labels", "apiserver.kubernetes.io/identity")
+            return bool(identity) or metadata.get("namespace") == "kube-node-lease"
+        case "IPAddress":
+            return text(metadata, "labels", "ipaddress.kubernetes.io/managed-by") == "ipallocator.k8s.io"
+        case "APIService":
+            return "kube-aggregator.kubernetes.io/automanaged" in mapping(metadata, "labels")
+    return False
+
+
+def _has_finished(obj: Object) -> bool:
+    if built_in_kind(obj) == "Pod":
+        return text(obj, "spec", "restartPolicy") != "Always" and text(obj, "status", "phase") in (
+            "Succeeded",
+            "Failed",
+        )
+    return built_in_kind(obj) == "Job" and any(
+        condition.get("type") in ("Complete", "Failed") and condition.get("status") == "True"
+        for condition in entries(obj, "status", "conditions")
+    )
+
+
+def _caveats(original: Object, obj: Object, types: Collection[tuple[str, str]]) -> Iterator[tuple[NoteCode, str]]:
+    """Yield what to know before applying ``obj``. ``types`` has the group and kind of each object applied with it."""
+    for owner in entries(original, "metadata", "ownerReferences"):
+        if owner not in entries(obj, "metadata", "ownerReferences"):
+            yield (
+                "owner-removed",
+                f"the reference to its owner, {text(owner, 'kind')} {text(owner, 'name')}, is removed",
+            )
+    if _has_finished(original):
+        yield "finished", "it had finished, and runs again if it is re-created"
+    match built_in_kind(obj):
+        case "Service":
+            for old, new in zip(entries(original, "spec", "ports"), entries(obj, "spec", "ports"), strict=True):
+                if old != new:
+                    yield "node-port-removed", f"its allocated node port was {old['nodePort']}; set nodePort to keep it"
+        case "Secret" if original.get("data") != obj.get("data"):
+            yield "token-removed", "its token is removed; Kubernetes issues a new one if the Secret is re-created"
+        case "PersistentVolumeClaim" if volume := text(obj, "spec", "volumeName"):
+            yield (
+                "needs-volume",
+                (
+                    f"it binds only to PersistentVolume {volume}; if that is Released, remove its spec.claimRef.uid; "
+                    "if the storage is gone, remove the claim's volumeName to get an empty volume"
+                ),
+            )
+        case "CustomResourceDefinition" if (text(obj, "spec", "group"), text(obj, "spec", "names", "kind")) in types:
+            yield (
+                "needs-definition",
+                "if the cluster lacks this CRD, apply twice: kubectl looks up all kinds before it creates any",
+            )

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from requorum import decoding, input_files
-from requorum.kubernetes.storage import encryption, keys
+from requorum.kubernetes.storage import conversion, encryption, keys
 from requorum.kubernetes.storage.problems import Problem, Undecodable
 
 
@@ -28,6 +28,7 @@ def decode(key: bytes, value: bytes, keyring: encryption.Keyring | None = None) 
         obj, problems = _decode_plaintext(value)
     except Undecodable as err:
         return Decoded(keys.parse(key, value), None, (err.problem,))
+    conversion.to_served(obj)
     return Decoded(keys.parse(key, value), obj, problems)
 
 

@@ -1,0 +1,57 @@
+"""Convert objects from the version that the API server stores to the one that it serves."""
+
+import copy
+
+from requorum.kubernetes.storage.fields import Object, built_in_kind, entries, group_of, mapping, take, text
+
+
+def to_served(obj: Object) -> None:
+    """Make, in place, the changes that every supported API server makes when it reads an object."""
+    match obj["apiVersion"], obj["kind"]:
+        case "apiextensions.k8s.io/v1beta1", "CustomResourceDefinition":
+            obj["apiVersion"] = "apiextensions.k8s.io/v1"
+            _convert_definition(mapping(obj, "spec"))
+        case "apiregistration.k8s.io/v1beta1", "APIService":
+            obj["apiVersion"] = "apiregistration.k8s.io/v1"
+        case "apps/v1", "StatefulSet":
+            for claim in entries(obj, "spec", "volumeClaimTemplates"):
+                claim.update(apiVersion="v1", kind="PersistentVolumeClaim")
+
+
+def _convert_definition(spec: Object) -> None:
+    """Convert a CRD's spec from v1beta1, which is still stored but has not been served since Kubernetes 1.22."""
+    shared = take(spec, "subresources", "additionalPrinterColumns", "selectableFields")
+    if "validation" in spec:
+        shared["schema"] = spec.pop("validation")
+    spec.setdefault("versions", [{"name": spec.pop("version", ""), "served": True, "storage": True}])
+    for version in entries(spec, "versions"):
+        version.update(copy.deepcopy(shared))
+        for column in entries(version, "additionalPrinterColumns"):
+            column["jsonPath"] = column.pop("JSONPath", "")
+    if not spec.get("preserveUnknownFields"):
+        take(spec, "preserveUnknownFields")
+    conversion = mapping(spec, "conversion")
+    webhook = take(conversion, "conversionReviewVersions")
+    if "webhookClientConfig" in conversion:
+        webhook["clientConfig"] = conversion.pop("webhookClientConfig")
+    if webhook:
+        conversion["webhook"] = webhook
+
+
+def version_to_apply(stripped: Object, original: Object) -> str | None:
+    """Return an apiVersion that the cluster served and that fits an object, or None if none is known.
+
+    For a release after a kind becomes stable, it is stored in a beta version that is not served by default. The
+    managedFields of ``original`` show which versions its clients used.
+    """
+    stored = text(stripped, "apiVersion")
+    if not built_in_kind(stripped) or stored.rpartition("/")[2][1:].isdigit():
+        return stored
+
+    from requorum.kubernetes.storage import protobuf
+
+    writers = entries(original, "metadata", "managedFields")
+    for writer in sorted(writers, key=lambda writer: text(writer, "time"), reverse=True):
+        if group_of(writer) == group_of(stripped) and protobuf.fits(stripped, text(writer, "apiVersion")):
+            return text(writer, "apiVersion")
+    return None
