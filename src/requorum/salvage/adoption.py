@@ -125,7 +125,8 @@ class Adoption:
         """Yield the records except those whose unconfirmed key breaks the sequence of revisions."""
         for number, item in enumerate(run):
             checked = number and self.root.whole and item.key[9:] != bytes(8)
-            if not checked or ranges.follows(run[number - 1].key, item.key, self.root.compact) or (number + 1 < len(run) and run[number + 1].key[:17] == ranges.after(item.key)):
+            continued = number + 1 < len(run) and run[number + 1].key[:17] == ranges.after(item.key)
+            if not checked or continued or ranges.follows(run[number - 1].key, item.key, self.root.compact):
                 yield item
 
     def _keep(self, found: pieces.Pieces, compacted: list[Gap], limit: bytes) -> list[Gap]:

@@ -136,9 +136,10 @@ class DbRemains:
             return current.items, BucketState.INTACT
         if not found.lost:
             return found.items, BucketState.STALE if self.basis.loose else BucketState.INTACT
-        if older and name in ("authUsers", "authRoles") and not (before := buckets.read(file, older, name)).lost:
+        if older and name in ("authUsers", "authRoles"):
+            before = buckets.read(file, older, name)
             # Each change to a user or role raises authRevision.
-            if buckets.read(file, older, "auth").items == buckets.read(file, root, "auth").items:
+            if not before.lost and buckets.read(file, older, "auth").items == buckets.read(file, root, "auth").items:
                 return before.items, BucketState.STALE if self.basis.loose else BucketState.INTACT
         spare = self._spare_items(name, scan) if name != "meta" else {}
         lost = [key for key in spare.keys() - found.items.keys() if any(buckets.in_slot(s, key) for s in found.lost)]

@@ -6,12 +6,16 @@ starts and ends on such boundaries is therefore damage.
 
 import re
 
+from requorum.etcdfiles import protowire
+
 SECTOR = 512
 SOUND, ODD, DAMAGED = range(3)
 _STEP = 16
 _ZEROS, _ONES = bytes(SECTOR // _STEP), b"\xff" * (SECTOR // _STEP)
 _ASCII = bytes(range(128))
 _PAGE_HEADER = re.compile(rb"....\0{4}(?:[\x01\x02\x10]\0....\0\0|\x04\0{7}\xed\xda\x0c\xed)", re.DOTALL)
+_PRINTABLE = bytes(range(32, 127))
+_LENGTH = re.compile(rb"[\x0a\x12\x1a]([\x80-\xff]{1,2}[\x01-\x7f])")
 _EDGE = 32
 
 
@@ -21,7 +25,8 @@ def assess(raw: bytes, start: int, end: int, page_size: int) -> int:
         if offset + 16 <= end and _PAGE_HEADER.match(raw, offset) and _is_header(raw, offset):
             return DAMAGED
     sample = raw[start:end:_STEP]
-    if not _is_noise(raw[start : start + 3 * _EDGE]) and _high_bytes(sample) > 5 and _has_noise(raw, start, end):
+    # The first tests skip plain text and encrypted values cheaply.
+    if _high_bytes(sample) > 5 and _has_text(raw, start, end) and _has_noise(raw, start, end):
         return DAMAGED
     return _assess_blanks(raw, start, end) if _ZEROS in sample or _ONES in sample else SOUND
 
@@ -53,15 +58,32 @@ def _is_noise(data: bytes) -> bool:
     return _high_bytes(data) * 5 > len(data)
 
 
+def _has_text(raw: bytes, start: int, end: int) -> bool:
+    return not (_is_noise(raw[start : start + 3 * _EDGE]) and _is_noise(raw[end - 2 * _EDGE : end]))
+
+
 def _has_noise(raw: bytes, start: int, end: int) -> bool:
     """Return whether text turns into random bytes at one sector boundary, and back at another."""
-    inside = False
+    began = 0
     for offset in range(start + -start % SECTOR, end + 1, SECTOR):
         before, after = raw[max(offset - _EDGE, start) : offset], raw[offset : min(offset + _EDGE, end)]
-        if inside and _is_noise(before) and _high_bytes(after) < 3:
+        if began and _is_edge(after, before[-8:]) and not _is_field(raw, began, offset):
             return True
-        if not (_is_noise(raw[offset : offset + SECTOR]) and len(set(raw[offset : offset + SECTOR])) > 180):
-            inside = False
-        elif _is_noise(after) and _high_bytes(before) < 3:
-            inside = len(before) == _EDGE
+        sector = raw[offset : offset + SECTOR]
+        if not (_is_noise(sector) and len(set(sector)) > 180):
+            began = 0
+        elif not began and _is_edge(before, after[:8]):
+            began = offset
+    return False
+
+
+def _is_edge(text: bytes, noise: bytes) -> bool:
+    return _high_bytes(text) * 8 <= len(text) and bool(noise.translate(None, _PRINTABLE))
+
+
+def _is_field(raw: bytes, low: int, high: int) -> bool:
+    """Return whether a protobuf length near ``low`` reaches to about ``high``, as before binary data in a Secret."""
+    for length in _LENGTH.finditer(raw, low - 2 * _EDGE, low + 8):
+        if abs(length.end() + protowire.read_varint(length[1], 0)[0] - high) <= _EDGE:
+            return True
     return False

@@ -132,7 +132,10 @@ def _fill(items: Iterable[_T], size_of: Callable[[_T], int], capacity: int) -> I
 
 def _leaves(pieces: Pieces, page_size: int) -> Iterator[list[Piece]]:
     for whole, run in groupby(pieces.between(), key=lambda piece: piece.elements > 0):
-        yield from ([piece] for piece in run) if whole else _fill(run, lambda piece: piece.size, page_size)
+        if whole:
+            yield from ([piece] for piece in run)
+        else:
+            yield from _fill(run, lambda piece: piece.size, page_size)
 
 
 def _size(leaf: list[Piece]) -> int:
