@@ -29,6 +29,7 @@ from lab import (
     memory_benchmark,
     nodes_benchmark,
     power_benchmark,
+    salvage_benchmark,
     unpack_benchmark,
 )
 from lab import load as loads
@@ -94,6 +95,7 @@ bench.add_command(backups_benchmark.command)
 bench.add_command(create_benchmark.command)
 bench.add_command(inventory_benchmark.command)
 bench.add_command(unpack_benchmark.command)
+bench.add_command(salvage_benchmark.command)
 
 
 @bench.command("memory")
