@@ -1,0 +1,152 @@
+"""The surviving versions and deletions of every key, and how far back they reach."""
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from operator import attrgetter
+
+from requorum.etcdfiles.replay.past.versions import INFERRED, Change
+
+Version = Change
+Span = tuple[int, int]
+"""An inclusive range of revisions."""
+_REVISION = attrgetter("revision")
+
+
+@dataclass(frozen=True, slots=True)
+class Deletion:
+    """The deletion of a key.
+
+    - ``exact``: if False, the key was deleted at or before ``revision``.
+    - ``last``: the newest surviving version before the deletion, or None if the value is gone.
+    - ``stale``: whether the key may have changed again between ``last`` and the deletion.
+    - ``expired``: whether the key was deleted because its etcd lease ended. Only the WAL shows this.
+    """
+
+    key: bytes
+    revision: int
+    exact: bool
+    last: Version | None
+    stale: bool
+    expired: bool
+
+
+@dataclass(frozen=True)
+class State:
+    """The keys at one revision.
+
+    - ``versions``: the keys whose version at that revision is certain.
+    - ``stale``: the newest earlier version of each key that may have been changed or deleted since.
+    - ``missing``: the keys that existed, or may have, and of which no earlier value survives.
+    - ``complete``: whether ``versions`` is the whole store. If not, even the names of some keys may be unknown.
+    """
+
+    revision: int
+    versions: dict[bytes, Version]
+    stale: dict[bytes, Version]
+    missing: tuple[bytes, ...]
+    complete: bool
+
+
+@dataclass(frozen=True)
+class History:
+    """What a db, its WAL and older backups show of the past. The files must remain in place while values are read.
+
+    - ``versions``: each key's puts and deletions, oldest first.
+    - ``revision``: the newest known revision.
+    - ``complete``: the revisions at which every key and value is known.
+    - ``known``: the revisions of which every change is known.
+    - ``indexes``: the WAL entry that wrote each revision, where known.
+    - ``expiries``: the revisions at which an etcd lease ended.
+    - ``undecided``: the number of WAL entries left out because their effect or revision cannot be established.
+    - ``uncommitted``: the number of writes left out because the WAL does not show that they were committed.
+    - ``notes``: what the user should know about damaged or unused input. The two counts above are not repeated.
+    """
+
+    versions: Mapping[bytes, Sequence[Version]]
+    revision: int
+    compact_revision: int
+    complete: tuple[Span, ...]
+    known: tuple[Span, ...]
+    indexes: Mapping[int, int]
+    expiries: frozenset[int]
+    undecided: int
+    uncommitted: int
+    notes: tuple[str, ...]
+
+    @property
+    def complete_from(self) -> int | None:
+        """The revision from which nothing is missing, or None if even the newest state is incomplete."""
+        span = span_at(self.complete, self.revision)
+        return span[0] if span else None
+
+    @property
+    def partial_from(self) -> int:
+        """The oldest revision whose state or changes are known. Single versions can be older."""
+        return min((first for first, _ in (*self.complete, *self.known)), default=self.revision)
+
+    def is_complete_at(self, revision: int) -> bool:
+        """Return whether every key and value at ``revision`` is known."""
+        return span_at(self.complete, revision) is not None
+
+    def nearest_complete(self, revision: int) -> tuple[int, ...]:
+        """Return the closest revisions below and above ``revision`` at which the state is complete."""
+        below = [min(last, revision - 1) for first, last in self.complete if first < revision]
+        above = [max(first, revision + 1) for first, last in self.complete if last > revision]
+        return (*below[-1:], *above[:1])
+
+    def changes(self, after: int = 0) -> list[Version]:
+        """Return the puts and deletions after a revision, oldest first."""
+        found = (version for versions in self.versions.values() for version in versions if version.revision > after)
+        return sorted(found, key=lambda version: (version.revision, version.sub or 0))
+
+    def state_at(self, revision: int | None = None) -> State:
+        """Return the keys at ``revision``, which defaults to the newest."""
+        revision = self.revision if revision is None else revision
+        complete = self.is_complete_at(revision)
+        certain, stale, missing = {}, {}, []
+        for key, versions in self.versions.items():
+            position = bisect_right(versions, revision, key=_REVISION)
+            following = versions[position] if position < len(versions) else None
+            if position and not (version := versions[position - 1]).deleted:
+                if complete or self._lasted(version, following, revision):
+                    certain[key] = version
+                else:
+                    stale[key] = version
+            elif not complete and following and following.previous != 0:
+                still_deleted = position and self._knows(versions[position - 1].revision, revision)
+                if not still_deleted and (following.create_revision or 0) <= revision:
+                    missing.append(key)
+        return State(revision, certain, stale, tuple(sorted(missing)), complete)
+
+    def deletions(self) -> list[Deletion]:
+        """Return every deletion, oldest first, including those of keys that were created again."""
+        found = (deletion for key in self.versions for deletion in self.deletions_of(key))
+        return sorted(found, key=attrgetter("revision", "key"))
+
+    def deletions_of(self, key: bytes) -> Iterator[Deletion]:
+        """Yield the deletions of one key, oldest first."""
+        last = None
+        for version in self.versions.get(key, ()):
+            if version.deleted:
+                exact = version.origin != INFERRED
+                stale = last is not None and not (exact and self._lasted(last, version, version.revision - 1))
+                yield Deletion(key, version.revision, exact, last, stale, exact and version.revision in self.expiries)
+            last = None if version.deleted else version
+
+    def _lasted(self, version: Version, following: Version | None, revision: int) -> bool:
+        """Return whether ``version`` was certainly still current at ``revision``."""
+        if (following and following.previous == version.revision) or self._knows(version.revision, revision):
+            return True
+        later = bisect_left(self.complete, revision, key=lambda span: span[1])
+        return later < len(self.complete) and (not following or self.complete[later][0] < following.revision)
+
+    def _knows(self, after: int, last: int) -> bool:
+        span = span_at(self.known, last)
+        return after >= last or (span is not None and span[0] <= after + 1)
+
+
+def span_at(spans: Sequence[Span], revision: int) -> Span | None:
+    """Return the one of the sorted ``spans`` that contains ``revision``, or None."""
+    position = bisect_left(spans, (revision + 1,))
+    return spans[position - 1] if position and revision <= spans[position - 1][1] else None
