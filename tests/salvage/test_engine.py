@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterator
+from itertools import combinations, pairwise
 from pathlib import Path
 from random import Random
 
@@ -19,6 +20,7 @@ from requorum.salvage.engine import salvage
 from requorum.salvage.model import BucketState, NothingToSalvage, SalvageResult, main_of
 from requorum.salvage.remains import DbRemains
 
+COMMITS = 5
 PAGE = os.sysconf("SC_PAGE_SIZE")
 
 
@@ -92,7 +94,9 @@ def written(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterato
     root, rng = tmp_path_factory.mktemp("engine"), Random(1)
     (member,) = cluster.write_configs(root, 1, etcd_dir, "engine")
     with member.config.open("a") as config:
-        config.write("bcrypt-cost: 4\nbackend-batch-limit: 7\nunsafe-no-fsync: true\n")
+        config.write(
+            "bcrypt-cost: 4\nbackend-batch-limit: 7\nbackend-batch-interval: 3600000000000\nunsafe-no-fsync: true\n"
+        )
     running = cluster.start([member], etcd_dir)
     gateway = Gateway(member.client_url, timeout=60)
 
@@ -120,7 +124,12 @@ def written(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterato
             if number == 280:
                 gateway.call("/v3/kv/compaction", {"revision": 200, "physical": True})
         gateway.call("/v3/kv/deleterange", {"key": b64("/k/110"), "range_end": b64("/k/120")})
-        gateway.call("/v3/maintenance/hash", {})  # forces a commit
+        for commit in range(COMMITS):
+            for _ in range(3):
+                put(f"/k/{rng.randrange(120):03}", "late" * 40)
+            gateway.call("/v3/lease/grant", {"ID": 100 + commit, "TTL": 9999})
+            gateway.call("/v3/maintenance/hash", {})  # forces a commit
+            shutil.copyfile(member.data_dir / "member/snap/db", member.data_dir / f"member/snap/db.{commit}")
     finally:
         gateway.close()
         cluster.kill_at_once(running)
@@ -261,3 +270,26 @@ def test_binary_data_in_a_value_is_not_taken_for_damage_at_any_alignment() -> No
         secret = b"metadata" * 30 + protowire.bytes_field(2, rng.randbytes(1024)) + b"\x1a\x06Opaque"
         for value in (secret, b"k8s:enc:aescbc:v1:key1:" + rng.randbytes(1024), bytes(2048)):
             assert values.assess(bytes(start) + value, start, start + len(value), PAGE) == values.SOUND
+
+
+@pytest.mark.parametrize("committed", [False, True])
+def test_a_partly_written_commit_never_parts_the_records_from_the_index(
+    written: Path, tmp_path: Path, committed: bool
+) -> None:
+    """Write each subset of a commit's pages without its meta page, or the meta page and all pages but one."""
+    cases = [Case(written.with_suffix(f".{commit}"), tmp_path) for commit in range(COMMITS)]
+    by_index = {main_of(case.before[b"meta"][b"consistent_index"]): case.before[b"key"] for case in cases}
+    for old, new in pairwise(cases[2:]):
+        intact = bytes(old.raw).ljust(len(new.raw), b"\0")
+        spans = [slice(pgid * PAGE, (pgid + 1) * PAGE) for pgid in range(2, new.meta.hwm)]
+        changed = [span for span in spans if intact[span] != new.raw[span]]
+        for count in [len(changed) - 1] if committed else range(len(changed) + 1):
+            for subset in combinations(changed, count):
+                old.raw = bytearray(intact)
+                for span in (*subset, slice(0, 2 * PAGE * committed)):
+                    old.raw[span] = new.raw[span]
+                result = old.run()
+                if truth := by_index.get(result.consistent_index):
+                    assert max(old.after[b"key"]) <= max(truth)
+                    assert not result.exact or old.after[b"key"] == truth
+                assert not result.lossless or old.after[b"key"] == (new if committed else old).before[b"key"]

@@ -13,7 +13,7 @@ from requorum.salvage.keytree import KeyTree
 from requorum.salvage.model import END, START, Gap, main_of, revision_key
 from requorum.salvage.orphans import Orphans
 
-_MAX_EARLIER_TREES = 3
+_MAX_OTHER_TREES = 4
 _MAX_UNSPLIT = 4
 """bbolt splits a leaf that has more records than this and does not fit in one page (node.go, splitTwo)."""
 
@@ -29,15 +29,16 @@ class Adoption:
         self._uncompacted = revision_key(self.root.compact + 1) if self.root.compact else START
 
     def run(self) -> None:
-        """Take what earlier trees hold, and then what orphaned pages hold."""
+        """Take what other transactions' trees hold, and then what orphaned pages hold."""
         root, older = self.root, self.basis.older
         limit = self._committed_limit()
-        earlier = [other for other in self.scan.roots if other.index <= root.index and other != older]
-        earlier.sort(key=lambda other: -other.index)
-        for other in [*([older] if older else []), *earlier][:_MAX_EARLIER_TREES]:
-            if other.finished == root.compact and other.buckets["key"] != root.buckets.get("key") and self.tree.gaps:
-                span = Gap(self.tree.gaps[0].low, self.tree.gaps[-1].high)
-                self._take_tree(KeyTree(self.file, other).walk(span), limit, named=other is older)
+        others = sorted((other for other in self.scan.roots if other != older), key=lambda other: -other.index)
+        for other in [*([older] if older else []), *others][:_MAX_OTHER_TREES]:
+            same_compaction = other.finished == other.compact == root.compact
+            if same_compaction and other.buckets["key"] != root.buckets.get("key") and self.tree.gaps:
+                # The leaf after each gap shows that the gap ends without a break.
+                spans = [Gap(gap.low, gap.high + b"u") for gap in self.tree.gaps]
+                self._take_tree(KeyTree(self.file, other).walk(spans), limit, named=other is older)
         if self.tree.gaps:
             self._take_orphans(limit)
 
@@ -54,10 +55,11 @@ class Adoption:
         if older and older.last is not None:
             floors.append(max(main_of(older.last), older.compact, 1))
             unfinished |= newest > floors[-1] + root.index - older.index
-            unfinished |= newest > floors[-1] and not tree.lost_depths
+        if self.basis.tail_disputed:
+            return tree.gaps[-1].low
         if not unfinished:
             return END
-        if tree.pieces.last and (tree.leaf_depth in tree.lost_depths or not tree.lost_depths):
+        if tree.pieces.last and tree.leaf_depth in tree.lost_depths:
             floors.append(tree.gaps[-1].first)
         if not floors:
             self.index_known = False
@@ -65,7 +67,7 @@ class Adoption:
         return revision_key(max(*floors, root.compact, tree.gaps[-1].first) + 1)
 
     def _take_tree(self, other: KeyTree, limit: bytes, *, named: bool) -> None:
-        """Take records from an earlier tree in which the same compaction had finished."""
+        """Take records from another tree in which the same compaction had finished."""
         first = next(other.pieces.between(), None)
         if first is None or other.root.last is None:
             return
@@ -87,7 +89,7 @@ class Adoption:
         self.tree.gaps = left
 
     def _has_orphans_below(self, key: bytes) -> bool:
-        if key <= revision_key(2):
+        if key <= max(revision_key(2), self.tree.gaps[0].low):
             return False
         return bool(self.scan.blank - self.tree.damage.keys()) or any(
             run[0].key < key for _, run, _ in self.scan.runs()

@@ -19,6 +19,8 @@ class Basis:
     rolled_back: bool = False
     loose: bool = False
     """Whether the root is of unknown age, so that it says nothing about the newest records."""
+    tail_disputed: bool = False
+    """Whether other pages continue the tree's last leaf. Either that leaf is stale or they were never committed."""
     remnant: Root | None = None
     """The damaged root of the last transaction, whose intact buckets are current."""
 
@@ -39,10 +41,10 @@ def choose(file: pages.PageFile, damage: dict[int, str]) -> Basis:
         if older.buckets["key"] == current.buckets["key"] and not buckets.read(file, current, "members").items:
             return Basis(current)  # a restore lowers the index
         # Either an unfinished commit reused the older root's page, or the write of the current root was lost.
-        if older.last is not None and (current.last is None or older.last < current.last):
-            damage[current.pgid] = "the root page is older than the one before it"
-            return Basis(older, rolled_back=True)
-        return Basis(current, rolled_back=older.last is not None and older.last > (current.last or START))
+        if older.last is not None and current.last is not None and older.last < current.last:
+            damage[current.pgid] = "the two root pages disagree about which is newer"
+            return Basis(current, rolled_back=True, loose=True)
+        return Basis(current, rolled_back=True)
     if older:
         return Basis(older, rolled_back=True)
     return _search(file, current, is_last=paired or (file.is_snapshot and bool(roots)))

@@ -7,7 +7,7 @@ from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.salvage import leaves, pages, values
-from requorum.salvage.model import START, main_of
+from requorum.salvage.model import END, START, Gap, main_of
 
 NAMES = tuple(sorted(name.decode() for name in dbfile.BUCKETS - {b"key"}))
 _COUNTER, _REVISION, _VERSION = rb"\0.{7}", rb"[\0-\x7f].{7}_\0{8}", rb"3\.\d+\.\d+"
@@ -106,7 +106,9 @@ def _last_key(file: pages.PageFile, bucket: bbolt.Bucket) -> bytes | None:
             return START
         items = leaves.read(file, bucket.inline.data, None)
     else:
-        *_, slot = file.slots(bucket.root, set(), b"\xff")
+        slot = next(file.slots(bucket.root, set(), [Gap(b"\xfe", END)]), None)
+        if slot is None or slot.high:
+            return None
         items = leaves.read(file, slot.raw, slot.pgid) if pages.kind_of(slot.raw, slot.pgid) else []
         if items and slot.first not in (None, items[0].key):
             return None

@@ -1,6 +1,6 @@
 """Walk one transaction's ``key`` bucket, and find the ranges that its damaged pages held."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 from requorum.salvage import leaves, pages, pieces, ranges, values
 from requorum.salvage.buckets import Root
@@ -32,7 +32,7 @@ class KeyTree:
         self._low: bytes | None = None
         self._hole: list[Item] | None = []
 
-    def walk(self, within: Gap | None = None, advance: Callable[[int], None] | None = None) -> "KeyTree":
+    def walk(self, within: Sequence[Gap] = (), advance: Callable[[int], None] | None = None) -> "KeyTree":
         """Read the leaves that overlap ``within``, or all of them."""
         bucket = self.root.buckets.get("key")
         branches: set[int] = set()
@@ -45,7 +45,7 @@ class KeyTree:
             elif pages.elements(slot.raw) != []:
                 self._lose(slot)
         else:
-            for slot in self.file.slots(bucket.root, branches, *((within.low, within.high) if within else ())):
+            for slot in self.file.slots(bucket.root, branches, within):
                 self._visit(slot)
                 if advance:
                     advance(len(slot.raw))

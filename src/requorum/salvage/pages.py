@@ -4,14 +4,15 @@ import contextlib
 import hashlib
 import os
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from requorum.etcdfiles import faults
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import BRANCH, ELEMENT_SIZE, FREELIST, HEADER, HEADER_SIZE, LEAF
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.salvage.model import NothingToSalvage
+from requorum.salvage import ranges
+from requorum.salvage.model import END, START, Gap, NothingToSalvage
 
 PAGE_SIZES = tuple(1024 << shift for shift in range(7))
 MAX_NODE_BYTES = 64 << 20
@@ -48,6 +49,7 @@ class PageFile:
         self.truncated = bool(self.metas) and self.metas[0].size > self.size
         self.is_snapshot = self.size % self.page_size == dbfile.TRAILER and not self.truncated
         self.pages -= self.is_snapshot
+        self._readahead = self.page_size
 
     def read(self, offset: int, size: int) -> bytes:
         """Read up to ``size`` bytes. Unreadable blocks are filled with 0xFF and added to ``bad_blocks``."""
@@ -58,21 +60,20 @@ class PageFile:
     def node(self, pgid: int) -> bytes:
         """Read a page, with its overflow pages if its header is valid."""
         size = self.page_size
-        raw = self.read(pgid * size, size) if pgid >= 2 else b""
+        raw = self.read(pgid * size, self._readahead) if pgid >= 2 else b""
         if len(raw) < size:
             return raw
         stored, flags, count, overflow = HEADER.unpack_from(raw)
-        if stored != pgid or not overflow:
-            return raw
-        if flags == LEAF and 0 < count * ELEMENT_SIZE < size:
-            _, position, key, value = bbolt.LEAF_ELEMENT.unpack_from(raw, count * ELEMENT_SIZE)
-            needed = (count * ELEMENT_SIZE + position + key + value) // size
-            if overflow in (needed, needed - 1):
-                return raw + self.read((pgid + 1) * size, overflow * size)
-        return raw + self.read((pgid + 1) * size, min(overflow * size, MAX_NODE_BYTES))
+        wanted = (overflow + 1) * size if stored == pgid else size
+        if wanted > MAX_NODE_BYTES:
+            found = elements(raw[:size]) if flags == LEAF and count else None
+            if not found or not 0 <= wanted - found[-1][2] <= size:
+                wanted = MAX_NODE_BYTES
+        self._readahead = min(wanted, bbolt.MAX_READAHEAD_PAGES * size)  # the next node probably has the same size
+        return raw[:wanted] if wanted <= len(raw) else raw + self.read(pgid * size + len(raw), wanted - len(raw))
 
-    def slots(self, root: int, branches: set[int], low: bytes = b"", high: bytes | None = None) -> Iterator[Slot]:
-        """Yield the leaves under ``root`` that overlap [low, high), and what stands in place of a damaged branch.
+    def slots(self, root: int, branches: set[int], within: Sequence[Gap] = ()) -> Iterator[Slot]:
+        """Yield the leaves under ``root`` (those that overlap ``within``, if given), and any damaged branches.
 
         The valid branches are added to ``branches``. bbolt keeps a branch's key equal to its child's first key
         (node.go, spill), which exposes most stale and misdirected pages.
@@ -80,7 +81,7 @@ class PageFile:
         todo: list[tuple[int, bytes | None, bytes | None, int]] = [(root, None, None, 0)]
         while todo:
             pgid, first, limit, depth = todo.pop()
-            if (limit is not None and limit <= low) or (high is not None and first is not None and first >= high):
+            if within and not ranges.overlapping(within, first or START, limit or END):
                 continue
             raw = self.node(pgid)
             keys, children = branch(raw, pgid)

@@ -101,13 +101,15 @@ class DbRemains:
         tree, root, older = self.tree, self.basis.root, self.basis.older
         last = tree.pieces.last
         later = any(other.index > root.index for other in scan.roots)
-        short = self._has_newer(scan) and not later and not self.basis.rolled_back
-        if older and older.last is not None and main_of(older.last) > root.compact:
-            entries = root.index - older.index
-            short = older.last > last or (short and not 0 < entries == main_of(last) - main_of(older.last))
-        short = short and not (tree.gaps and tree.gaps[-1].high == END)
+        tail_lost = bool(tree.gaps) and tree.gaps[-1].high == END
+        short = self._has_newer(scan) and not (later or tail_lost or self.basis.rolled_back)
+        if older and older.last and 0 < root.index - older.index == main_of(last) - main_of(older.last):
+            short = False  # each entry of the last transaction has its revision
+        if short or later:  # an unfinished commit reuses the pages of the older tree
+            self.basis = replace(self.basis, older=None, tail_disputed=short)
         top = root.buckets["key"].root if "key" in root.buckets else 0
         if top and (tree.starts_late or (tree.leaf_depth == 0 and (short or self.basis.loose))):
+            self.basis = replace(self.basis, older=None if later else older, tail_disputed=False)
             self.tree = KeyTree(self.file, root)
             self.tree.gaps, self.tree.damage = [Gap(START, END)], {top: "the page may be stale"}
             self.tree.lost_depths = {0}

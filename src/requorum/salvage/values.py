@@ -25,8 +25,7 @@ def assess(raw: bytes, start: int, end: int, page_size: int) -> int:
         if offset + 16 <= end and _PAGE_HEADER.match(raw, offset) and _is_header(raw, offset):
             return DAMAGED
     sample = raw[start:end:_STEP]
-    # The first tests skip plain text and encrypted values cheaply.
-    if _high_bytes(sample) > 5 and _has_text(raw, start, end) and _has_noise(raw, start, end):
+    if not sample.isascii() and _may_mix_text_and_noise(raw, start, sample) and _has_noise(raw, start, end):
         return DAMAGED
     return _assess_blanks(raw, start, end) if _ZEROS in sample or _ONES in sample else SOUND
 
@@ -58,8 +57,10 @@ def _is_noise(data: bytes) -> bool:
     return _high_bytes(data) * 5 > len(data)
 
 
-def _has_text(raw: bytes, start: int, end: int) -> bool:
-    return not (_is_noise(raw[start : start + 3 * _EDGE]) and _is_noise(raw[end - 2 * _EDGE : end]))
+def _may_mix_text_and_noise(raw: bytes, start: int, sample: bytes) -> bool:
+    """Rule out plain text and encrypted values cheaply."""
+    high = len(sample.translate(None, _ASCII))
+    return high > 5 and (high * 4 < len(sample) or len(raw[start : start + 128].translate(None, _ASCII)) < 20)
 
 
 def _has_noise(raw: bytes, start: int, end: int) -> bool:
