@@ -18,7 +18,6 @@ from requorum.salvage.model import (
     Gap,
     NothingToSalvage,
     PageDamage,
-    Remains,
     SalvageResult,
     main_of,
 )
@@ -57,7 +56,7 @@ def _open(db: Path) -> Iterator[pages.PageFile]:
 
 
 @contextmanager
-def examine(db: Path) -> Iterator[Remains]:
+def examine(db: Path) -> Iterator[DbRemains]:
     """Open ``db`` and find what survives in it, without writing anything. Raises NothingToSalvage or OSError."""
     with _open(db) as file:
         yield DbRemains(file, None, keep_newest=False)
@@ -70,12 +69,13 @@ def salvage(
     fillers: Sequence[Filler] = (),
     progress: Callable[[int], None] | None = None,
     keep_newest: bool = False,
+    repair: Callable[[DbRemains, Callable[[Filler], None]], None] | None = None,
 ) -> SalvageResult:
     """Write what survives of ``db`` to ``target``, as a snapshot with mode 0600 and a SHA-256 trailer.
 
     ``progress`` receives byte counts that add up to the size of ``db``. If the last transaction's root is lost, the
     result is the transaction before it, on which a WAL can be replayed. ``keep_newest`` keeps the later records
-    instead, and gives up the consistent index.
+    instead, and gives up the consistent index. ``repair`` is called last, with a function that applies a further filler.
 
     Raises NothingToSalvage. Raises OSError if ``target`` cannot be written, or if ``db`` changes or has too many bad
     sectors. ``target`` is unchanged then.
@@ -91,6 +91,14 @@ def salvage(
             for number in [number for number, filler in enumerate(fillers) if filler.accepts(remains)]:
                 _fill(remains, fillers[number], len(pieces.ORIGINS) + number, spool)
         names = [*(origin.value for origin in pieces.ORIGINS), *(filler.name for filler in fillers)]
+
+        def take(filler: Filler) -> None:
+            if filler.name not in names[len(pieces.ORIGINS) :]:
+                names.append(filler.name)
+            _fill(remains, filler, names.index(filler.name, len(pieces.ORIGINS)), spool)
+
+        if repair:
+            repair(remains, take)
         fd, partial = tempfile.mkstemp(dir=target.parent, prefix=f".{target.name}.", suffix=".part")
         try:
             with open(fd, "wb") as output:

@@ -7,7 +7,7 @@ so the result is definite only if every release agrees.
 
 import contextlib
 from dataclasses import dataclass
-from typing import Callable, Dict, Iterable, Iterator, Optional, Tuple, Union
+from typing import Callable, Dict, Iterable, Iterator, Mapping, Optional, Tuple, Union
 
 from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.bolt import bbolt
@@ -107,17 +107,21 @@ def read_policy(facts: DbFacts) -> Optional[Policy]:
     Return None if they are unreadable, or if the db has changed since ``facts`` was read.
     """
     with contextlib.suppress(EtcdFileError, bbolt.BadPage, protowire.WireError), bbolt.Bolt(facts.path) as bolt:
-        settings, users, roles = (_records(bolt, name) for name in (b"auth", b"authUsers", b"authRoles"))
-        granted = {name: tuple(map(_permission, _repeated(role, 2))) for name, role in roles.items()}
-        granted[b"root"] = (_ROOT,)
-        by_user = {
-            name: tuple(permission for role in _repeated(user, 3) for permission in granted.get(role, ()))
-            for name, user in users.items()
-        }
-        revision = int.from_bytes(settings.get(b"authRevision", b""), "big")
-        if revision and bolt.meta.txid == facts.txid:
-            return Policy(revision, by_user)
+        policy = policy_of(*(_records(bolt, name) for name in (b"auth", b"authUsers", b"authRoles")))
+        if policy.revision and bolt.meta.txid == facts.txid:
+            return policy
     return None
+
+
+def policy_of(settings: Mapping[bytes, bytes], users: Mapping[bytes, bytes], roles: Mapping[bytes, bytes]) -> Policy:
+    """Return the policy in the three authentication buckets. Raises WireError if an item is malformed."""
+    granted = {name: tuple(map(_permission, _repeated(role, 2))) for name, role in roles.items()}
+    granted[b"root"] = (_ROOT,)
+    by_user = {
+        name: tuple(permission for role in _repeated(user, 3) for permission in granted.get(role, ()))
+        for name, user in users.items()
+    }
+    return Policy(int.from_bytes(settings.get(b"authRevision", b""), "big"), by_user)
 
 
 def _records(bolt: bbolt.Bolt, name: bytes) -> Dict[bytes, bytes]:
