@@ -1,10 +1,31 @@
 """Salvage one db with the help of other dbs, backups and WALs."""
 
-from collections.abc import Callable, Sequence
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.salvage import engine
-from requorum.salvage.model import SalvageResult
+from requorum.salvage import engine, fill_log
+from requorum.salvage.fill import Filling, Findings, is_same_state, is_sealed
+from requorum.salvage.fill_compare import compare, is_open_ended
+from requorum.salvage.fill_log import RaftLog
+from requorum.salvage.model import Filler, NothingToSalvage, SalvageResult
+from requorum.salvage.remains import DbRemains
+
+
+@dataclass(frozen=True, kw_only=True)
+class Combined:
+    """A salvaged snapshot, and the part that each input played."""
+
+    result: SalvageResult
+    base: Path
+    findings: Findings
+    revisions: Mapping[Path, int]
+    """The newest surviving revision of each other db."""
+    unreadable: Mapping[Path, str]
+    wal_dirs: tuple[Path, ...]
+    """The WALs of the snapshot's timeline."""
+    wal_end_lost: bool
 
 
 def salvage_inputs(
@@ -15,5 +36,91 @@ def salvage_inputs(
     primary: Path | None = None,
     progress: Callable[[int], None] | None = None,
 ) -> SalvageResult:
-    """Write what survives of ``primary``, or of the first db, to ``target``. Raises NothingToSalvage or OSError."""
-    return engine.salvage(primary or dbs[0], target, progress=progress)
+    """Write what survives of ``primary``, or of the best db, to ``target``, with its gaps filled from the other inputs.
+
+    The entries after the db's consistent index are not applied. Raises NothingToSalvage or OSError.
+    """
+    return combine(dbs, wal_dirs, target, primary=primary, progress=progress).result
+
+
+def combine(
+    dbs: Sequence[Path],
+    wal_dirs: Sequence[Path],
+    target: Path,
+    *,
+    primary: Path | None = None,
+    progress: Callable[[int], None] | None = None,
+    with_tail: bool = False,
+) -> Combined:
+    """Salvage like :func:`salvage_inputs`. ``with_tail`` also applies the later entries whose outcome is certain."""
+    wals = fill_log.read_wals(wal_dirs)
+    unreadable = {wal_dir: "no WAL file can be read" for wal_dir in wal_dirs if wal_dir not in wals}
+    base = primary or (dbs[0] if len(dbs) == 1 else None)
+    findings, log, proven = Findings(), RaftLog(), True
+    with contextlib.ExitStack() as stack:
+        others: dict[Path, DbRemains] = {}
+        for path in dict.fromkeys(path for path in dbs if path != base):
+            try:
+                others[path] = stack.enter_context(engine.examine(path))
+            except (NothingToSalvage, OSError) as err:
+                unreadable[path] = str(err)
+        if base is None:
+            if not others:
+                raise NothingToSalvage("; ".join(dict.fromkeys(unreadable[path] for path in dbs)) or "there is no db")
+            lead = min(others, key=lambda path: _rank(others[path]))
+            log = fill_log.log_of(others[lead], lead, wals)
+            base, proven = _choose_base(lead, others, log)
+            del others[base]
+
+        def repair(db: DbRemains, take: Callable[[Filler], None]) -> None:
+            nonlocal log
+            log = log if log.dirs else fill_log.log_of(db, base, wals)
+            donors = {str(path): donor for path, donor in others.items()}
+            Filling(db, take, log, findings).run(donors, with_tail=with_tail)
+
+        result = engine.salvage(base, target, progress=progress, repair=repair, keep_newest=with_tail and not wals)
+    caught_up = 0 < log.last == result.consistent_index and result.revision >= result.newest_revision_seen
+    return Combined(
+        result=replace(result, rolled_back=not proven or (result.rolled_back and (log.end_lost or not caught_up))),
+        base=base,
+        findings=findings,
+        revisions={path: db.revision for path, db in others.items()},
+        unreadable=unreadable,
+        wal_dirs=tuple(log.dirs),
+        wal_end_lost=log.end_lost or 0 < log.last < result.consistent_index,
+    )
+
+
+def _rank(db: DbRemains) -> tuple[bool, bool]:
+    """Return a sort key that puts a member's db before a snapshot, and a damaged snapshot before an intact one."""
+    return db.file.is_snapshot, is_sealed(db)
+
+
+def _is_whole(db: DbRemains) -> bool:
+    return not (db.gaps or db.checksum_mismatch) and all(state.exact for state in db.states.values())
+
+
+def _choose_base(lead: Path, dbs: Mapping[Path, DbRemains], log: RaftLog) -> tuple[Path, bool]:
+    """Return the best db that continues ``lead``, and whether it provably also has the writes that ``lead`` lost."""
+    first = dbs[lead]
+
+    def merit(path: Path) -> tuple[int, ...]:
+        db = dbs[path]
+        return db.revision, db.consistent_index, _is_whole(db), is_sealed(db), path == lead
+
+    for path in sorted(dbs, key=merit, reverse=True):
+        db = dbs[path]
+        if path == lead:
+            break
+        mendable = db.consistent_index and not is_open_ended(db) and db.compact_revision == first.compact_revision
+        if db.consistent_index < first.consistent_index or not (_is_whole(db) or mendable):
+            continue
+        agreement = compare(first, db)
+        if agreement.forked:
+            continue
+        if log.wrote(db) or (agreement.revision and is_same_state(first, db)):
+            return path, bool(log.dirs) or not first.basis.rolled_back
+        members = first.buckets["members"].keys()
+        if agreement.contained and not log.dirs and (not members or members & db.buckets["members"].keys()):
+            return path, not is_open_ended(first) and not first.basis.rolled_back
+    return lead, True

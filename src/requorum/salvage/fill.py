@@ -1,0 +1,241 @@
+"""Fill a damaged db's gaps and buckets from other dbs and from WAL entries, and correct its altered values."""
+
+from bisect import bisect_left
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from requorum.etcdfiles.replay import requests, simulate
+from requorum.etcdfiles.replay.provenance import deletes_of, puts_of
+from requorum.salvage import fill_buckets, fill_values, keytree, ranges
+from requorum.salvage.fill_compare import Agreement, compare, is_open_ended, name_of
+from requorum.salvage.fill_log import Anchor, RaftLog, request_of
+from requorum.salvage.fill_records import RecordFiller
+from requorum.salvage.fill_replay import Replayed, replay
+from requorum.salvage.model import END, BucketState, Filler, Gap, Record, Remains, main_of, revision_key
+from requorum.salvage.remains import DbRemains
+
+WAL, WAL_TAIL = "wal", "wal-tail"
+
+
+@dataclass
+class Findings:
+    """What the filling did, and what it could not do. Keys are etcd keys."""
+
+    corrected: set[bytes] = field(default_factory=set)
+    shared: dict[str, int] = field(default_factory=dict)
+    """The revision up to which each other db provably has the same history."""
+    foreign: set[str] = field(default_factory=set)
+    """The other dbs that have writes from another timeline, or that are damaged and share no record."""
+    withheld: dict[bytes, str] = field(default_factory=dict)
+    """The keys that the db may have lost or deleted, each with an input that has an old version."""
+    omitted_entries: range = range(0)
+    """The entries after the db that were not applied."""
+    omitted_writes: int = 0
+    """An upper bound on the revisions that those entries add."""
+    omitted_keys: set[bytes] = field(default_factory=set)
+
+
+def is_sealed(db: DbRemains) -> bool:
+    """Return whether a db is a snapshot whose checksum is correct."""
+    return db.file.is_snapshot and not (db.damage or db.gaps or db.checksum_mismatch)
+
+
+def is_same_state(db: Remains, other: Remains) -> bool:
+    """Return whether two dbs with a common history are at the same entry of the same cluster."""
+    same_members = db.buckets["members"].keys() == other.buckets["members"].keys() or not db.states["members"].exact
+    same_revision = db.revision == other.revision or is_open_ended(min(db, other, key=lambda one: one.revision))
+    return (
+        same_members and same_revision and 0 < db.consistent_index == other.consistent_index and db.term == other.term
+    )
+
+
+class Filling:
+    """The repair of one db. ``take`` applies a filler to it."""
+
+    def __init__(self, db: DbRemains, take: Callable[[Filler], None], log: RaftLog, findings: Findings) -> None:
+        self.db, self.log, self.findings, self._take = db, log, findings, take
+        self._withheld: dict[bytes, tuple[bytes, str]] = {}
+        self._bases: list[Remains] = [Replayed()] if log.starts_empty else []
+        """The dbs whose consistent index refers to the same raft log as this db's."""
+
+    def run(self, donors: Mapping[str, DbRemains], *, with_tail: bool) -> None:
+        """Use every donor and the log. ``with_tail`` also applies the entries after the db."""
+        db = self.db
+        if not is_sealed(db):
+            self._check_values()
+        # A checksummed donor comes last, so that it also checks what the others supplied.
+        for name, donor in sorted(donors.items(), key=lambda item: is_sealed(item[1])):
+            self._use_donor(name, donor)
+        self._fill_buckets()
+        if not is_sealed(db):
+            if donors:
+                self._check_values()
+            for base in self._bases:
+                if not base.gaps and (db.gaps or isinstance(base, Replayed)):
+                    self._use_replay(base, Anchor(base.revision, base.consistent_index))
+            self._replay_gaps()
+        self._fill_buckets()
+        if with_tail:
+            self._apply_tail()
+        self._add_leases([donor for name, donor in donors.items() if self.findings.shared[name]])
+        self._name_withheld()
+
+    def _fill(self, name: str, donor: Remains, proven: int, *, final: bool = False) -> None:
+        db = self.db
+        if db.gaps and proven:
+            filler = RecordFiller(name, db, donor, proven, final=final)
+            self._take(filler)
+            self._withheld |= {key: (withheld, name) for key, withheld in filler.withheld.items()}
+            db.revision = max(db.revision, main_of(db.tree.pieces.last))
+
+    def _correct(self, name: str, originals: Sequence[Record]) -> None:
+        """Replace records that the db has."""
+        db, held, gaps = self.db, self.db.tree.pieces, self.db.gaps
+        for record in originals:
+            place = Gap(record.key[:17], ranges.after(record.key))
+            db.tree.odd.discard(record.key)
+            if record in db.records(place.low, place.high):
+                continue
+            for leaf in list(held.between(place.low, place.high)):
+                held.remove(leaf.first, ranges.after(leaf.first))
+                for piece in keytree.split(db.file, leaf):
+                    held.add(piece)
+            db.gaps = [place]
+            self._take(RecordFiller(name, Replayed(), Replayed(written=[record]), main_of(record.key)))
+            self.findings.corrected.add(name_of(record))
+        db.gaps = gaps
+
+    def _check_values(self) -> None:
+        checked = dict(fill_values.check(self.db, self.log, self.db.tree.odd))
+        self.db.tree.odd |= checked.keys()
+        self._correct(WAL, [record for record in checked.values() if record])
+
+    def _settle(self, name: str, donor: Remains, agreement: Agreement, proven: int, *, trusted: bool) -> None:
+        """Take the donor's version of disputed records if a checksum covers it, or else mark them as unverified."""
+        db = self.db
+        if is_sealed(db):
+            return
+        db.tree.odd |= {record.key for record in agreement.disputed}
+        if trusted:
+            keys = sorted(key for key in db.tree.odd if main_of(key) <= proven)
+            held = [key for key in keys if any(db.records(key, ranges.after(key)))]
+            self._correct(name, [record for key in held for record in donor.records(key, ranges.after(key))])
+
+    def _use_donor(self, name: str, donor: DbRemains) -> None:
+        db, agreement = self.db, compare(self.db, donor)
+        proven, final = agreement.revision, False
+        twin = bool(proven) and is_same_state(db, donor)
+        if not agreement.forked and donor.consistent_index and (twin or self.log.wrote(donor)):
+            self._bases.append(donor)
+            later = donor.consistent_index > db.consistent_index > 0
+            proven = min(db.revision, donor.revision) if later else donor.revision
+            final = donor.consistent_index == db.consistent_index
+        self.findings.shared[name] = proven
+        if agreement.forked or (donor.gaps and not proven):
+            self.findings.foreign.add(name)
+        self._settle(name, donor, agreement, proven, trusted=is_sealed(donor))
+        doubtful = {key for key in donor.tree.odd if ranges.contains(db.gaps, key)}
+        if donor.checksum_mismatch:
+            doubtful = {record.key for gap in db.gaps for record in donor.records(gap.low, gap.high)}
+        self._fill(name, donor, proven, final=final)
+        db.tree.odd |= doubtful
+        # Each change to a user or role raises authRevision.
+        same_cluster = db.buckets["members"].keys() == donor.buckets["members"].keys()
+        same_auth = db.states["auth"].exact and db.buckets["auth"] == donor.buckets["auth"]
+        if proven and not agreement.forked and same_cluster and same_auth and not donor.checksum_mismatch:
+            for bucket in ("authRoles", "authUsers"):
+                if donor.states[bucket].exact and not db.states[bucket].exact:
+                    self._set_bucket(bucket, donor.buckets[bucket], BucketState.FILLED)
+
+    def _use_replay(self, base: Remains, start: Anchor) -> None:
+        db, last = self.db, self.db.consistent_index or self.log.last
+        if start.entry > last:
+            return
+        replayed = replay(base, start, last, self.log, db)
+        agreement = compare(db, replayed, start.revision)
+        proven, final = agreement.revision, False
+        if not agreement.forked and (is_open_ended(db) or replayed.certain.revision <= db.revision):
+            proven = max(proven, replayed.certain.revision)
+            final = replayed.certain.entry == last and proven >= db.revision
+        self._settle(WAL, replayed, agreement, proven, trusted=isinstance(base, Replayed))
+        if base is db:
+            replayed.base, replayed.gaps = None, [Gap(b"", revision_key(start.revision + 1))]
+        self._fill(WAL, replayed, proven, final=final)
+        if final and not db.consistent_index:
+            self._set_index(last)
+            stale = {name: BucketState.STALE for name, state in db.states.items() if state.exact and name != "meta"}
+            db.states = {**db.states, **stale, **({} if db.gaps else {"meta": BucketState.FILLED})}
+
+    def _replay_gaps(self) -> None:
+        """Replay from the db's own state before each uncompacted gap, for as long as that closes the gap."""
+        db, tried = self.db, None
+        while (gap := next((gap for gap in db.gaps if gap.first > db.compact_revision), None)) and gap != tried:
+            tried = gap
+            before = [anchor for anchor in self.log.anchors(db) if db.compact_revision <= anchor.revision <= gap.first]
+            before = [anchor for anchor in before if revision_key(anchor.revision + 1) <= gap.low]
+            if before:
+                self._use_replay(db, before[-1])
+
+    def _set_bucket(self, name: str, items: Mapping[bytes, bytes], state: BucketState | None = None) -> None:
+        self.db.buckets = {**self.db.buckets, name: items}
+        self.db.states = {**self.db.states, name: state or self.db.states[name]}
+
+    def _set_index(self, index: int) -> None:
+        db = self.db
+        meta = {**db.buckets["meta"], b"consistent_index": index.to_bytes(8, "big")}
+        db.consistent_index = index
+        if b"term" in meta and index in self.log.entries:
+            db.term = self.log.entries[index].term
+            meta[b"term"] = db.term.to_bytes(8, "big")
+        self._set_bucket("meta", meta)
+
+    def _fill_buckets(self) -> None:
+        db = self.db
+        for base in reversed(self._bases) if db.consistent_index else ():
+            for name in [name for name, state in db.states.items() if not state.exact and name != "meta"]:
+                if (items := fill_buckets.at(base, name, db.consistent_index, self.log)) is not None:
+                    self._set_bucket(name, items, BucketState.FILLED)
+
+    def _add_leases(self, donors: Sequence[Remains]) -> None:
+        """Add every lease that may exist to an incomplete bucket. One that had ended has no keys, and only expires."""
+        db = self.db
+        if not db.states["lease"].exact:
+            known = {key: value for donor in donors for key, value in donor.buckets["lease"].items()}
+            events = [event for at, event in self.log.events.items() if at <= (db.consistent_index or self.log.last)]
+            leases = {**fill_buckets.with_lease_events(known, events), **db.buckets["lease"]}
+            if leases != db.buckets["lease"]:
+                self._set_bucket("lease", leases, BucketState.STALE)
+
+    def _apply_tail(self) -> None:
+        db, log, after = self.db, self.log, self.db.consistent_index
+        if not after or is_open_ended(db):
+            after = max((anchor.entry for anchor in log.anchors(db)), default=after or min(log.entries, default=1) - 1)
+        elif after < log.last:
+            replayed = replay(db, Anchor(db.revision, after), log.last, log, db)
+            revision, last = replayed.certain
+            gaps, db.gaps = db.gaps, [Gap(revision_key(db.revision + 1), END)]
+            self._fill(WAL_TAIL, Replayed(written=replayed.written), revision)
+            db.gaps = gaps
+            events = [event for index, event in log.events.items() if after < index <= last]
+            self._set_bucket("lease", fill_buckets.with_lease_events(db.buckets["lease"], events))
+            self._set_index(after := last)
+        readable = [entry for index, entry in log.entries.items() if index > after]
+        self.findings.omitted_entries = omitted = range(after + 1, log.last + 1)
+        self.findings.omitted_writes = len(omitted) - len(readable) + len(simulate.possible_writes(readable))
+        for request in map(request_of, readable):
+            self.findings.omitted_keys |= {put.key for put, _ in puts_of(request)}
+            self.findings.omitted_keys |= {op.key for op in deletes_of(request) if isinstance(op, requests.DeleteRange)}
+
+    def _name_withheld(self) -> None:
+        """Name the keys that an input shows in a remaining gap, and of which the db has no record."""
+        db, log = self.db, self.log
+        names = dict(named for key, named in self._withheld.items() if ranges.contains(db.gaps, key))
+        anchors = log.anchors(db) if db.gaps else []
+        for gap in db.gaps:
+            low, high = (bisect_left(anchors, (main,)) for main in (gap.first, (gap.last or db.revision) + 1))
+            if low and high < len(anchors):
+                for entry in log.between(anchors[low - 1].entry, anchors[high].entry):
+                    names |= {put.key: WAL for put, _ in puts_of(request_of(entry))}
+        for record in db.records() if names else ():
+            names.pop(name_of(record), None)
+        self.findings.withheld = names

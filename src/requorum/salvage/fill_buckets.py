@@ -1,0 +1,67 @@
+"""Derive a small bucket at one raft index from a db at another, using the entries between them."""
+
+from collections.abc import Mapping
+
+from requorum.etcdfiles import protowire
+from requorum.etcdfiles.replay import requests, simulate
+from requorum.salvage.fill_log import UNDECODABLE, RaftLog
+from requorum.salvage.model import AUTH_BUCKETS, Remains
+
+
+def at(db: Remains, name: str, index: int, log: RaftLog) -> Mapping[bytes, bytes] | None:
+    """Return bucket ``name`` as it was after entry ``index`` of the db's timeline, or None if that is unknown."""
+    low, high = sorted((db.consistent_index, index))
+    located = db.consistent_index or (db.revision == 1 and not db.gaps)
+    if not located or name not in db.states or not db.states[name].exact or not log.has_all(low, high):
+        return None
+    events = [event for position, event in log.events.items() if low < position <= high]
+    if low == high or not (name == "meta" or any(_changes(event, name) for event in events)):
+        return db.buckets[name]
+    # An alarm rejects grants.
+    if name != "lease" or index < db.consistent_index or at(db, "alarm", index, log) != {}:
+        return None
+    auth = at(db, "auth", index, log)
+    may_deny = auth is None or auth.get(b"authEnabled") == b"\x01"
+    if may_deny and any(isinstance(event, requests.Revoke) for event in events):
+        return None
+    return with_lease_events(db.buckets[name], events)
+
+
+def _changes(event: requests.Request, name: str) -> bool:
+    if event is UNDECODABLE:
+        return True
+    if name == "lease":
+        return isinstance(event, requests.Grant | requests.Revoke)
+    if name == "alarm":
+        return isinstance(event, requests.AlarmChange)
+    return isinstance(event, requests.Other) and (event.kind == "auth" if name in AUTH_BUCKETS else event.membership)
+
+
+def lease_key(lease: int) -> bytes:
+    """Return a lease's key in the ``lease`` bucket."""
+    return lease.to_bytes(8, "big", signed=True)
+
+
+def with_lease_events(leases: Mapping[bytes, bytes], events: list[requests.Request]) -> dict[bytes, bytes]:
+    """Return the ``lease`` bucket after the grants and revocations among ``events``."""
+    items = dict(leases)
+    for event in events:
+        if isinstance(event, requests.Revoke):
+            items.pop(lease_key(event.lease), None)
+        elif isinstance(event, requests.Grant) and event.lease and event.ttl <= simulate.MAX_LEASE_TTL:
+            ttl = max(event.ttl, 2)  # the minimum with etcd's default election timeout
+            value = protowire.int_field(1, event.lease % (1 << 64)) + protowire.int_field(2, ttl)
+            items.setdefault(lease_key(event.lease), value)
+    return items
+
+
+def lease_ids(db: Remains, index: int, log: RaftLog) -> set[int]:
+    """Return the leases that existed after entry ``index``, which is not later than the db."""
+    exists = {int.from_bytes(key, "big", signed=True): True for key in db.buckets["lease"]}
+    if index != db.consistent_index or not db.states["lease"].exact:
+        events = [
+            (at, event) for at, event in log.events.items() if isinstance(event, requests.Grant | requests.Revoke)
+        ]
+        exists |= {event.lease: isinstance(event, requests.Revoke) for at, event in reversed(events) if at > index}
+        exists |= {event.lease: isinstance(event, requests.Grant) for at, event in events if at <= index}
+    return {lease for lease, alive in exists.items() if alive}

@@ -1,0 +1,101 @@
+"""Determine how far two sets of records belong to one timeline.
+
+A restore reuses revisions, and timelines never rejoin. An identical put therefore proves the history before it, unless
+an earlier record contradicts that.
+"""
+
+import heapq
+from dataclasses import dataclass, field
+from itertools import groupby
+
+from requorum.salvage import leaves, ranges
+from requorum.salvage.model import END, Record, Remains, main_of, revision_key
+
+_MIN_DAMAGED_RUN = 256
+_MIN_DISTINCTIVE_BYTES = 32
+_MATCHES_PER_DISPUTE = 3
+
+
+@dataclass
+class Agreement:
+    """The result of comparing a db with another set of records."""
+
+    revision: int = 0
+    """The revision of the last identical put before any fork."""
+    forked: bool = False
+    contained: bool = False
+    """Whether the other set has the db's last put, and there is no fork."""
+    disputed: list[Record] = field(default_factory=list)
+    """The other set's records that differ from the db's as disk damage would make them."""
+
+
+def name_of(record: Record) -> bytes:
+    """Return the etcd key of a record, or nothing for the marker of a revision bump."""
+    fields = leaves.parse(record.value, record.key, 0)
+    return fields[0] if fields else b""
+
+
+def is_put(record: Record) -> bool:
+    """Return whether a record is neither a deletion nor the marker of a revision bump."""
+    return len(record.key) == 17 and bool(record.value)
+
+
+def is_open_ended(db: Remains) -> bool:
+    """Return whether a db's newest records may be lost."""
+    return bool(db.gaps) and db.gaps[-1].high == END
+
+
+def looks_altered(ours: Record, theirs: Record) -> bool:
+    """Return whether two records differ by only a bit, a byte, or overwritten sectors of the value."""
+    if ours.key != theirs.key or len(ours.value) != len(theirs.value):
+        return False
+    difference = int.from_bytes(ours.value, "big") ^ int.from_bytes(theirs.value, "big")
+    if difference.bit_count() == 1:
+        return True
+    fields = leaves.parse(ours.value, ours.key, 0)
+    if not fields or fields != leaves.parse(theirs.value, theirs.key, 0):
+        return False
+    run, size = difference.to_bytes(len(ours.value), "big").strip(b"\0"), fields[5] - fields[4]
+    if len(run) == 1:
+        return size >= _MIN_DISTINCTIVE_BYTES
+    return _MIN_DAMAGED_RUN <= len(run) <= size - _MIN_DISTINCTIVE_BYTES and run.count(0) * 4 < len(run)
+
+
+def compare(db: Remains, other: Remains, after: int = 0) -> Agreement:
+    """Compare the records above revision ``after``."""
+    result, low, matches = Agreement(), revision_key(after + 1), 0
+    merged = heapq.merge(
+        ((record.key[:17], 0, record) for record in db.records(low)),
+        ((record.key[:17], 1, record) for record in other.records(low)),
+    )
+    for key, group in groupby(merged, key=lambda item: item[0]):
+        (_, side, record), *rest = group
+        if not rest:
+            result.forked = _must_hold(db if side else other, key)
+        elif record != (theirs := rest[0][2]):
+            result.disputed.append(theirs)
+            too_many = (len(result.disputed) - 1) * _MATCHES_PER_DISPUTE > matches
+            result.forked = too_many or not looks_altered(record, theirs)
+        elif is_put(record):
+            result.revision, matches = main_of(key), matches + 1
+        if result.forked:
+            # Once a fork is certain, any earlier difference may be its start.
+            fork = main_of(result.disputed[0].key if result.disputed else key)
+            return Agreement(result.revision if result.revision < fork else _last_shared(db, other, fork), forked=True)
+        if not side and is_put(record):
+            result.contained = result.revision == main_of(key)
+    return result
+
+
+def _last_shared(db: Remains, other: Remains, before: int) -> int:
+    high, last, previous = revision_key(before), 0, None
+    for record in heapq.merge(db.records(high=high), other.records(high=high)):
+        if record == previous and is_put(record):
+            last = main_of(record.key)
+        previous = record
+    return last
+
+
+def _must_hold(db: Remains, key: bytes) -> bool:
+    uncompacted = db.states["meta"].exact and db.compact_revision < main_of(key) <= db.revision
+    return uncompacted and not ranges.contains(db.gaps, key)

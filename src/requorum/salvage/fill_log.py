@@ -1,0 +1,155 @@
+"""Merge the WALs of a db's timeline into one log, and locate the db's records in it."""
+
+import contextlib
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from requorum.etcdfiles import messages
+from requorum.etcdfiles.faults import EtcdFileError
+from requorum.etcdfiles.messages import Entry, KeyValue
+from requorum.etcdfiles.protowire import WireError
+from requorum.etcdfiles.replay import permissions, requests
+from requorum.etcdfiles.replay.provenance import puts_of
+from requorum.etcdfiles.wal import scan, waldir
+from requorum.salvage.fill_compare import is_open_ended, is_put
+from requorum.salvage.model import Remains, revision_key
+
+UNDECODABLE = requests.Other("undecodable", True)
+_NEWEST_PUTS = 3
+"""How many of a db's newest puts are looked up in a log. More than one, because a value may be altered."""
+
+
+class Anchor(NamedTuple):
+    """A revision, and the index of the entry that wrote it."""
+
+    revision: int
+    entry: int
+
+
+def fingerprint(write: requests.Put | KeyValue) -> int:
+    """Return a hash that is equal for a put and its record."""
+    return hash((write.key, write.value, write.lease))
+
+
+def request_of(entry: Entry) -> requests.Request:
+    """Return an entry's request, or UNDECODABLE."""
+    try:
+        return requests.request_of(entry)
+    except WireError:
+        return UNDECODABLE
+
+
+class RaftLog:
+    """The intact entries of one or more WALs of one timeline."""
+
+    def __init__(self, wals: Sequence[waldir.Log] = ()) -> None:
+        self.dirs = [Path(wal.wal_dir) for wal in wals]
+        self.entries: dict[int, Entry] = {}
+        self.last = 0
+        """The last index that is known to have existed."""
+        ranked = sorted(wals, key=lambda wal: (wal.last, _ends_cleanly(wal)), reverse=True)
+        self.end_lost = bool(ranked) and not _ends_cleanly(ranked[0])
+        self.starts_empty = any(waldir.restored_at(wal) == 0 for wal in wals)
+        for wal in ranked:
+            shared = (index for index, entry in wal.entries.items() if self.entries.get(index) == entry)
+            valid = wal.last[1] if wal is ranked[0] else max(shared, default=0)
+            valid = max(valid, wal.hard_state.commit if wal.hard_state else 0)
+            self.last = max(self.last, valid)
+            for index, entry in wal.entries.items():
+                if index <= valid and index not in wal.unchecked and index not in wal.superseded:
+                    self.entries.setdefault(index, entry)
+        self.puts: dict[int, list[int]] = {}
+        """The indexes of the entries that contain a put, by its fingerprint."""
+        self.events: dict[int, requests.Request] = {}
+        """The requests that may change a bucket other than ``key``, in order."""
+        for index, entry in sorted(self.entries.items()):
+            request = request_of(entry)
+            for mark in {fingerprint(put) for put, _ in puts_of(request)}:
+                self.puts.setdefault(mark, []).append(index)
+            is_query = request == requests.Other("auth", False) and permissions.is_query(entry)
+            if not is_query and not isinstance(request, requests.Put | requests.DeleteRange | requests.Txn):
+                self.events[index] = request
+
+    def between(self, after: int, last: int) -> Iterator[Entry]:
+        """Yield the entries in (``after``, ``last``], up to the first that is missing."""
+        while after < last and (entry := self.entries.get(after := after + 1)):
+            yield entry
+
+    def has_all(self, after: int, last: int) -> bool:
+        """Return whether no entry in (``after``, ``last``] is missing."""
+        return all(index in self.entries for index in range(after + 1, last + 1))
+
+    def puts_in(self, db: Remains) -> Iterator[tuple[bytes, KeyValue]]:
+        """Yield the db's puts that are new enough to be in this log, each with its revision key."""
+        if self.entries:
+            # An entry adds at most one revision.
+            oldest = db.revision - ((db.consistent_index or self.last) - min(self.entries))
+            for record in filter(is_put, db.records(revision_key(max(oldest, 0)))):
+                yield record.key, messages.decode_key_value(record.value)
+
+    def wrote(self, db: Remains) -> bool | None:
+        """Return whether this log wrote the db's newest puts, or None if the two have nothing to compare."""
+        index = db.consistent_index or self.last
+        if db.term and index in self.entries and self.entries[index].term != db.term:
+            return False
+        newest = [(put.mod_revision, fingerprint(put)) for _, put in self.puts_in(db)][-_NEWEST_PUTS:]
+        if any(mark in self.puts and self.puts[mark][0] <= index - db.revision + main for main, mark in newest):
+            return True
+        earlier = sum(indexes[0] <= index for indexes in self.puts.values())
+        comparable = not is_open_ended(db) and index in self.entries and earlier > _NEWEST_PUTS
+        return False if comparable and len(newest) == _NEWEST_PUTS else None
+
+    def anchors(self, db: Remains) -> list[Anchor]:
+        """Return the puts that occur exactly once in both the db and this log, oldest first."""
+        found = [(put.mod_revision, mark) for _, put in self.puts_in(db) if (mark := fingerprint(put)) in self.puts]
+        counts = Counter(mark for _, mark in found)
+        chain = [Anchor(db.revision + 1, (db.consistent_index or self.last) + 1)]
+        for revision, mark in reversed(found):
+            index, *others = self.puts[mark]
+            if counts[mark] == 1 and not others and 0 < chain[-1].revision - revision <= chain[-1].entry - index:
+                chain.append(Anchor(revision, index))
+        return chain[:0:-1]
+
+
+def _ends_cleanly(wal: waldir.Log) -> bool:
+    return wal.end in (scan.CLEAN, scan.TORN) and not wal.brimful and wal.last[1] + 1 not in wal.unreadable
+
+
+def read_wals(wal_dirs: Sequence[Path]) -> dict[Path, waldir.Log]:
+    """Read each WAL that can be read. Entries that several of them have are kept in memory once."""
+    wals, seen = {}, dict[Entry, Entry]()
+    for wal_dir in wal_dirs:
+        with contextlib.suppress(EtcdFileError):
+            wals[wal_dir] = wal = waldir.read_log(str(wal_dir))
+            wal.entries.update({index: seen.setdefault(entry, entry) for index, entry in wal.entries.items()})
+    return wals
+
+
+def own_wal(db: Path) -> Path | None:
+    """Return where the WAL of a db's data dir is by default."""
+    return db.parent.parent / "wal" if db.match("snap/db") else None
+
+
+def log_of(db: Remains, path: Path, wals: Mapping[Path, waldir.Log]) -> RaftLog:
+    """Return the log of the WALs that belong to the timeline of the db at ``path``."""
+    for wal_dir in sorted(wals, key=lambda wal_dir: wal_dir != own_wal(path)):
+        first = wals[wal_dir]
+        log = RaftLog([first])
+        wrote = log.wrote(db)
+        if wrote or (wrote is None and wal_dir == own_wal(path)):
+            related = [wal for wal in wals.values() if wal is not first and _same_timeline(first, wal)]
+            return RaftLog([first, *related]) if related else log
+    return RaftLog()
+
+
+def _same_timeline(one: waldir.Log, other: waldir.Log) -> bool:
+    """Return whether two WALs share a request, which has a unique ID, and never contradict each other."""
+    pairs = [(entry, other.entries[index]) for index, entry in one.entries.items() if index in other.entries]
+    commit = min(wal.hard_state.commit if wal.hard_state else 0 for wal in (one, other))
+    return (
+        one.cluster_id == other.cluster_id
+        and any(a == b and a.data and a.type == messages.ENTRY_NORMAL for a, b in pairs)
+        and all(a == b for a, b in pairs if a.term == b.term or a.index == commit)
+    )

@@ -1,0 +1,85 @@
+"""Select the records of another db that a damaged db provably held."""
+
+from collections.abc import Iterator, Mapping
+
+from requorum.salvage import leaves, ranges
+from requorum.salvage.fill_compare import is_put, name_of
+from requorum.salvage.model import END, START, Gap, Record, Remains, main_of, revision_key
+
+
+class RecordFiller:
+    """A filler that supplies the records of ``donor``, which has the history of ``db`` up to revision ``proven``.
+
+    ``final`` says that the db has no later revision.
+    """
+
+    def __init__(self, name: str, db: Remains, donor: Remains, proven: int, *, final: bool = False) -> None:
+        self.name, self._donor, self._high = name, donor, revision_key(proven + 1)
+        self.withheld: dict[bytes, bytes] = {}
+        """The etcd keys, by revision key, of the puts that the db may have deleted and compacted."""
+        self._skipped: set[bytes] = set()
+        # Without its meta bucket, the db may have been compacted at any revision.
+        compact = db.compact_revision if db.states["meta"].exact or proven >= db.revision else db.revision
+        unknown = list(donor.gaps)
+        if donor.compact_revision > db.compact_revision or (donor.compact_revision and not _is_compacted(db)):
+            unknown.append(Gap(START, revision_key(donor.compact_revision + 1)))
+        if db.gaps and db.gaps[0].first <= compact:
+            self._skip_compacted(db, compact)
+        unknown += [Gap(key, ranges.after(key)) for key in self.withheld]
+        self._covered = ranges.subtract([Gap(START, END if final else self._high)], unknown)
+
+    def _skip_compacted(self, db: Remains, compact: int) -> None:
+        """Find the records that compaction removed from the db's gaps, or may have."""
+        donor, high, finished = self._donor, revision_key(compact + 1), _is_compacted(db)
+        orphans = {name_of(record) for gap in db.gaps for record in db.records(gap.low, min(gap.high, high))}
+        live: dict[bytes, tuple[bytes, int, int]] = {}
+        for key, value in donor.records(START, min(high, self._high)):
+            if not (fields := leaves.parse(value, key, 0)):
+                continue
+            if older := live.pop(fields[0], None):
+                self._skipped.add(older[0])
+            if not ranges.contains(db.gaps, key):
+                continue
+            if fields[2]:
+                live[fields[0]] = key, fields[1], fields[2]
+            elif finished and main_of(key) < compact and fields[0] not in orphans:
+                self._skipped.add(key)
+        # A deletion can hide only where the donor has no records to show it.
+        settled = revision_key(donor.compact_revision + 1) if _is_compacted(donor) else START
+        blind = ranges.subtract([*donor.gaps, Gap(self._high, END)], [Gap(high, END)])
+        blind = ranges.subtract(blind, [Gap(START, min(settled, self._high))])
+        doubtful = {name: put for name, put in live.items() if blind and put[0] < blind[-1].high}
+        for key, value in db.records() if doubtful else ():
+            fields = leaves.parse(value, key, 0)
+            if fields and (put := doubtful.get(fields[0])) and key > put[0]:
+                del doubtful[fields[0]]
+                if key < high or fields[1:3] != (put[1], put[2] + 1):
+                    self._skipped.add(put[0])
+        self.withheld = {put[0]: name for name, put in doubtful.items()}
+
+    def accepts(self, remains: Remains) -> bool:
+        """Return True, because the caller has proven the history."""
+        return True
+
+    def records(self, gap: Gap) -> Iterator[Record]:
+        """Yield the records that the db held in ``gap``."""
+        for record in self._donor.records(gap.low, min(gap.high, self._high)):
+            if record.key in self._skipped or record.key in self.withheld:
+                continue
+            compacted = main_of(record.key) <= self._donor.compact_revision
+            if not (compacted and is_put(record) and ranges.contains(self._donor.gaps, record.key)):  # a freed page's
+                yield record
+
+    def covered(self, gap: Gap) -> list[Gap]:
+        """Return the ranges in which the donor has everything that the db held."""
+        return [self._covered[position] for position in ranges.overlapping(self._covered, gap.low, gap.high)]
+
+    def bucket(self, name: str) -> Mapping[bytes, bytes] | None:
+        """Return None, because buckets are filled separately."""
+        return None
+
+
+def _is_compacted(db: Remains) -> bool:
+    """Return whether the db's last compaction is known to have run to its end."""
+    finished = main_of(db.buckets["meta"].get(b"finishedCompactRev", b""))
+    return db.states["meta"].exact and finished == db.compact_revision

@@ -1,0 +1,178 @@
+"""Compute the records that WAL entries wrote on top of a db that may have gaps.
+
+The replay stops at the first entry that reads or writes a key whose state may be lost, because its outcome, and so
+every later revision number, is unknown.
+"""
+
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from requorum.etcdfiles import messages, protowire
+from requorum.etcdfiles.messages import Entry, KeyValue
+from requorum.etcdfiles.replay import permissions, requests, simulate
+from requorum.salvage import buckets, fill_buckets, leaves, ranges
+from requorum.salvage.fill_log import UNDECODABLE, Anchor, RaftLog, request_of
+from requorum.salvage.model import AUTH_BUCKETS, END, START, BucketState, Gap, Record, Remains, main_of, revision_key
+
+
+@dataclass
+class Replayed:
+    """A db up to revision ``start``, plus the records of later entries. By default, it is a new cluster's empty db."""
+
+    base: Remains | None = None
+    start: int = 1
+    written: list[Record] = field(default_factory=list)
+    certain: Anchor = Anchor(1, 0)  # noqa: RUF009
+    """The point up to which no entry can have been denied or rejected unnoticed."""
+    revision: int = 1
+    compact_revision: int = 0
+    consistent_index: int = 0
+    term: int = 0
+    gaps: Sequence[Gap] = ()
+    states: Mapping[str, BucketState] = field(default_factory=lambda: dict.fromkeys(buckets.NAMES, BucketState.INTACT))
+    buckets: Mapping[str, Mapping[bytes, bytes]] = field(default_factory=lambda: {name: {} for name in buckets.NAMES})
+
+    def records(self, low: bytes = START, high: bytes = END) -> Iterator[Record]:
+        """Yield the records in [``low``, ``high``), in order."""
+        if self.base:
+            yield from self.base.records(low, min(high, revision_key(self.start + 1)))
+        yield from self.written[bisect_left(self.written, (low,)) : bisect_left(self.written, (high,))]
+
+
+def encode(put: KeyValue) -> bytes:
+    """Encode an mvccpb.KeyValue, byte for byte as etcd does."""
+    numbers = enumerate((put.create_revision, put.mod_revision, put.version), 2)
+    return (
+        protowire.bytes_field(1, put.key)
+        + b"".join(protowire.int_field(*pair) for pair in numbers)
+        + (protowire.bytes_field(5, put.value) if put.value else b"")
+        + (protowire.int_field(6, put.lease % (1 << 64)) if put.lease else b"")
+    )
+
+
+class _UnknownOutcome(Exception):
+    """An entry depends on something that may be lost."""
+
+
+@dataclass
+class _Store(simulate.Store):
+    written: list[Record] = field(default_factory=list)
+    lost_up_to: int = 0
+    """The last revision that may be lost, or 0. Only a key that was written later is known."""
+    deleted: set[bytes] = field(default_factory=set)
+    """The keys that were deleted after every gap."""
+    leases_known: bool = True
+
+    def keys_in_range(self, key: bytes, end: bytes) -> list[bytes]:
+        known = key in self.deleted or (key in self.keys and self.keys[key].mod_revision > self.lost_up_to)
+        if self.lost_up_to and (end or not known):
+            raise _UnknownOutcome
+        return sorted(super().keys_in_range(key, end))
+
+    def put_fails(self, put: requests.Put) -> bool:
+        self.keys_in_range(put.key, b"")
+        if put.lease and put.lease not in self.leases and not self.leases_known:
+            raise _UnknownOutcome
+        return super().put_fails(put)
+
+    def revoke(self, lease: int) -> None:
+        if self.lost_up_to:
+            raise _UnknownOutcome
+        if lease in self.leases or not self.leases_known:
+            self.leases.discard(lease)
+            self.write([requests.DeleteRange(key, b"") for key in sorted(self.keys_of_lease(lease))])
+
+    def write(self, operations: Sequence[requests.Op]) -> None:
+        plan: list[requests.Put | requests.DeleteRange] = []
+        self.flatten(operations, plan)
+        main, records = self.revision + 1, list[Record]()
+        for request in plan:
+            if isinstance(request, requests.Put):
+                super().write([request])
+                self.revision = main - 1
+                records.append(Record(revision_key(main, len(records)), encode(self.keys[request.key])))
+                continue
+            for key in self.keys_in_range(request.key, request.end):
+                del self.keys[key]
+                self.deleted.add(key)
+                records.append(Record(revision_key(main, len(records)) + b"t", protowire.bytes_field(1, key)))
+        self.written += records
+        self.revision += bool(records)
+
+
+def replay(base: Remains, start: Anchor, last: int, log: RaftLog, db: Remains) -> Replayed:
+    """Apply the entries after ``start``, up to index ``last``, to the state that ``base`` had at ``start``.
+
+    ``db`` is the db that is being salvaged. It also tells whether etcd may have denied or rejected writes.
+    """
+    entries = list(log.between(start.entry, last))
+    gaps = ranges.subtract(base.gaps, [Gap(revision_key(start.revision + 1), END)])
+    store = _load(base, start, gaps, entries, log)
+    reached = certain = start
+    known, policy = _rules((base, db), start.entry, log)
+    for entry in entries:
+        request = request_of(entry)
+        try:
+            permitted = policy.permits(entry, request, store.keys_of_lease) if policy else True
+            if request is UNDECODABLE:
+                break
+            if permitted is not False:
+                store.apply_request(request)
+        except (_UnknownOutcome, protowire.WireError):
+            break
+        sure = (known and permitted is not None) or not (
+            simulate.possible_writes([entry]) or isinstance(request, requests.Grant)
+        )
+        if entry.index in log.events and simulate.may_reject_writes(request):
+            known, policy = _rules((base, db), entry.index, log)
+            sure = known
+        previous, reached = reached, Anchor(store.revision, entry.index)
+        if sure and certain == previous:
+            certain = reached
+    return Replayed(
+        base, start.revision, store.written, certain, reached.revision, base.compact_revision, reached.entry, gaps=gaps
+    )
+
+
+def _rules(dbs: Sequence[Remains], index: int, log: RaftLog) -> tuple[bool, permissions.Policy | None]:
+    """Return whether it is known which writes etcd accepted after entry ``index``, and the permissions, if enforced."""
+    for db in dbs:
+        alarms, auth, roles, users = (fill_buckets.at(db, name, index, log) for name in ("alarm", *AUTH_BUCKETS))
+        if alarms is None or alarms or auth is None:
+            continue
+        if auth.get(b"authEnabled") != b"\x01":
+            return True, None
+        if roles is not None and users is not None:
+            return True, permissions.policy_of(auth, users, roles)
+    return False, None
+
+
+def _load(base: Remains, start: Anchor, gaps: Sequence[Gap], entries: Sequence[Entry], log: RaftLog) -> _Store:
+    """Return the state at ``start``. To save memory, it has only the values that ``entries`` may read."""
+    compactions = [
+        event.revision
+        for index, event in log.events.items()
+        if index <= start.entry and isinstance(event, requests.Compaction) and event.revision <= start.revision
+    ]
+    compact = base.compact_revision if start.entry == base.consistent_index else max(compactions, default=0)
+    store = _Store(start.revision, compact, {}, fill_buckets.lease_ids(base, start.entry, log))
+    store.leases_known = base.states["lease"].exact
+    last_lost = (gaps[-1].last or 0) if gaps else 0
+    # A finished compaction left one record per key, so a loss there supersedes no record that survives.
+    finished = main_of(base.buckets["meta"].get(b"finishedCompactRev", b""))
+    store.lost_up_to = last_lost if last_lost > finished else min(last_lost, 1)
+    wanted = simulate.required_keys(entries)
+    spans = [requests.DeleteRange(*span) for span in wanted.ranges]
+    for key, value in base.records(START, revision_key(start.revision + 1)) if entries else ():
+        if not (fields := leaves.parse(value, key, 0)):
+            continue
+        name, _, version, lease, *_ = fields
+        store.keys.pop(name, None)
+        needed = name in wanted.keys or any(span.covers(name) for span in spans)
+        if needed and not version and main_of(key) > last_lost:
+            store.deleted.add(name)
+        elif version and (needed or lease) and not ranges.contains(gaps, key):
+            put = messages.decode_key_value(value)
+            store.keys[name] = put if needed else replace(put, value=b"")
+    return store
