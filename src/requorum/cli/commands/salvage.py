@@ -1,0 +1,107 @@
+"""``requorum salvage``: build a snapshot from damaged dbs."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from requorum import errors
+from requorum.cli import options
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from requorum.reports.salvage import Salvage
+
+_MAX_LISTED = 20
+_ORIGINS = {
+    "tree": "the db's intact pages",
+    "older-tree": "the db's earlier commits",
+    "orphan": "the db's orphaned pages",
+    "partial-leaf": "the db's damaged pages",
+    "wal": "the WAL",
+    "wal-tail": "the WAL entries after the db",
+}
+_HEADINGS = {
+    "missing": "missing",
+    "possibly-missing": "absent, and either lost or deleted",
+    "unverified": "may have an altered value",
+    "write-omitted": "named by WAL entries that were not applied",
+    "stale": "may be out of date",
+    "resurrected": "may be out of date, or may have been deleted",
+    "corrected": "altered on disk, and corrected",
+}
+
+
+@click.command()
+@click.argument("paths", nargs=-1, required=True, type=click.Path(path_type=Path))
+@click.option(
+    "-o",
+    "--output",
+    "target",
+    required=True,
+    type=click.Path(path_type=Path),
+    help="Write the snapshot to this file, which must not exist yet.",
+)
+@options.identities
+@click.option(
+    "--format",
+    "how",
+    type=click.Choice(["table", "json", "yaml"]),
+    default="table",
+    help="The format of the report (default: table).",
+)
+def salvage(paths: tuple[Path, ...], target: Path, identities: tuple[Path, ...], how: str) -> int:
+    """Build a working snapshot from damaged dbs, and list what is missing.
+
+    PATHS are data dirs, dbs, WAL directories and backups; they are not modified. Name the damaged one first. The others
+    fill its gaps where they provably have the same history. No etcd binary is needed.
+
+    Exits with 3 if anything may be missing, out of date or altered.
+    """
+    from requorum.cli.render import common as render
+    from requorum.cli.terminal import console, text
+    from requorum.operations import salvage as operation
+
+    report = operation.salvage(paths, target, identities=identities)
+    if how != "table":
+        render.print_data(report, how)
+    else:
+        console.print_lines(*map(text.printable, _lines(report)))
+    return errors.DONE if report.complete else errors.DONE_WITH_WARNINGS
+
+
+def _lines(report: Salvage) -> Iterator[str]:
+    from requorum.cli.render.common import format_size
+    from requorum.grammar import format_count
+
+    yield (
+        f"{report.path}: {format_size(report.size)}, revision {report.revision}, "
+        f"{format_count(report.live_keys, 'key')}, sha256 {report.sha256}"
+    )
+    yield f"salvaged from {report.base}:"
+    for origin, count in report.records.items():
+        yield f"  {format_count(count, 'record')} from {_ORIGINS.get(origin, origin)}"
+    yield from _section("damage", list(report.damage))
+    for problem, heading in _HEADINGS.items():
+        names = [
+            (key.title or key.key) + (f" (seen in {_ORIGINS.get(key.found_in, key.found_in)})" if key.found_in else "")
+            for key in sorted(report.keys, key=lambda key: key.title.startswith(("Event ", "Lease ")))
+            if key.problem == problem
+        ]
+        yield from _section(f"{heading} ({format_count(len(names), 'key')})", names)
+    yield ""
+    yield from (f"note: {note}" for note in report.notes)
+    yield from (f"warning: {warning}" for warning in report.warnings)
+    if report.complete:
+        yield f"nothing is missing up to revision {report.revision}"
+    yield f"to replace the cluster's data with this snapshot, run `{report.next_command}` with your host options"
+
+
+def _section(heading: str, items: list[str]) -> Iterator[str]:
+    if items:
+        yield from ("", f"{heading}:", *(f"  {item}" for item in items[:_MAX_LISTED]))
+    if len(items) > _MAX_LISTED:
+        yield f"  and {len(items) - _MAX_LISTED} more; `--format json` lists them all"

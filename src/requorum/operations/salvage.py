@@ -1,0 +1,91 @@
+"""Build a working snapshot from damaged dbs, data dirs and backups."""
+
+import errno
+import os
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+from requorum.errors import NoSource, RequorumError, UsageError
+from requorum.hosts import activity
+from requorum.hosts.system import files
+from requorum.operations import plan as plans
+from requorum.reports import salvage_summary
+from requorum.reports.salvage import Salvage
+from requorum.salvage import combine
+from requorum.salvage.model import NothingToSalvage
+from requorum.shellwords import quote
+from requorum.survey import salvage_paths
+from requorum.survey.unpacking import scope
+
+_UNCHANGED = "nothing was written"
+
+
+def salvage(paths: Sequence[Path], target: Path, *, identities: Sequence[Path] = ()) -> Salvage:
+    """Write what survives in ``paths`` to the new snapshot ``target``, and report what is missing.
+
+    ``paths`` are dbs, data dirs, WAL directories and backups, which are only read. ``identities`` are the age identity
+    files that decrypt the backups.
+
+    Raises UsageError if ``target`` exists or is inside an input, Refused if etcd is using an input, and NoSource if no
+    db has any of etcd's records.
+    """
+    target = target.absolute()
+    plans.require_new_file(target)
+    for path in paths:
+        if Path(os.path.realpath(path)) in Path(os.path.realpath(target)).parents:
+            raise UsageError(
+                f"{target} is inside the input directory {path}, which must not be modified",
+                hint="choose a path outside the input directories",
+            )
+    with scope.keeping_backups(identities):
+        inputs = salvage_paths.find(paths)
+        skipped = [f"{name}: {problem}" for name, problem in inputs.skipped.items()]
+        if skipped and not inputs.dbs:
+            raise RequorumError("; ".join(skipped), code="backup-not-unpacked", changed=_UNCHANGED)
+        rebuild = _rebuild_command(paths, inputs, target, identities)
+        try:
+            combined = _write(inputs, target)
+        except NothingToSalvage as err:
+            raise NoSource(
+                "; ".join([f"no etcd db can be salvaged from {', '.join(map(str, paths))}: {err}", *skipped]),
+                changed=_UNCHANGED,
+                hint=f"add a backup or another member's data dir, or run `{rebuild}` to try the WAL alone"
+                if inputs.dbs and any(map(os.path.isdir, inputs.wal_dirs))
+                else "pass a data dir, its member/snap/db file, or a backup",
+            ) from err
+        return salvage_summary.summarize(combined, inputs, target, rebuild)
+
+
+def _rebuild_command(paths: Sequence[Path], inputs: salvage_paths.Inputs, target: Path, keys: Sequence[Path]) -> str:
+    words = [("--wal-dir " if path.absolute() in inputs.wal_dirs else "") + quote(str(path)) for path in paths]
+    words += [f"--identity {quote(str(path))}" for path in keys]
+    return f"requorum rebuild {' '.join(words)} -o {quote(str(target.with_name(f'rebuilt-{target.name}')))}"
+
+
+def _write(inputs: salvage_paths.Inputs, target: Path) -> combine.Combined:
+    size = max((db.stat().st_size for db in inputs.dbs if db.exists()), default=0)
+    try:
+        with (
+            tempfile.TemporaryDirectory(prefix=".requorum-", dir=target.parent) as directory,
+            activity.transferring("salvage", size) as advance,
+        ):
+            built = Path(directory, "snapshot.db")
+            combined = combine.combine([*inputs.dbs], [*inputs.wal_dirs], built, progress=advance, with_tail=True)
+            plans.require_new_file(target)
+            built.replace(target)
+    except OSError as err:
+        if err.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
+            raise RequorumError(
+                f"cannot write {target}: {err.strerror}",
+                code="no-space",
+                changed=_UNCHANGED,
+                hint=f"pass `-o` a path on a disk with {(2 * size >> 20) + 1} MiB or more free",
+            ) from err
+        raise RequorumError(
+            f"the salvage failed: {err}",
+            changed=_UNCHANGED,
+            hint="stop etcd, copy the inputs to a healthy disk, and salvage the copies",
+        ) from err
+    files.fsync_dir(target.parent)
+    return combined

@@ -1,0 +1,61 @@
+"""The report of ``requorum salvage``."""
+
+from dataclasses import dataclass
+from typing import Literal
+
+from requorum.reasons import Reason
+
+KeyProblem = Literal["missing", "possibly-missing", "unverified", "write-omitted", "stale", "resurrected", "corrected"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AffectedKey:
+    """A key that the damage affects. ``title`` names its Kubernetes object, if it has one.
+
+    A ``resurrected`` key may also be stale. ``found_in`` is an input with an old version of a ``possibly-missing`` key.
+    """
+
+    key: str
+    title: str
+    problem: KeyProblem
+    found_in: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LostRevisions:
+    """An inclusive range of revisions that may lack records. ``last`` is null if the end is unknown."""
+
+    first: int
+    last: int | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Salvage:
+    """A salvaged snapshot, and what it may lack. It is ``complete`` if there are no warnings.
+
+    - ``base``: the db that the other inputs were used to repair
+    - ``records``: the number of records from each part of that db, and from each other input
+    - ``auth_enabled``: null if authentication is off in the snapshot, but may have been on
+    - ``omitted_writes``: an upper bound on the writes in the WAL's tail that the snapshot lacks
+    """
+
+    schema: str = "requorum/Salvage/v1"
+    path: str
+    size: int
+    sha256: str
+    revision: int
+    live_keys: int
+    complete: bool
+    base: str
+    damage: tuple[str, ...]
+    records: dict[str, int]
+    withheld_records: int
+    gaps: tuple[LostRevisions, ...]
+    keys: tuple[AffectedKey, ...]
+    buckets: dict[str, str]
+    auth_enabled: bool | None
+    omitted_writes: int
+    notes: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()
+    next_command: str

@@ -1,0 +1,168 @@
+"""Describe the outcome of a salvage."""
+
+import glob
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from requorum.grammar import format_count
+from requorum.kubernetes.storage import keys
+from requorum.reasons import Reason, with_warnings
+from requorum.reports.salvage import AffectedKey, KeyProblem, LostRevisions, Salvage
+from requorum.salvage.combine import Combined
+from requorum.salvage.fill_log import own_wal
+from requorum.salvage.model import AUTH_BUCKETS, SalvageResult
+from requorum.shellwords import quote
+from requorum.survey.salvage_paths import Inputs
+
+_MAX_RANGES = 8
+_REPLACEABLE = ("alarm", "cluster", "members", "members_removed")
+"""The buckets that a restore or the restored cluster writes anew."""
+
+
+def summarize(combined: Combined, inputs: Inputs, target: Path, rebuild_command: str) -> Salvage:
+    """Return the report for the snapshot ``target``. ``rebuild_command`` replays the same inputs with etcd."""
+    result = combined.result
+    names = {str(path): name for path, name in (inputs.dbs | inputs.wal_dirs).items()}
+    gaps: list[LostRevisions] = []
+    for gap in result.gaps:
+        adjacent = gaps and gap.first <= (gaps[-1].last or 0) + 1
+        gaps.append(LostRevisions(first=gaps.pop().first if adjacent else gap.first, last=gap.last))
+    warnings = [
+        *_record_warnings(result, gaps),
+        *_tail_warnings(combined, rebuild_command),
+        *_bucket_warnings(result),
+        *(
+            Reason(code="salvage-input-unused", subject=name, text=f"{name} may hold more data: {problem}")
+            for name, problem in _unused(combined, inputs)
+        ),
+    ]
+    report = Salvage(
+        path=str(target),
+        size=result.size,
+        sha256=result.sha256,
+        revision=result.revision,
+        live_keys=result.live_keys,
+        complete=not warnings,
+        base=inputs.dbs[combined.base],
+        damage=tuple(f"page {damage.page}: {damage.detail}" for damage in result.damage),
+        records={names.get(origin, origin): count for origin, count in result.records.items()},
+        withheld_records=result.withheld_records,
+        gaps=tuple(gaps),
+        keys=tuple(_affected_keys(combined, names)),
+        buckets={name: state.value for name, state in result.buckets.items()},
+        auth_enabled=result.auth_enabled,
+        omitted_writes=combined.findings.omitted_writes,
+        notes=tuple(_notes(combined, inputs)),
+        next_command=f"requorum restore {quote(str(target))}",
+    )
+    return with_warnings(report, warnings)
+
+
+def _affected_keys(combined: Combined, names: dict[str, str]) -> Iterator[AffectedKey]:
+    result, findings = combined.result, combined.findings
+    groups: dict[KeyProblem, Iterable[bytes]] = {
+        "missing": result.missing_keys,
+        "possibly-missing": findings.withheld.keys() - result.missing_keys,
+        "unverified": result.unverified_keys,
+        "write-omitted": findings.omitted_keys,
+        "stale": set(result.stale_keys) - set(result.resurrected_keys),
+        "resurrected": result.resurrected_keys,
+        "corrected": findings.corrected,
+    }
+    for problem, group in groups.items():
+        for key in sorted(group):
+            name, holder = keys.parse(key), findings.withheld.get(key, "")
+            yield AffectedKey(
+                key=key.decode(errors="backslashreplace"),
+                title=name.title if name else "",
+                problem=problem,
+                found_in=names.get(holder, holder),
+            )
+
+
+def _record_warnings(result: SalvageResult, gaps: list[LostRevisions]) -> Iterator[Reason]:
+    if gaps:
+        spans = [
+            str(gap.first) if gap.first == gap.last else f"{gap.first} to {gap.last or 'the end'}"
+            for gap in gaps[:_MAX_RANGES]
+        ]
+        spans += [f"and {format_count(len(gaps) - _MAX_RANGES, 'more range')}"] if gaps[_MAX_RANGES:] else []
+        yield Reason(
+            code="salvage-records-lost",
+            text=f"records may be lost at these revisions: {', '.join(spans)}; a key that was written only there is "
+            "missing even if it is not listed; if you have other members' data dirs or more backups, add them",
+        )
+    elif result.missing_keys or result.stale_keys or result.resurrected_keys:
+        yield Reason(code="salvage-records-lost", text="records of the listed keys may be lost")
+    if result.checksum_mismatch:
+        yield Reason(
+            code="salvage-values-unverified", text="the input's checksum is wrong, so any value may be altered"
+        )
+    elif result.unverified_keys:
+        text = f"{format_count(len(result.unverified_keys), 'value')} may be altered"
+        yield Reason(code="salvage-values-unverified", text=text)
+
+
+def _tail_warnings(combined: Combined, rebuild_command: str) -> Iterator[Reason]:
+    if omitted := combined.findings.omitted_entries:
+        yield Reason(
+            code="salvage-entries-omitted",
+            text=f"WAL entries {omitted[0]} to {omitted[-1]}, with at most "
+            f"{format_count(combined.findings.omitted_writes, 'write')}, were not applied, because their outcome "
+            f"depends on lost data, permissions or an alarm; to have etcd replay what it can, run `{rebuild_command}`",
+        )
+    if combined.wal_end_lost or combined.result.rolled_back:
+        cause = (
+            "the end of the WAL is damaged or missing" if combined.wal_end_lost else "the db's last commit is unknown"
+        )
+        text = f"{cause}, so writes after revision {combined.result.revision} may be lost"
+        yield Reason(code="salvage-end-unknown", text=text)
+
+
+def _bucket_warnings(result: SalvageResult) -> Iterator[Reason]:
+    if result.auth_enabled is None:
+        yield Reason(
+            code="salvage-auth-uncertain",
+            text="authentication is OFF in the snapshot, but may have been on; if it was, keep clients away after the "
+            "restore until you have checked the users and roles and run `etcdctl auth enable`",
+        )
+    elif not result.auth.exact:
+        text = "users or roles may be missing or out of date; after the restore, check them with `etcdctl user list`"
+        yield Reason(code="salvage-auth-uncertain", text=text)
+    for name, state in result.buckets.items():
+        if not state.exact and name not in (*AUTH_BUCKETS, *_REPLACEABLE):
+            text = f"the {name} bucket may be incomplete or out of date"
+            if name == "lease" and result.lost_leases:
+                text += f"; the keys of {format_count(len(result.lost_leases), 'lost lease')} no longer expire"
+            yield Reason(code="salvage-bucket-incomplete", subject=name, text=text)
+
+
+def _unused(combined: Combined, inputs: Inputs) -> Iterator[tuple[str, str]]:
+    """Yield the name and the problem of each input that may hold data that the snapshot lacks."""
+    yield from inputs.skipped.items()
+    foreign = combined.findings.foreign
+    for path, name in inputs.dbs.items():
+        if path in combined.unreadable and own_wal(path) not in combined.wal_dirs:
+            yield name, combined.unreadable[path]
+        elif (revision := combined.revisions.get(path, 0)) > combined.result.revision or str(path) in foreign:
+            yield name, f"it reaches revision {revision}, possibly on another timeline; salvage it alone to compare"
+    separate = set(combined.wal_dirs) - {own_wal(path) for path in inputs.dbs}
+    for path, name in inputs.wal_dirs.items():
+        if not path.exists():
+            if not separate:
+                yield name, "it does not exist; if etcd ran with `--wal-dir`, add that directory"
+        elif path not in combined.wal_dirs:
+            yield name, combined.unreadable.get(path, "nothing proves that this WAL continues the db")
+
+
+def _notes(combined: Combined, inputs: Inputs) -> Iterator[str]:
+    for path, revision in combined.revisions.items():
+        if not (shared := combined.findings.shared[str(path)]):
+            yield f"{inputs.dbs[path]} was not used, because nothing proves that it has the same history"
+        elif shared < revision and combined.result.gaps:
+            yield f"{inputs.dbs[path]} provably has the same history only up to revision {shared}"
+    wal_dir = own_wal(combined.base)
+    if wal_dir and wal_dir not in inputs.wal_dirs and glob.glob("*.wal", root_dir=wal_dir):
+        yield f"the WAL was not read; add {wal_dir} to fill gaps and to include the newest writes"
+    if combined.result.auth_enabled:
+        yield "authentication is on in the snapshot"
