@@ -25,6 +25,7 @@ from requorum.reports.backup_verify import BackupVerify
 from requorum.reports.hooks import Hooks
 from requorum.reports.ready import Ready
 from requorum.reports.rebuild import Rebuild
+from requorum.reports.salvage import Salvage
 from requorum.reports.status import Status
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import registry
@@ -52,6 +53,7 @@ def current_shapes() -> Shapes:
         Hooks,
         Ready,
         Rebuild,
+        Salvage,
         Result,
         runs.Recovery,
         runs.Rollback,

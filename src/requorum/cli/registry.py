@@ -54,6 +54,7 @@ COMMANDS = {
     "Files (does not change the hosts)": {
         "inspect": ("inspect", "Describe a data dir, db, snapshot or WAL, and any damage."),
         "rebuild": ("rebuild", "Build a snapshot from copies of the members' data dirs."),
+        "salvage": ("salvage", "Build a snapshot from damaged dbs; list what is missing."),
         "evidence": ("evidence", "Archive a run's records for a post-mortem, without secrets."),
     },
 }

@@ -57,6 +57,7 @@ MODULES = (
     "rollback",
     "run_hosts",
     "runs",
+    "salvage",
     "shutdown",
     "shutdown_checks",
     "startup",
