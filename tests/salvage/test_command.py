@@ -1,0 +1,67 @@
+"""``requorum salvage`` as an operator runs it."""
+
+import fcntl
+import json
+import os
+import resource
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from requorum.operations import rebuild
+from tests.fixtures import kubernetes, store
+from tests.salvage.test_fill import destroy, items
+
+
+@pytest.fixture
+def salvage(tmp_path):
+    def run(*words, code, **options):
+        command = [sys.executable, "-m", "requorum", "salvage", "-o", tmp_path / "out", *words]
+        env = {**os.environ, "REQUORUM_STATE_DIR": str(tmp_path / "state")}
+        done = subprocess.run(command, capture_output=True, text=True, check=False, env=env, **options)
+        assert done.returncode == code
+        assert (tmp_path / "out").exists() == (code in (0, 3))
+        assert not list(tmp_path.glob(".requorum-*"))
+        return done.stdout + done.stderr
+
+    return run
+
+
+@pytest.mark.etcd
+def test_packed_data_dir_gives_what_etcd_replays_from_the_intact_one(salvage, tmp_path, etcd_dir):
+    data_dir = store.obtain("crashed", tmp_path / "cluster", etcd_dir).members[0].data_dir
+    rebuild.rebuild([data_dir], tmp_path / "expected", etcd_dir)
+    db = data_dir / "member/snap/db"
+    destroy(db, sorted(items(db))[40])
+    report = json.loads(salvage(shutil.make_archive(tmp_path / "m1", "gztar", data_dir), "--format=json", code=0))
+    assert report["records"].keys() >= {"wal", "wal-tail"}
+    assert (tmp_path / "out").stat().st_mode & 0o777 == 0o600
+    rebuild.rebuild([tmp_path / "out"], tmp_path / "restored", etcd_dir)
+    for name in (b"key", b"lease"):
+        assert items(tmp_path / "restored", name) == items(tmp_path / "expected", name)
+
+
+def test_loss_is_listed_as_kubernetes_objects(salvage, tmp_path):
+    stored = kubernetes.unpack(tmp_path / "cluster")
+    db = stored.compacted / "member/snap/db"
+    destroy(db, b"/registry/services/specs/default/kubernetes")
+    before, backups = db.read_bytes(), tmp_path / "backups"
+    backups.mkdir()
+    shutil.copy(stored.snapshot, backups)
+    assert "Service default/kubernetes" in salvage(db, backups, code=3)
+    assert db.read_bytes() == before
+
+
+def test_failures_write_nothing(salvage, tmp_path):
+    data_dir = kubernetes.unpack(tmp_path / "cluster").data_dir
+    db = data_dir / "member/snap/db"
+    salvage(__file__, code=6)
+    salvage(tmp_path / "absent", code=2)
+    salvage(db, "-o", db, code=2)
+    salvage(data_dir, "-o", data_dir / "out", code=2)
+    assert "MiB" in salvage(db, code=1, preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (99999, 99999)))
+    with db.open("r+b") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        salvage(db, code=4)
