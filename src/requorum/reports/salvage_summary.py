@@ -111,6 +111,10 @@ def _tail_warnings(combined: Combined, rebuild_command: str) -> Iterator[Reason]
             f"{format_count(combined.findings.omitted_writes, 'write')}, were not applied, because their outcome "
             f"depends on lost data, permissions or an alarm; to have etcd replay what it can, run `{rebuild_command}`",
         )
+    if combined.findings.omitted_auth:
+        state = "on" if combined.result.auth_enabled else "OFF"
+        text = f"authentication is {state} in the snapshot, but those entries change that setting, users or roles"
+        yield Reason(code="salvage-auth-uncertain", subject="wal", text=text)
     if combined.wal_end_lost or combined.result.rolled_back:
         cause = (
             "the end of the WAL is damaged or missing" if combined.wal_end_lost else "the db's last commit is unknown"

@@ -80,6 +80,8 @@ def combine(
 
         result = engine.salvage(base, target, progress=progress, repair=repair, keep_newest=with_tail and not wals)
     caught_up = 0 < log.last == result.consistent_index and result.revision >= result.newest_revision_seen
+    if caught_up and not log.end_lost and result.auth_enabled is None and result.auth.exact:
+        result = replace(result, auth_enabled=False)
     return Combined(
         result=replace(result, rolled_back=not proven or (result.rolled_back and (log.end_lost or not caught_up))),
         base=base,

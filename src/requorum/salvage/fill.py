@@ -8,7 +8,7 @@ from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.replay.provenance import deletes_of, puts_of
 from requorum.salvage import fill_buckets, fill_values, keytree, ranges
 from requorum.salvage.fill_compare import Agreement, compare, is_open_ended, name_of
-from requorum.salvage.fill_log import Anchor, RaftLog, request_of
+from requorum.salvage.fill_log import AUTH_CHANGE, Anchor, RaftLog, request_of
 from requorum.salvage.fill_records import RecordFiller
 from requorum.salvage.fill_replay import Replayed, replay
 from requorum.salvage.model import END, BucketState, Filler, Gap, Record, Remains, main_of, revision_key
@@ -33,6 +33,7 @@ class Findings:
     omitted_writes: int = 0
     """An upper bound on the revisions that those entries add."""
     omitted_keys: set[bytes] = field(default_factory=set)
+    omitted_auth: bool = False
 
 
 def is_sealed(db: DbRemains) -> bool:
@@ -75,6 +76,7 @@ class Filling:
                     self._use_replay(base, Anchor(base.revision, base.consistent_index))
             self._replay_gaps()
         self._fill_buckets()
+        self._confirm_auth_off()
         if with_tail:
             self._apply_tail()
         self._add_leases([donor for name, donor in donors.items() if self.findings.shared[name]])
@@ -126,7 +128,7 @@ class Filling:
         proven, final = agreement.revision, False
         twin = bool(proven) and is_same_state(db, donor)
         if not agreement.forked and donor.consistent_index and (twin or self.log.wrote(donor)):
-            self._bases.append(donor)
+            self._bases += [] if donor.checksum_mismatch else [donor]
             later = donor.consistent_index > db.consistent_index > 0
             proven = min(db.revision, donor.revision) if later else donor.revision
             final = donor.consistent_index == db.consistent_index
@@ -196,6 +198,15 @@ class Filling:
                 if (items := fill_buckets.at(base, name, db.consistent_index, self.log)) is not None:
                     self._set_bucket(name, items, BucketState.FILLED)
 
+    def _confirm_auth_off(self) -> None:
+        db, log = self.db, self.log
+        if db.states["auth"].exact or not db.consistent_index or not (anchors := log.anchors(db)):
+            return
+        later = range(anchors[-1].entry + 1, db.consistent_index + 1)
+        if log.is_anonymous(anchors[-1]) and all(at in log.entries and not log.may_enable_auth(at) for at in later):
+            settings = {key: value for key, value in db.buckets["auth"].items() if key != b"authEnabled"}
+            self._set_bucket("auth", settings, BucketState.FILLED)
+
     def _add_leases(self, donors: Sequence[Remains]) -> None:
         """Add every lease that may exist to an incomplete bucket. One that had ended has no keys, and only expires."""
         db = self.db
@@ -211,7 +222,9 @@ class Filling:
         if not after or is_open_ended(db):
             after = max((anchor.entry for anchor in log.anchors(db)), default=after or min(log.entries, default=1) - 1)
         elif after < log.last:
-            replayed = replay(db, Anchor(db.revision, after), log.last, log, db)
+            # Only etcd can apply a change to the alarms, users or roles.
+            stops = (at - 1 for at, event in log.events.items() if at > after and simulate.may_reject_writes(event))
+            replayed = replay(db, Anchor(db.revision, after), next(stops, log.last), log, db)
             revision, last = replayed.certain
             gaps, db.gaps = db.gaps, [Gap(revision_key(db.revision + 1), END)]
             self._fill(WAL_TAIL, Replayed(written=replayed.written), revision)
@@ -222,6 +235,7 @@ class Filling:
         readable = [entry for index, entry in log.entries.items() if index > after]
         self.findings.omitted_entries = omitted = range(after + 1, log.last + 1)
         self.findings.omitted_writes = len(omitted) - len(readable) + len(simulate.possible_writes(readable))
+        self.findings.omitted_auth = any(log.events.get(entry.index) == AUTH_CHANGE for entry in readable)
         for request in map(request_of, readable):
             self.findings.omitted_keys |= {put.key for put, _ in puts_of(request)}
             self.findings.omitted_keys |= {op.key for op in deletes_of(request) if isinstance(op, requests.DeleteRange)}

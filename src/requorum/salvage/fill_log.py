@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from requorum.etcdfiles import messages
+from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.protowire import WireError
@@ -17,6 +17,8 @@ from requorum.salvage.fill_compare import is_open_ended, is_put
 from requorum.salvage.model import Remains, revision_key
 
 UNDECODABLE = requests.Other("undecodable", True)
+AUTH_CHANGE = requests.Other("auth", False)
+_AUTH_ENABLE = 1000
 _NEWEST_PUTS = 3
 """How many of a db's newest puts are looked up in a log. More than one, because a value may be altered."""
 
@@ -68,7 +70,7 @@ class RaftLog:
             request = request_of(entry)
             for mark in {fingerprint(put) for put, _ in puts_of(request)}:
                 self.puts.setdefault(mark, []).append(index)
-            is_query = request == requests.Other("auth", False) and permissions.is_query(entry)
+            is_query = request == AUTH_CHANGE and permissions.is_query(entry)
             if not is_query and not isinstance(request, requests.Put | requests.DeleteRange | requests.Txn):
                 self.events[index] = request
 
@@ -80,6 +82,19 @@ class RaftLog:
     def has_all(self, after: int, last: int) -> bool:
         """Return whether no entry in (``after``, ``last``] is missing."""
         return all(index in self.entries for index in range(after + 1, last + 1))
+
+    def may_enable_auth(self, index: int) -> bool:
+        """Return whether an entry asks etcd to turn authentication on."""
+        return self.events.get(index) == AUTH_CHANGE and any(
+            number == _AUTH_ENABLE for number, _, _ in protowire.fields(self.entries[index].data)
+        )
+
+    def is_anonymous(self, anchor: Anchor) -> bool:
+        """Return whether a write had no user. As etcd accepted it, neither authentication nor an alarm was on."""
+        try:
+            return permissions.sender(self.entries[anchor.entry]) == (b"", 0)
+        except WireError:
+            return False
 
     def puts_in(self, db: Remains) -> Iterator[tuple[bytes, KeyValue]]:
         """Yield the db's puts that are new enough to be in this log, each with its revision key."""

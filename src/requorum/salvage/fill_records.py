@@ -53,9 +53,11 @@ class RecordFiller:
             fields = leaves.parse(value, key, 0)
             if fields and (put := doubtful.get(fields[0])) and key > put[0]:
                 del doubtful[fields[0]]
-                if key < high or fields[1:3] != (put[1], put[2] + 1):
+                if key < high:
                     self._skipped.add(put[0])
-        self.withheld = {put[0]: name for name, put in doubtful.items()}
+                elif fields[1:3] != (put[1], put[2] + 1):
+                    self.withheld[put[0]] = fields[0]
+        self.withheld |= {put[0]: name for name, put in doubtful.items()}
 
     def accepts(self, remains: Remains) -> bool:
         """Return True, because the caller has proven the history."""

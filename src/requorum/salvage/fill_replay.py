@@ -12,7 +12,7 @@ from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.replay import permissions, requests, simulate
 from requorum.salvage import buckets, fill_buckets, leaves, ranges
-from requorum.salvage.fill_log import UNDECODABLE, Anchor, RaftLog, request_of
+from requorum.salvage.fill_log import AUTH_CHANGE, UNDECODABLE, Anchor, RaftLog, request_of
 from requorum.salvage.model import AUTH_BUCKETS, END, START, BucketState, Gap, Record, Remains, main_of, revision_key
 
 
@@ -104,13 +104,15 @@ class _Store(simulate.Store):
 def replay(base: Remains, start: Anchor, last: int, log: RaftLog, db: Remains) -> Replayed:
     """Apply the entries after ``start``, up to index ``last``, to the state that ``base`` had at ``start``.
 
-    ``db`` is the db that is being salvaged. It also tells whether etcd may have denied or rejected writes.
+    ``start`` is the end of ``base`` or one of its anchors. ``db``, the db that is being salvaged, also tells whether
+    etcd may have denied or rejected writes.
     """
     entries = list(log.between(start.entry, last))
     gaps = ranges.subtract(base.gaps, [Gap(revision_key(start.revision + 1), END)])
     store = _load(base, start, gaps, entries, log)
     reached = certain = start
     known, policy = _rules((base, db), start.entry, log)
+    known = known or (start.entry != base.consistent_index and log.is_anonymous(start))
     for entry in entries:
         request = request_of(entry)
         try:
@@ -124,9 +126,9 @@ def replay(base: Remains, start: Anchor, last: int, log: RaftLog, db: Remains) -
         sure = (known and permitted is not None) or not (
             simulate.possible_writes([entry]) or isinstance(request, requests.Grant)
         )
-        if entry.index in log.events and simulate.may_reject_writes(request):
+        stays_off = request == AUTH_CHANGE and known and not policy and not log.may_enable_auth(entry.index)
+        if entry.index in log.events and simulate.may_reject_writes(request) and not stays_off:
             known, policy = _rules((base, db), entry.index, log)
-            sure = known
         previous, reached = reached, Anchor(store.revision, entry.index)
         if sure and certain == previous:
             certain = reached
