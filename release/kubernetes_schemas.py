@@ -137,11 +137,8 @@ def _describe(messages: Messages, kinds: dict[str, str]) -> FileDescriptorProto:
                     1: Field("key", "string", False, frozenset()),
                     2: Field("value", field.type, False, frozenset()),
                 }
-            name = field.name
-            if any(other.name == name for other in described.field):  # the field was renumbered
-                name = f"{name}_{number}"
-            added = described.field.add(name=name, number=number)
-            added.json_name = ",".join([field.name, *sorted(field.rules), *([name] if name != field.name else [])])
+            added = described.field.add(name=field.name, number=number)
+            added.json_name = ",".join([field.name, *sorted(field.rules)])
             added.label = FieldDescriptorProto.LABEL_REPEATED if field.repeated else FieldDescriptorProto.LABEL_OPTIONAL
             if kind in _SCALARS:
                 added.type = FieldDescriptorProto.Type.Value(f"TYPE_{kind.upper()}")

@@ -76,13 +76,10 @@ def prepare(objects: Iterable[Object], *, live_uids: Collection[str] = (), keep_
         if not keep_all and (reason := _reason_to_leave_out(original, available)):
             left_out.append(Note(title, *reason))
             continue
-        obj = stripping.strip(original, live)
-        if version := conversion.version_to_apply(obj, original):
-            obj["apiVersion"] = version
-        else:
-            notes.append(
-                Note(title, "prerelease-version", f"the cluster may not serve its version, {obj['apiVersion']}")
-            )
+        obj, served = conversion.in_served_version(stripping.strip(original, live), original)
+        if not served:
+            advice = f"it is stored as {original['apiVersion']}; check that the cluster serves {obj['apiVersion']}"
+            notes.append(Note(title, "prerelease-version", advice))
         notes += [Note(title, *caveat) for caveat in _caveats(original, obj, types)]
         kept.append(obj)
     return Prepared(tuple(kept), tuple(left_out), tuple(notes))
@@ -102,8 +99,11 @@ def _reason_to_leave_out(obj: Object, available_uids: Collection[str]) -> tuple[
     kind = built_in_kind(obj)
     for owner in entries(obj, "metadata", "ownerReferences"):
         if owner.get("controller") and kind in _DISPOSABLE:
-            absent = "" if text(owner, "uid") in available_uids else ", if that owner exists"
-            return "owned", f"{text(owner, 'kind')} {text(owner, 'name')} creates a replacement as needed{absent}"
+            absent = "" if text(owner, "uid") in available_uids else "; extract that controller too if it is gone"
+            return (
+                "owned",
+                f"its controller, {text(owner, 'kind')} {text(owner, 'name')}, creates such objects as needed{absent}",
+            )
     if kind == "Event":
         return "generated", "an Event only records the past"
     if _is_generated(obj):

@@ -13,6 +13,10 @@ def to_served(obj: Object) -> None:
             _convert_definition(mapping(obj, "spec"))
         case "apiregistration.k8s.io/v1beta1", "APIService":
             obj["apiVersion"] = "apiregistration.k8s.io/v1"
+        case "batch/v1", "Job" if labels := mapping(obj, "spec", "template", "metadata", "labels"):
+            obj["metadata"].setdefault("labels", dict(labels))
+        case "v1", "PersistentVolumeClaim" | "PersistentVolume":
+            mapping(obj, "status").setdefault("phase", "Pending")
         case "apps/v1", "StatefulSet":
             for claim in entries(obj, "spec", "volumeClaimTemplates"):
                 claim.update(apiVersion="v1", kind="PersistentVolumeClaim")
@@ -38,20 +42,22 @@ def _convert_definition(spec: Object) -> None:
         conversion["webhook"] = webhook
 
 
-def version_to_apply(stripped: Object, original: Object) -> str | None:
-    """Return an apiVersion that the cluster served and that fits an object, or None if none is known.
+def in_served_version(stripped: Object, original: Object) -> tuple[Object, bool]:
+    """Return an object in the version that its cluster most likely serves, and whether there is evidence for that.
 
     For a release after a kind becomes stable, it is stored in a beta version that is not served by default. The
     managedFields of ``original`` show which versions its clients used.
     """
     stored = text(stripped, "apiVersion")
     if not built_in_kind(stripped) or stored.rpartition("/")[2][1:].isdigit():
-        return stored
+        return stripped, True
 
     from requorum.kubernetes.storage import protobuf
 
     writers = entries(original, "metadata", "managedFields")
     for writer in sorted(writers, key=lambda writer: text(writer, "time"), reverse=True):
-        if group_of(writer) == group_of(stripped) and protobuf.fits(stripped, text(writer, "apiVersion")):
-            return text(writer, "apiVersion")
-    return None
+        if group_of(writer) == group_of(stripped) and (
+            obj := protobuf.as_version(stripped, text(writer, "apiVersion"))
+        ):
+            return obj, True
+    return protobuf.as_version(stripped, f"{group_of(stripped)}/v1") or stripped, False

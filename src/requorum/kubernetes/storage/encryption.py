@@ -48,7 +48,9 @@ def load(path: Path) -> Keyring:
         except OverLimit:
             raise
         except Malformed as err:
-            raise Malformed("invalid YAML; expected one document without repeated keys", err.line) from None
+            raise Malformed(
+                "invalid YAML; look for tabs, stray characters, a repeated key or a second document", err.line
+            ) from None
         if not isinstance(config, dict) or config.get("kind") not in ("EncryptionConfiguration", "EncryptionConfig"):
             raise Malformed("expected 'kind: EncryptionConfiguration'")
         return Keyring(path, tuple(_read_keys(config)))

@@ -91,7 +91,9 @@ def parse(key: bytes, value: bytes = b"") -> ObjectName | None:
     declared = type_of(value)
     proven = declared or value.startswith((PROTOBUF, ENCRYPTED))
     after_usual = [parts[index + 1 :] for index, part in enumerate(parts) if part in _USUAL_PREFIXES]
-    tails = [*after_usual, *(parts[-length:] for length in (4, 3, 2) if proven)]
+    # The whole key comes last, because an empty prefix is rarer than one that looks like an API group.
+    guesses = [*(parts[1:][-length:] for length in (4, 3, 2)), parts]
+    tails = after_usual + guesses if proven else after_usual
     for tail in tails:
         if len(tail) == 2 and tail[0] in _INTERNAL_PATHS:
             return None

@@ -24,10 +24,12 @@ _NAMESPACED = {
     "certificates.k8s.io": "PodCertificateRequest",
     "coordination.k8s.io": "Lease LeaseCandidate",
     "discovery.k8s.io": "EndpointSlice",
+    "lifecycle.k8s.io": "Eviction EvictionRequest",
     "networking.k8s.io": "Ingress,ing NetworkPolicy,netpol",
     "policy": "PodDisruptionBudget,pdb",
     "rbac.authorization.k8s.io": "Role RoleBinding",
     "resource.k8s.io": "ResourceClaim ResourceClaimTemplate",
+    "scheduling.k8s.io": "CompositePodGroup PodGroup Workload",
     "storage.k8s.io": "CSIStorageCapacity",
 }
 _CLUSTER_SCOPED = {
@@ -43,7 +45,7 @@ _CLUSTER_SCOPED = {
     "node.k8s.io": "RuntimeClass",
     "policy": "PodSecurityPolicy,psp",
     "rbac.authorization.k8s.io": "ClusterRole ClusterRoleBinding",
-    "resource.k8s.io": "DeviceClass DeviceTaintRule ResourceSlice",
+    "resource.k8s.io": "DeviceClass DeviceTaintRule ResourcePoolStatusRequest ResourceSlice",
     "scheduling.k8s.io": "PriorityClass,pc",
     "storage.k8s.io": "CSIDriver CSINode StorageClass,sc VolumeAttachment VolumeAttributesClass,vac",
     "storagemigration.k8s.io": "StorageVersionMigration",

@@ -109,7 +109,8 @@ def decode(value: bytes) -> tuple[dict[str, Any], tuple[Problem, ...]]:
 
 
 def _convert(message: Any, path: str, problems: list[Problem]) -> Any:
-    for unknown in UnknownFieldSet(message):
+    unknown_fields: Any = UnknownFieldSet(message)
+    for unknown in unknown_fields:
         text = f"unknown field number {unknown.field_number} in {path[1:] or 'the object'} is left out"
         problems.append(Problem("unknown-field", text))
     descriptor = message.DESCRIPTOR
@@ -144,29 +145,31 @@ def _convert_value(field: Any, value: Any, path: str, problems: list[Problem]) -
     return value.decode(errors="replace")
 
 
-def fits(obj: dict[str, Any], api_version: str) -> bool:
-    """Return whether another version of an object's kind has every field that the object sets."""
-    message_class = _message_class(message_name(api_version, obj["kind"]))
+def as_version(obj: dict[str, Any], api_version: str) -> dict[str, Any] | None:
+    """Return an object in another version of its kind, or None if that version lacks a field that the object sets."""
+    if not (message_class := _message_class(message_name(api_version, obj["kind"]))):
+        return None
     fields = {name: value for name, value in obj.items() if name not in ("apiVersion", "kind")}
-    return message_class is not None and _fits(fields, message_class.DESCRIPTOR)
+    try:
+        return {"apiVersion": api_version, "kind": obj["kind"], **_fit(fields, message_class.DESCRIPTOR)}
+    except KeyError:
+        return None
 
 
-def _fits(value: Any, descriptor: Any) -> bool:
+def _fit(value: Any, descriptor: Any) -> Any:
+    """Return ``value`` without its null fields. Raises KeyError if ``descriptor`` lacks any other field."""
     if isinstance(value, list):
-        return all(_fits(item, descriptor) for item in value)
+        return [_fit(item, descriptor) for item in value]
     if not isinstance(value, dict) or (descriptor and descriptor.name in CONVERTERS):
-        return True
-    if not descriptor:
-        return False
-    fields = _json_fields(descriptor)
+        return value
+    fields, result = _json_fields(descriptor) if descriptor else {}, {}
     for name, child in value.items():
-        if name not in fields:
-            return False
-        if child and MAP in _tag(fields[name])[1]:
-            child = [{"value": item} for item in child.values()]
-        if not _fits(child, fields[name].message_type):
-            return False
-    return True
+        if isinstance(child, dict) and MAP in _tag(fields[name])[1]:
+            item_type = fields[name].message_type.fields_by_name["value"].message_type
+            result[name] = {key: _fit(item, item_type) for key, item in child.items()}
+        elif child is not None:
+            result[name] = _fit(child, fields[name].message_type)
+    return result
 
 
 def _json_fields(descriptor: Any) -> dict[str, Any]:
