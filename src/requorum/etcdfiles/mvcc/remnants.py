@@ -15,7 +15,7 @@ from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.protowire import WireError
 
 MAX_LEAF_BYTES = 64 << 20
-_ZEROED = bytes(64)
+ZEROED = bytes(64)
 """A value that contains this may extend into a zeroed sector."""
 
 Change = Tuple[int, int, bool, messages.KeyValue]
@@ -23,7 +23,16 @@ Change = Tuple[int, int, bool, messages.KeyValue]
 
 
 def read_puts(path: str) -> Iterator[Change]:
-    """Yield the puts in well-formed leaves, in file order. Stop at an I/O error, to spare a failing disk."""
+    """Yield the puts in well-formed leaves, in file order."""
+    for _, leaf in read_leaves(path):
+        yield from _puts_in(leaf)
+
+
+def read_leaves(path: str, skip: bytes = b"") -> Iterator[Tuple[int, bbolt.Page]]:
+    """Yield each leaf with its file offset. Stop at an I/O error, to spare a failing disk.
+
+    ``skip`` has one flag per page.
+    """
     size = os.sysconf("SC_PAGE_SIZE")  # bbolt's default
     with contextlib.suppress(EtcdFileError), bbolt.Bolt(path) as bolt:
         size = bolt.meta.page_size
@@ -31,12 +40,14 @@ def read_puts(path: str) -> Iterator[Change]:
         fd = file.fileno()
         file_size = os.fstat(fd).st_size
         for pgid in range(2, file_size // size) if file_size <= bbolt.MAX_FILE_BYTES else ():
+            if pgid < len(skip) and skip[pgid]:
+                continue
             header = os.pread(fd, bbolt.HEADER_SIZE, pgid * size).ljust(bbolt.HEADER_SIZE, b"\0")
             stored_pgid, flags, count, overflow = bbolt.HEADER.unpack(header)
             if stored_pgid == pgid and flags == bbolt.LEAF and overflow * size < MAX_LEAF_BYTES:
                 data = os.pread(fd, (overflow + 1) * size, pgid * size)
                 if bbolt.HEADER_SIZE + count * bbolt.ELEMENT_SIZE <= len(data) and not _was_reused(data, pgid, size):
-                    yield from _puts_in(bbolt.Page(pgid, flags, count, overflow, data))
+                    yield pgid * size, bbolt.Page(pgid, flags, count, overflow, data)
 
 
 def _was_reused(data: bytes, pgid: int, size: int) -> bool:
@@ -51,7 +62,7 @@ def _puts_in(leaf: bbolt.Page) -> List[Change]:
         for item in bbolt.leaf_items(leaf):
             main, sub, tombstone = dbfile.parse_revision(item.key)
             record = messages.decode_key_value(item.value)
-            if not tombstone and record.mod_revision == main and _ZEROED not in record.value:
+            if not tombstone and record.mod_revision == main and ZEROED not in record.value:
                 puts.append((main, sub, tombstone, record))
     except (bbolt.BadPage, WireError):
         return []
