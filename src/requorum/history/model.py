@@ -5,11 +5,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
 
+from requorum.etcdfiles.replay.past.spans import Span, covers, span_at
 from requorum.etcdfiles.replay.past.versions import INFERRED, Change
 
 Version = Change
-Span = tuple[int, int]
-"""An inclusive range of revisions."""
 _REVISION = attrgetter("revision")
 
 
@@ -114,7 +113,7 @@ class History:
                 else:
                     stale[key] = version
             elif not complete and following and following.previous != 0:
-                still_deleted = position and self._knows(versions[position - 1].revision, revision)
+                still_deleted = position and covers(self.known, versions[position - 1].revision + 1, revision)
                 if not still_deleted and (following.create_revision or 0) <= revision:
                     missing.append(key)
         return State(revision, certain, stale, tuple(sorted(missing)), complete)
@@ -136,17 +135,7 @@ class History:
 
     def _lasted(self, version: Version, following: Version | None, revision: int) -> bool:
         """Return whether ``version`` was certainly still current at ``revision``."""
-        if (following and following.previous == version.revision) or self._knows(version.revision, revision):
+        if (following and following.previous == version.revision) or covers(self.known, version.revision + 1, revision):
             return True
         later = bisect_left(self.complete, revision, key=lambda span: span[1])
         return later < len(self.complete) and (not following or self.complete[later][0] < following.revision)
-
-    def _knows(self, after: int, last: int) -> bool:
-        span = span_at(self.known, last)
-        return after >= last or (span is not None and span[0] <= after + 1)
-
-
-def span_at(spans: Sequence[Span], revision: int) -> Span | None:
-    """Return the one of the sorted ``spans`` that contains ``revision``, or None."""
-    position = bisect_left(spans, (revision + 1,))
-    return spans[position - 1] if position and revision <= spans[position - 1][1] else None

@@ -1,0 +1,220 @@
+"""Reduce a WAL to the committed entries that affect keys, without keeping their values."""
+
+from dataclasses import dataclass, field
+from typing import Dict, Iterator, List, NamedTuple, Optional, Sequence, Tuple, Union
+
+from requorum.etcdfiles import messages, protowire
+from requorum.etcdfiles.mvcc.dbfile import Alarm
+from requorum.etcdfiles.replay import permissions, requests
+from requorum.etcdfiles.replay.past.spans import ENDLESS
+from requorum.etcdfiles.replay.past.stored import Reader, Stored
+from requorum.etcdfiles.replay.past.versions import digest_of
+from requorum.etcdfiles.replay.requests import Compaction, DeleteRange, Grant, Range, Revoke
+from requorum.etcdfiles.wal import chain, waldir
+from requorum.etcdfiles.wal.scan import Record
+
+_ALARM, _AUTH_ENABLE, _AUTH_DISABLE = 10, 1000, 1011
+
+
+class Put(NamedTuple):
+    """A put. ``ref`` or ``lease`` is None if the key keeps its old one."""
+
+    key: bytes
+    ref: Optional[int]
+    lease: Optional[int]
+
+
+class Condition(NamedTuple):
+    """A transaction's condition. For a comparison of values, ``number`` is the value's digest."""
+
+    key: bytes
+    end: bytes
+    target: int
+    result: int
+    number: int
+
+
+class Txn:
+    """A transaction. A plain put or delete is one without conditions."""
+
+    __slots__ = ("conditions", "failure", "success")
+
+    def __init__(self, conditions: Tuple[Condition, ...], success: Tuple["Op", ...], failure: Tuple["Op", ...]) -> None:
+        self.conditions, self.success, self.failure = conditions, success, failure
+
+    def expected(self, key: bytes) -> Optional[int]:
+        """Return the mod revision that the conditions require of ``key``, where 0 means absent, or None."""
+        for name, end, target, result, number in self.conditions:
+            pins = target == requests.BY_MOD or (not number and target in (requests.BY_CREATE, requests.BY_VERSION))
+            if pins and name == key and not end and result == requests.EQUAL:
+                return number
+        return None
+
+
+class Hole(NamedTuple):
+    """Missing entries, which may have written anything."""
+
+    entries: int
+
+
+class AlarmChange(NamedTuple):
+    """A request to raise or disarm one alarm."""
+
+    alarm: Alarm
+    raised: bool
+
+
+class AuthChange(NamedTuple):
+    """A request to change users or roles, or, if ``toggles`` is set, to enable or disable authentication."""
+
+    toggles: bool
+
+
+Op = Union[Put, DeleteRange, Range, Txn]
+Action = Union[Txn, Grant, Revoke, Compaction, Hole, AlarmChange, AuthChange]
+
+
+class Step(NamedTuple):
+    """A WAL entry, or a hole that ends at index ``entry``.
+
+    ``sender`` is the user and the auth revision. ``permitted`` is the verdict of the db's users and roles.
+    """
+
+    entry: int
+    action: Action
+    sender: Tuple[bytes, int] = (b"", 0)
+    permitted: Optional[bool] = None
+
+
+@dataclass
+class Steps:
+    """A WAL's steps. The first is a hole for everything before the WAL. See ``waldir.restored_at``."""
+
+    steps: List[Step] = field(default_factory=list)
+    restored_at: Optional[int] = None
+    uncommitted: int = 0
+
+
+def writes_in(operations: Sequence[Op]) -> Iterator[Union[Put, DeleteRange]]:
+    """Yield the puts and deletes in all branches of ``operations``."""
+    for operation in operations:
+        if isinstance(operation, Txn):
+            yield from writes_in(operation.success + operation.failure)
+        elif not isinstance(operation, Range):
+            yield operation
+
+
+def read(log: waldir.Log, db: Stored, reader: Reader, *, after: int, committed: int) -> Steps:
+    """Read the entries after index ``after``. Those up to ``committed`` count as committed whatever the WAL says."""
+    result = Steps(restored_at=None if after else waldir.restored_at(log))
+    start = result.restored_at or after
+    found: Dict[int, Optional[Step]] = {}
+    commit, decoder = 0, _Decoder(reader, db.policy if db.facts and db.facts.auth_enabled else None)
+    for record in waldir.records_of(log.wal_dir):
+        reader.advance(record.end - record.offset)
+        if not (record.sound and record.checked):
+            continue
+        try:
+            if record.type == chain.ENTRY:
+                entry = messages.decode_entry(record.data)
+                if entry.index > start and log.term_at(entry.index) == entry.term and entry.index not in log.superseded:
+                    found[entry.index] = decoder.step(entry, record)
+            elif record.type == chain.STATE:
+                index = messages.decode_hard_state(record.data).commit
+                commit = max(commit, index) if index in found else commit
+            elif record.type == chain.SNAPSHOT:
+                mark = messages.decode_snapshot_record(record.data)
+                if log.term_at(mark.index) == mark.term:
+                    commit = max(commit, mark.index)
+                else:  # a snapshot from the leader does not vouch for the entries that this member had
+                    found = {index: step for index, step in found.items() if not commit < index <= mark.index}
+        except protowire.WireError:
+            continue  # an entry becomes a hole
+    commit = max(commit, committed, _committed_by_db(log, db))
+    indexes = sorted(index for index in found if index <= commit)
+    result.uncommitted = sum(
+        1 for step in found.values() if step and step.entry > max(commit, db.index) and isinstance(step.action, Txn)
+    )
+    last = start
+    if result.restored_at is None:
+        last = min(indexes[0] - 1, db.index or ENDLESS) if indexes else db.index
+    result.steps.append(Step(last, Hole(ENDLESS)))
+    for index in indexes:
+        for end in (db.index, index - 1):
+            if last < end < index:
+                result.steps.append(Step(end, Hole(end - last)))
+                last = end
+        step, last = found[index], index
+        if step:
+            result.steps.append(step)
+    if db.index > last:
+        result.steps.append(Step(db.index, Hole(db.index - last)))
+    elif not db.index and (db.records or db.freed):
+        result.steps.append(Step(ENDLESS, Hole(ENDLESS)))
+    return result
+
+
+def _committed_by_db(log: waldir.Log, db: Stored) -> int:
+    """Return the index up to which the db proves that this WAL is committed. A sole voter commits all that it saves."""
+    facts = db.facts
+    if facts and [member.id for member in facts.members if not member.learner] == [log.member_id]:
+        return min((entry.index for entry in log.conf_changes if entry.index > max(db.index, 1)), default=ENDLESS)
+    term = log.term_at(db.index)
+    return db.index if term and (not facts or facts.term in (0, term)) else 0
+
+
+class _Decoder:
+    def __init__(self, reader: Reader, policy: Optional[permissions.Policy]) -> None:
+        self.values, self.keys, self.policy = reader.values, reader.keys, policy
+        self.senders: Dict[Tuple[bytes, int], Tuple[bytes, int]] = {}
+        self.attached: Dict[int, List[bytes]] = {}
+
+    def step(self, entry: messages.Entry, record: Record) -> Optional[Step]:
+        request = requests.request_of(entry)
+        if isinstance(request, Grant) and self.policy:
+            self.attached.setdefault(request.lease, [])
+        if isinstance(request, (Grant, Compaction)):
+            return Step(entry.index, request)
+        if isinstance(request, requests.AlarmChange):
+            alarm = _fields(messages.as_bytes(_fields(entry.data)[_ALARM]))
+            kind = {1: "NOSPACE", 2: "CORRUPT"}.get(messages.as_int(alarm.get(3, 0)), "")
+            return Step(entry.index, AlarmChange(Alarm(messages.as_int(alarm.get(2, 0)), kind), request.raised))
+        if isinstance(request, requests.Other):
+            if request.kind != "auth" or permissions.is_query(entry):
+                return None
+            return Step(entry.index, AuthChange(bool(_fields(entry.data).keys() & {_AUTH_ENABLE, _AUTH_DISABLE})))
+        # Only root may write the empty key, which stands for the unknown keys of an older lease.
+        permitted = (
+            self.policy.permits(entry, request, lambda lease: self.attached.get(lease, [b""])) if self.policy else None
+        )
+        sender = permissions.sender(entry)
+        sender = self.senders.setdefault(sender, sender)
+        if isinstance(request, Revoke):
+            return Step(entry.index, request, sender, permitted)
+        operations = self._operations([request], record)
+        txn = operations[0] if isinstance(operations[0], Txn) else Txn((), operations, ())
+        return Step(entry.index, txn, sender, permitted)
+
+    def _operations(self, operations: Sequence[requests.Op], record: Record) -> Tuple[Op, ...]:
+        result: List[Op] = []
+        for op in operations:
+            if isinstance(op, requests.Put):
+                header = 12 + len(protowire.varint(record.crc)) + len(protowire.varint(len(record.data)))
+                ref = self.values.refer(record.path, record.offset + header + record.data.rfind(op.value), op.value)
+                key = self.keys.setdefault(op.key, op.key)
+                result.append(Put(key, None if op.ignore_value else ref, None if op.ignore_lease else op.lease))
+                self.attached.get(op.lease, []).append(key)
+            elif isinstance(op, requests.Txn):
+                branches = self._operations(op.success, record), self._operations(op.failure, record)
+                result.append(Txn(tuple(map(self._condition, op.compares)), *branches))
+            elif isinstance(op, DeleteRange) or op.revision:
+                result.append(op)
+        return tuple(result)
+
+    def _condition(self, compare: requests.Compare) -> Condition:
+        number = digest_of(compare.value) if compare.target == requests.BY_VALUE else compare.number
+        return Condition(self.keys.get(compare.key, compare.key), compare.end, compare.target, compare.result, number)
+
+
+def _fields(message: bytes) -> Dict[int, Union[int, bytes]]:
+    return {number: value for number, _, value in protowire.fields(message)}

@@ -1,0 +1,146 @@
+"""Group deletions into bursts, and find the revision just before each. etcd records no times, only an order."""
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from requorum import decoding
+from requorum.etcdfiles import messages, protowire
+from requorum.history.model import Deletion, History, Version
+from requorum.kubernetes.storage import keys
+
+MAX_OTHER_WRITES = 20
+"""A burst ends after this many revisions with other puts, not counting Leases and Events."""
+MAX_RENEWALS = 15
+"""A burst also ends once one Lease has been renewed this often, which takes a leader about 30 seconds."""
+_ROUTINE = frozenset((b"events", b"leases", b"masterleases", b"peerserverleases"))
+_PROTOBUF = b"k8s\0"
+_DELETION_TIMESTAMP = (2, 1, 9)
+"""The field numbers of runtime.Unknown.raw, the object's metadata, and ObjectMeta.deletionTimestamp."""
+
+
+@dataclass(frozen=True)
+class Burst:
+    """Deletions that happened together, from revision ``first`` to ``last``.
+
+    - ``before``: the last revision before any of the objects was deleted or marked for deletion.
+    - ``exact``: if False, the deletions happened at unknown revisions from ``first`` to ``last``, and ``before`` is the
+      newest surviving version of any of the keys.
+    - ``routine``: whether only Events, Leases and expired keys were deleted.
+    """
+
+    before: int
+    first: int
+    last: int
+    deletions: tuple[Deletion, ...]
+    exact: bool
+    routine: bool
+
+
+def find(history: History, deletions: Sequence[Deletion] | None = None) -> list[Burst]:
+    """Group ``deletions``, or all of the history's, into bursts, oldest first."""
+    ordered = sorted(history.deletions() if deletions is None else deletions, key=lambda deletion: deletion.revision)
+    pauses, namespaces = _Pauses(history), _namespace_deletions(history)
+    deliberate, routine = [], []
+    inferred: dict[tuple[int, bool], list[Deletion]] = {}
+    for deletion in ordered:
+        name = keys.parse(deletion.key) if namespaces else None
+        periods = namespaces.get(name.namespace, ()) if name else ()
+        began = next((first for first, last in periods if first <= deletion.revision <= last), None)
+        is_routine = deletion.expired or (began is None and _is_routine(deletion.key))
+        if not deletion.exact:
+            inferred.setdefault((deletion.revision, is_routine), []).append(deletion)
+        elif is_routine:
+            routine.append((deletion.revision, deletion))
+        else:
+            deliberate.append((began or marked_at(history, deletion.key, deletion.revision), deletion))
+    bursts = _group(deliberate, pauses, routine=False) + _group(routine, pauses, routine=True)
+    for (last, is_routine), group in inferred.items():
+        seen = [deletion.last.revision for deletion in group if deletion.last]
+        bursts.append(Burst(max(seen), min(seen) + 1, last, tuple(group), False, is_routine))
+    return sorted(bursts, key=lambda burst: (burst.last, burst.first))
+
+
+def marked_at(history: History, key: bytes, revision: int) -> int:
+    """Return the revision at which an object that was deleted at ``revision`` got its deletionTimestamp, if earlier."""
+    versions = history.versions[key]
+    for position in reversed(range(bisect_left(versions, revision, key=lambda version: version.revision))):
+        if not _is_terminating(versions[position]):
+            break
+        revision = versions[position].revision
+    return revision
+
+
+def _is_terminating(version: Version) -> bool:
+    value = version.value
+    try:
+        if value.startswith(_PROTOBUF):
+            value = value[len(_PROTOBUF) :]
+            for wanted in _DELETION_TIMESTAMP:
+                found = (field for number, _, field in protowire.fields(value) if number == wanted)
+                value = messages.as_bytes(next(found, b""))
+            return bool(value)
+        metadata = decoding.from_json(value, dict).get("metadata") if b'"deletionTimestamp"' in value else None
+    except (protowire.WireError, *decoding.ERRORS):
+        return False
+    return isinstance(metadata, dict) and bool(metadata.get("deletionTimestamp"))
+
+
+def _is_routine(key: bytes) -> bool:
+    return key == b"compact_rev_key" or not _ROUTINE.isdisjoint(key.split(b"/", 3)[2:3])
+
+
+def _namespace_deletions(history: History) -> dict[str, list[tuple[int, int]]]:
+    """Return the ranges of revisions in which each namespace was terminating, even if it still is."""
+    result: dict[str, list[tuple[int, int]]] = {}
+    for key in history.versions:
+        if b"/namespaces/" in key and (name := keys.parse(key)) and (name.group, name.resource) == ("", "namespaces"):
+            for end in (*(deletion.revision for deletion in history.deletions_of(key)), history.revision + 1):
+                if (start := marked_at(history, key, end)) < end:
+                    result.setdefault(name.name, []).append((start, end))
+    return result
+
+
+class _Pauses:
+    """The writes that show time passing between two deletions."""
+
+    def __init__(self, history: History) -> None:
+        self.puts = [version for version in history.changes() if not version.deleted]
+        self.known = history.known
+
+    def separates(self, after: int, before: int) -> bool:
+        """Return whether enough happened between two revisions to end a burst."""
+        if before - after <= MAX_RENEWALS:
+            return False
+        known = sum(max(min(last, before - 1) - max(first, after + 1) + 1, 0) for first, last in self.known)
+        others: set[int] = set()
+        renewals: dict[bytes, int] = {}
+        for position in range(bisect_right(self.puts, after, key=lambda put: put.revision), len(self.puts)):
+            put = self.puts[position]
+            if put.revision >= before:
+                break
+            if _is_routine(put.key):
+                renewals[put.key] = renewals.get(put.key, 0) + 1
+            else:
+                others.add(put.revision)
+            if len(others) >= MAX_OTHER_WRITES or renewals.get(put.key, 0) >= MAX_RENEWALS:
+                return True
+        return before - after - 1 - known >= MAX_OTHER_WRITES
+
+
+def _group(started: list[tuple[int, Deletion]], pauses: _Pauses, *, routine: bool) -> list[Burst]:
+    """Group deletions by the revisions at which they began, so that a stuck finalizer joins no unrelated bursts."""
+    groups: list[tuple[int, list[Deletion]]] = []
+    reached = 0
+    for start, deletion in sorted(started, key=lambda pair: pair[0]):
+        if not groups or pauses.separates(reached, start):
+            groups.append((start, []))
+        groups[-1][1].append(deletion)
+        reached = max(reached, start)
+        if not pauses.separates(reached, deletion.revision):
+            reached = max(reached, deletion.revision)
+    for _, group in groups:
+        group.sort(key=lambda deletion: deletion.revision)
+    return [
+        Burst(start - 1, group[0].revision, group[-1].revision, tuple(group), True, routine) for start, group in groups
+    ]
