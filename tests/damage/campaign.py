@@ -10,6 +10,7 @@ With --faults --lab, a case is a sequence of runs on lab hosts, and its seed is 
 docs/development/testing.md.
 """
 
+import contextlib
 import itertools
 import multiprocessing
 import os
@@ -37,6 +38,8 @@ from tests.damage.sequences.draw import COMMANDS, FailureTarget, possible_steps
 from tests.damage.sequences.labs import SequenceLab
 from tests.damage.sequences.report import Sequences
 from tests.damage.tally import Tally
+from tests.salvage.campaign import stores
+from tests.salvage.campaign.trial import Salvages, run_store
 
 CASES_PER_CLUSTER = 40
 CASES_PER_LARGE_CLUSTER = 8
@@ -265,6 +268,17 @@ def run_worker(options: WorkerOptions, pipe: Connection) -> None:
     pipe.close()
 
 
+def run_salvage_worker(options: WorkerOptions, pipe: Connection) -> None:
+    """Salvage damaged dbs until the time limit, sending each report to the parent process."""
+    with pipe, contextlib.suppress(KeyboardInterrupt):
+        for seed in [options.first] if options.number else itertools.count(options.first, options.step):
+            with contextlib.closing(run_store(seed, options.number, options.versions, keep=options.keep)) as reports:
+                for report in reports:
+                    pipe.send(report)
+                    if time.monotonic() > options.end:
+                        return
+
+
 def run_lab_worker(options: WorkerOptions, pipe: Connection) -> None:
     """Run sequences on a dedicated lab until the time limit, sending each report to the parent process."""
     assert options.aim is not None
@@ -327,6 +341,7 @@ def parse_lab_options(lab: bool, with_faults: bool, pods: bool, command: str, st
     "living (diagnose running members) or halfway (kill a recovery, then resume or roll back). Repeatable.",
 )
 @click.option("--meta-bits", is_flag=True, help="Flip each bit of the meta bucket's values, on one of three members.")
+@click.option("--salvage", is_flag=True, help="Salvage damaged dbs instead of recovering clusters.")
 @click.option("--faults", "with_faults", is_flag=True, help="Inject host, disk and connection failures during runs.")
 @click.option("--lab", is_flag=True, help="With --faults, test sequences of runs on lab hosts, with operator mistakes.")
 @click.option("--kubeadm", is_flag=True, help="With --lab, use static pods instead of systemd units.")
@@ -350,6 +365,7 @@ def main(
     pasts: tuple[str, ...],
     modes: tuple[str, ...],
     meta_bits: bool,
+    salvage: bool,
     with_faults: bool,
     lab: bool,
     kubeadm: bool,
@@ -362,14 +378,16 @@ def main(
 ) -> None:
     """Run the campaign in worker processes and print the combined report."""
     del output
+    if salvage and (with_faults or meta_bits or pasts or modes):
+        raise click.UsageError("--salvage cannot be used with --faults, --meta-bits, --past or --mode")
     aim = parse_lab_options(lab, with_faults, kubeadm, command or "", step)
     for signum in (signal.SIGTERM, signal.SIGINT):  # child processes would inherit an ignored signal
         signal.signal(signum, signal.default_int_handler)  # an interrupted campaign still prints its report
     started = time.monotonic()
-    report: Campaign | Faults | Sequences = Sequences() if aim else Faults() if with_faults else Campaign()
+    report = Salvages() if salvage else Sequences() if aim else Faults() if with_faults else Campaign()
     first, _, number = seed.partition(".")
     first_seed = int(first) if first else Random().randrange(1 << 30)
-    chosen = versions or etcds.VERSIONS
+    chosen = versions or (stores.VERSIONS if salvage else etcds.VERSIONS)
     for version in versions if aim else chosen:
         etcds.directory_for(version)
     last = None
@@ -394,7 +412,8 @@ def main(
             last=last,
         )
         receiver, sender = context.Pipe(duplex=False)
-        worker = context.Process(target=run_lab_worker if aim else run_worker, args=(options, sender))
+        target = run_salvage_worker if salvage else run_lab_worker if aim else run_worker
+        worker = context.Process(target=target, args=(options, sender))
         worker.start()
         sender.close()
         workers[receiver] = worker

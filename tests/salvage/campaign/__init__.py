@@ -1,0 +1,1 @@
+"""Salvage randomly damaged dbs, and judge the results without the readers under test."""

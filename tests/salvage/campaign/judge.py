@@ -1,0 +1,201 @@
+"""Compare a salvaged snapshot and its report with the undamaged files."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from pathlib import Path
+
+from requorum.salvage.combine import Combined
+from tests.damage import rawdisk
+from tests.salvage.campaign import contents
+from tests.salvage.campaign.contents import NAME, VALUE, field, number
+from tests.salvage.campaign.scenes import SECTOR, Scene
+from tests.salvage.campaign.stores import Store
+
+_FEW_BYTES = 8
+_MIN_UNIQUE = 32
+"""The length from which a value identifies the write that stored it."""
+
+
+def label(key: bytes) -> str:
+    return f"{number(key)}_{number(key[9:])}{key[17:].decode('latin-1')}"
+
+
+class Judgment:
+    """The examples of each kind of failure in one case, and the records and items that do not count as failures."""
+
+    def __init__(self, store: Store, scene: Scene, output: Path, combined: Combined) -> None:
+        report = combined.result
+        self.withheld = report.withheld_records + combined.findings.withheld
+        self.store, self.scene, self.report = store, scene, report
+        self.truth, self.result = contents.buckets(scene.original), contents.buckets(output)
+        self.raw = scene.db.read_bytes()
+        self.others = [path.read_bytes() for path in scene.others]
+        self.entries = _entries(scene.wals)
+        self.failures: dict[str, list[str]] = defaultdict(list)
+        self.excused: Counter[str] = Counter()
+        self.undetectable: Counter[str] = Counter()
+        self.revision = contents.revision(self.result)
+        self.target = self.revision if report.rolled_back else max(self.revision, contents.revision(self.truth))
+        self.expected = contents.live(store.written, self.target)
+        self.live = contents.live(self.result["key"], self.revision)
+        self.altered: set[bytes] = set()
+        self._check_origins()
+        self._check_absences()
+        self._check_keys()
+        self._check_buckets()
+        self._check_figures()
+        self._check_index()
+
+    def _in_gap(self, key: bytes) -> bool:
+        return any(gap.low <= key < gap.high for gap in self.report.gaps)
+
+    def _in_wal(self, record: bytes) -> bool:
+        value = field(record, VALUE)
+        return len(value) >= _MIN_UNIQUE and any(value in entry for entry in self.entries.values())
+
+    def _check_origins(self) -> None:
+        """Check that etcd wrote every record."""
+        for key, record in self.result["key"].items():
+            real = self.store.written.get(key, b"")
+            if key in self.store.written and record == real:
+                continue
+            name = field(record, NAME)
+            self.altered |= {name, field(real, NAME)}
+            foreign = self.store.abandoned and key + record in self.store.abandoned.read_bytes()
+            if foreign or len(real) != len(record) or not any(key + record in raw for raw in (self.raw, *self.others)):
+                self.failures["abandoned record" if foreign else "invented record"].append(label(key))
+            elif self.report.checksum_mismatch or name in self.report.unverified_keys:
+                self.excused["altered, and reported as unverified"] += 1
+            elif any(key + real in raw for raw in self.others) or self._in_wal(real):
+                self.failures["altered, though another input has the record"].append(label(key))
+            elif key + real in self.raw:
+                self.failures["altered, though a freed page has the record"].append(label(key))
+            elif _is_plausible(real, record) and not (len(self.raw) % SECTOR == 32 and self.report.lossless):
+                self.undetectable["altered record"] += 1
+            else:
+                self.failures["visibly altered record"].append(label(key))
+
+    def _check_absences(self) -> None:
+        """Check that each absent record is reported, and that it survives nowhere or has an explanation."""
+        held, withheld = self.result["key"], self.withheld
+        compacted = contents.compacted(self.result)
+        needed = set(contents.live(self.store.written, compacted).values())
+        for key, record in self.truth["key"].items():
+            if key in held:
+                continue
+            if number(key) <= compacted and key not in needed:
+                self.excused["obsolete after compaction"] += 1
+                continue
+            if not self._in_gap(key) and number(key) <= self.target:
+                self.failures["unreported lost record"].append(label(key))
+            donors = [raw for raw in self.others if key + record in raw]
+            if number(key) > self.target and self.report.consistent_index and self.scene.wals:
+                self.excused["left to the WAL replay"] += 1
+            elif key + record in self.raw:
+                if (withheld := withheld - 1) >= 0:
+                    self.excused["reported as withheld"] += 1
+                else:
+                    self.failures["left in the db"].append(label(key))
+            elif any(
+                later > key and len(later) == 17 and later + held[later] in raw
+                for raw in donors
+                for later in reversed(held)
+            ):
+                self.failures["left in another db"].append(label(key))
+            elif "WAL" in self.scene.company and "restored" not in self.store.traits:
+                self.failures["left in a complete WAL"].append(label(key))
+            elif donors:
+                self.excused["in a db that shares no later put"] += 1
+            elif self._in_wal(record):
+                self.excused["in a WAL with a hole or without a base"] += 1
+
+    def _check_keys(self) -> None:
+        """Check that the report covers every key whose state is wrong."""
+        report = self.report
+        for name in sorted({*self.expected, *self.live} - self.altered):
+            wanted, found = self.expected.get(name), self.live.get(name)
+            if wanted == found:
+                continue
+            if not found:
+                kind, covered = "missing", name in report.missing_keys or self._in_gap(wanted)
+            elif wanted:
+                kind, covered = "stale", name in report.stale_keys
+            else:
+                kind, covered = "resurrected", name in report.resurrected_keys
+            if not covered:
+                self.failures[f"unreported {kind} key"].append(f"{name!r} {label(found or wanted)}")
+
+    def _check_buckets(self) -> None:
+        """Check the claims about leases, authentication and alarms."""
+        report, enabled = self.report, contents.auth_enabled(self.result)
+        if contents.auth_enabled(self.truth) and not enabled and report.auth_enabled is not None:
+            self.failures["auth silently off"].append(str(report.auth))
+        moved = report.rolled_back or report.consistent_index > number(self.truth["meta"].get(b"consistent_index", b""))
+        for name in ("lease", "auth", "authUsers", "authRoles", "alarm"):
+            wanted, found = self.truth[name], self.result[name]
+            doubted = name in report.buckets and not report.buckets[name].exact
+            if wanted == found or doubted or moved or report.checksum_mismatch:
+                continue
+            if self._reads_as(name) == found and len(found) == len(wanted):
+                self.undetectable[f"altered {name} bucket"] += 1
+            else:
+                self.failures["unreported bucket change"].append(name)
+        leases = {rawdisk.varint_field(self.result["key"][key], contents.LEASE) for key in self.live.values()}
+        if lost := leases - {0, *map(number, self.result["lease"]), *report.lost_leases}:
+            self.failures["unreported lost lease"] += map(str, lost)
+
+    def _reads_as(self, name: str) -> contents.Records | None:
+        """Return a bucket of the damaged db, if it is well formed and has its original root."""
+        try:
+            db = rawdisk.open_db(self.scene.db)
+            items = {item.key: item.value for item in rawdisk.bucket(db, name.encode())}
+        except rawdisk.Unreadable:
+            return None
+        return items if db.root == rawdisk.open_db(self.scene.original).root else None
+
+    def _check_figures(self) -> None:
+        report = self.report
+        wrong = any(not kind.startswith("left in") for kind in self.failures)
+        for name, true in {
+            "revision": report.revision == self.revision,
+            "revision_may_be_lower": report.revision_may_be_lower or self.revision >= contents.revision(self.truth),
+            "live_keys": report.live_keys == len(self.live),
+            "records": sum(report.records.values()) == len(self.result["key"]),
+            "auth_enabled": bool(report.auth_enabled) == contents.auth_enabled(self.result),
+            "lossless": not (report.lossless and wrong),
+        }.items():
+            if not true:
+                self.failures[f"false {name}"].append(str(getattr(report, name)))
+
+    def _check_index(self) -> None:
+        """Check that a replay from the reported index would neither repeat nor skip a put."""
+        index = self.report.consistent_index
+        if not index or self.scene.original in self.store.backups or "API server" in self.store.traits:
+            return  # a backup may predate the WAL, and an API server repeats values
+        entries = _entries([self.scene.original.parents[2]])
+        later = b"".join(entry for at, entry in entries.items() if at > index)
+        for key, record in self.store.written.items():
+            if len(value := field(record, VALUE)) < _MIN_UNIQUE:
+                continue
+            if key in self.result["key"]:
+                if value in later:
+                    self.failures["record after the consistent index"].append(label(key))
+            elif number(key) > self.revision and not self._in_gap(key):
+                if any(value in entry for at, entry in entries.items() if at <= index):
+                    self.failures["consistent index ahead of the records"].append(label(key))
+
+
+def _entries(directories: Iterable[Path]) -> dict[int, bytes]:
+    return {
+        rawdisk.varint_field(record.data, 3): record.data
+        for directory in directories
+        for path in rawdisk.wal_files(directory)
+        for record in rawdisk.records(path, past_holes=True)
+        if record.type == rawdisk.ENTRY
+    }
+
+
+def _is_plausible(real: bytes, found: bytes) -> bool:
+    """Return whether only a few bytes changed, or text replaced text, or binary data replaced binary data."""
+    old, new = map(bytes, zip(*((a, b) for a, b in zip(real, found, strict=True) if a != b), strict=True))
+    return len(new) <= _FEW_BYTES or (bytes(_FEW_BYTES) not in new and old.isascii() == new.isascii())
