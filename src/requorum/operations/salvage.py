@@ -58,9 +58,9 @@ def salvage(paths: Sequence[Path], target: Path, *, identities: Sequence[Path] =
 
 
 def _rebuild_command(paths: Sequence[Path], inputs: salvage_paths.Inputs, target: Path, keys: Sequence[Path]) -> str:
-    words = [("--wal-dir " if path.absolute() in inputs.wal_dirs else "") + quote(str(path)) for path in paths]
-    words += [f"--identity {quote(str(path))}" for path in keys]
-    return f"requorum rebuild {' '.join(words)} -o {quote(str(target.with_name(f'rebuilt-{target.name}')))}"
+    words = [f"--wal-dir={path}" if path.absolute() in inputs.wal_dirs else str(path) for path in paths]
+    words += [*(f"--identity={path}" for path in keys), "-o", str(target.with_name(f"rebuilt-{target.name}"))]
+    return " ".join(map(quote, ["requorum", "rebuild", *words]))
 
 
 def _write(inputs: salvage_paths.Inputs, target: Path) -> combine.Combined:

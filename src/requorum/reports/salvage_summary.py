@@ -115,7 +115,13 @@ def _tail_warnings(combined: Combined, rebuild_command: str) -> Iterator[Reason]
         state = "on" if combined.result.auth_enabled else "OFF"
         text = f"authentication is {state} in the snapshot, but those entries change that setting, users or roles"
         yield Reason(code="salvage-auth-uncertain", subject="wal", text=text)
-    if combined.wal_end_lost or combined.result.rolled_back:
+    if not combined.base_proven:
+        yield Reason(
+            code="salvage-end-unknown",
+            text="the damaged db's newest records are lost, so the snapshot is based on another input that has the "
+            "rest; that input may lack later writes, or have writes that a restore discarded",
+        )
+    elif combined.wal_end_lost or combined.result.rolled_back:
         cause = (
             "the end of the WAL is damaged or missing" if combined.wal_end_lost else "the db's last commit is unknown"
         )

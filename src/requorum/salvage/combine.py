@@ -26,6 +26,8 @@ class Combined:
     wal_dirs: tuple[Path, ...]
     """The WALs of the snapshot's timeline."""
     wal_end_lost: bool
+    base_proven: bool
+    """False if the base has all that survives of the damaged db, but may continue on another timeline."""
 
 
 def salvage_inputs(
@@ -85,6 +87,7 @@ def combine(
     return Combined(
         result=replace(result, rolled_back=not proven or (result.rolled_back and (log.end_lost or not caught_up))),
         base=base,
+        base_proven=proven,
         findings=findings,
         revisions={path: db.revision for path, db in others.items()},
         unreadable=unreadable,
@@ -122,6 +125,8 @@ def _choose_base(lead: Path, dbs: Mapping[Path, DbRemains], log: RaftLog) -> tup
             continue
         if log.wrote(db) or (agreement.revision and is_same_state(first, db)):
             return path, bool(log.dirs) or not first.basis.rolled_back
+        if is_open_ended(first) and 0 < first.consistent_index < first.revision:
+            continue  # only a restore leaves more revisions than entries, and all writes since may be among the lost
         members = first.buckets["members"].keys()
         if agreement.contained and not log.dirs and (not members or members & db.buckets["members"].keys()):
             return path, not is_open_ended(first) and not first.basis.rolled_back

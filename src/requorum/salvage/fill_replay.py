@@ -12,6 +12,7 @@ from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.replay import permissions, requests, simulate
 from requorum.salvage import buckets, fill_buckets, leaves, ranges
+from requorum.salvage.fill_compare import name_of
 from requorum.salvage.fill_log import AUTH_CHANGE, UNDECODABLE, Anchor, RaftLog, request_of
 from requorum.salvage.model import AUTH_BUCKETS, END, START, BucketState, Gap, Record, Remains, main_of, revision_key
 
@@ -113,8 +114,9 @@ def replay(base: Remains, start: Anchor, last: int, log: RaftLog, db: Remains) -
     reached = certain = start
     known, policy = _rules((base, db), start.entry, log)
     known = known or (start.entry != base.consistent_index and log.is_anonymous(start))
+    assumed: set[bytes] = set()
     for entry in entries:
-        request = request_of(entry)
+        request, count = request_of(entry), len(store.written)
         try:
             permitted = policy.permits(entry, request, store.keys_of_lease) if policy else True
             if request is UNDECODABLE:
@@ -126,6 +128,14 @@ def replay(base: Remains, start: Anchor, last: int, log: RaftLog, db: Remains) -
         sure = (known and permitted is not None) or not (
             simulate.possible_writes([entry]) or isinstance(request, requests.Grant)
         )
+        # A denied write shows as a surplus revision, unless it makes a later request do nothing.
+        if assumed and count == len(store.written) and _may_depend_on(entry, assumed):
+            break
+        for record in store.written[count:] if assumed or not sure else ():
+            if record in db.records(record.key, ranges.after(record.key)):
+                assumed.discard(name_of(record))
+            elif not sure:
+                assumed.add(name_of(record))
         stays_off = request == AUTH_CHANGE and known and not policy and not log.may_enable_auth(entry.index)
         if entry.index in log.events and simulate.may_reject_writes(request) and not stays_off:
             known, policy = _rules((base, db), entry.index, log)
@@ -135,6 +145,11 @@ def replay(base: Remains, start: Anchor, last: int, log: RaftLog, db: Remains) -
     return Replayed(
         base, start.revision, store.written, certain, reached.revision, base.compact_revision, reached.entry, gaps=gaps
     )
+
+
+def _may_depend_on(entry: Entry, keys: set[bytes]) -> bool:
+    read = simulate.required_keys([entry])
+    return bool(read.ranges or read.leases or keys & read.keys)
 
 
 def _rules(dbs: Sequence[Remains], index: int, log: RaftLog) -> tuple[bool, permissions.Policy | None]:
@@ -151,7 +166,7 @@ def _rules(dbs: Sequence[Remains], index: int, log: RaftLog) -> tuple[bool, perm
 
 
 def _load(base: Remains, start: Anchor, gaps: Sequence[Gap], entries: Sequence[Entry], log: RaftLog) -> _Store:
-    """Return the state at ``start``. To save memory, it has only the values that ``entries`` may read."""
+    """Return the state at ``start``. To save memory, it has only the keys that ``entries`` may touch."""
     compactions = [
         event.revision
         for index, event in log.events.items()
