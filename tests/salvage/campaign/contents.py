@@ -36,6 +36,10 @@ def compacted(db: dict[str, Records]) -> int:
     return max(number(db["meta"].get(key, b"")) for key in (b"scheduledCompactRev", b"finishedCompactRev"))
 
 
+def index(db: dict[str, Records]) -> int:
+    return number(db["meta"].get(b"consistent_index", b""))
+
+
 def revision(db: dict[str, Records]) -> int:
     return max(number(max(db["key"], default=b"")), compacted(db), 1)
 

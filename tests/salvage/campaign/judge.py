@@ -9,7 +9,7 @@ from tests.damage import rawdisk
 from tests.salvage.campaign import contents
 from tests.salvage.campaign.contents import NAME, VALUE, field, number
 from tests.salvage.campaign.scenes import SECTOR, Scene
-from tests.salvage.campaign.stores import Store
+from tests.salvage.campaign.stores import DB, Store
 
 _FEW_BYTES = 8
 _MIN_UNIQUE = 32
@@ -25,7 +25,7 @@ class Judgment:
 
     def __init__(self, store: Store, scene: Scene, output: Path, combined: Combined) -> None:
         report = combined.result
-        self.withheld = report.withheld_records + combined.findings.withheld
+        self.withheld_keys = combined.findings.withheld
         self.store, self.scene, self.report = store, scene, report
         self.truth, self.result = contents.buckets(scene.original), contents.buckets(output)
         self.raw = scene.db.read_bytes()
@@ -77,7 +77,7 @@ class Judgment:
 
     def _check_absences(self) -> None:
         """Check that each absent record is reported, and that it survives nowhere or has an explanation."""
-        held, withheld = self.result["key"], self.withheld
+        held, withheld = self.result["key"], self.report.withheld_records
         compacted = contents.compacted(self.result)
         needed = set(contents.live(self.store.written, compacted).values())
         for key, record in self.truth["key"].items():
@@ -91,6 +91,8 @@ class Judgment:
             donors = [raw for raw in self.others if key + record in raw]
             if number(key) > self.target and self.report.consistent_index and self.scene.wals:
                 self.excused["left to the WAL replay"] += 1
+            elif number(key) <= compacted and field(record, NAME) in self.withheld_keys:
+                self.excused["named as possibly deleted"] += 1
             elif key + record in self.raw:
                 if (withheld := withheld - 1) >= 0:
                     self.excused["reported as withheld"] += 1
@@ -130,16 +132,19 @@ class Judgment:
         report, enabled = self.report, contents.auth_enabled(self.result)
         if contents.auth_enabled(self.truth) and not enabled and report.auth_enabled is not None:
             self.failures["auth silently off"].append(str(report.auth))
-        moved = report.rolled_back or report.consistent_index > number(self.truth["meta"].get(b"consistent_index", b""))
-        for name in ("lease", "auth", "authUsers", "authRoles", "alarm"):
-            wanted, found = self.truth[name], self.result[name]
+        truth = self.truth
+        if report.rolled_back or report.consistent_index > contents.index(truth):
+            states = map(contents.buckets, [*self.store.backups[-1:], *(member / DB for member in self.store.members)])
+            truth = next((db for db in states if contents.index(db) == report.consistent_index), None)
+        for name in ("lease", "auth", "authUsers", "authRoles", "alarm") if truth else ():
+            wanted, found = truth[name], self.result[name]
             doubted = name in report.buckets and not report.buckets[name].exact
-            if wanted == found or doubted or moved or report.checksum_mismatch:
+            if wanted == found or doubted or report.checksum_mismatch:
                 continue
             if self._reads_as(name) == found and len(found) == len(wanted):
                 self.undetectable[f"altered {name} bucket"] += 1
             else:
-                self.failures["unreported bucket change"].append(name)
+                self.failures["unreported bucket change"].append(f"{name} {sorted(wanted.items() ^ found.items())[:2]}")
         leases = {rawdisk.varint_field(self.result["key"][key], contents.LEASE) for key in self.live.values()}
         if lost := leases - {0, *map(number, self.result["lease"]), *report.lost_leases}:
             self.failures["unreported lost lease"] += map(str, lost)

@@ -60,7 +60,8 @@ def _copy(source: Path, target: Path) -> Path:
     target.parent.mkdir(parents=True, exist_ok=True)
     with target.open("wb") as file:
         file.write(rawdisk.read_trimmed(source))
-        file.truncate(source.stat().st_size)
+        # Reading all of a WAL's preallocated zeros would take most of a case's time.
+        file.truncate((file.tell() // 4096 + 16) * 4096 if source.suffix == ".wal" else source.stat().st_size)
     return target
 
 
