@@ -15,8 +15,9 @@ from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.bolt import bbolt
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, b64
-from requorum.salvage import pages, values
+from requorum.salvage import buckets, pages, values
 from requorum.salvage.engine import salvage
+from requorum.salvage.keytree import KeyTree
 from requorum.salvage.model import BucketState, NothingToSalvage, SalvageResult, main_of
 from requorum.salvage.remains import DbRemains
 
@@ -293,3 +294,18 @@ def test_a_partly_written_commit_never_parts_the_records_from_the_index(
                     assert max(old.after[b"key"]) <= max(truth)
                     assert not result.exact or old.after[b"key"] == truth
                 assert not result.lossless or old.after[b"key"] == (new if committed else old).before[b"key"]
+
+
+def test_two_processes_find_the_same_as_one(case: Case) -> None:
+    intact = bytes(case.raw)
+    for seed in range(25):
+        case.raw = bytearray(intact)
+        case.zero(*(leaf.pgid for leaf in Random(seed).sample(case.leaves[b"key"], 8)))
+        damage_at_random(case, Random(seed))
+        case.db.write_bytes(case.raw)
+        with case.db.open("rb") as opened:
+            file = pages.PageFile(opened.fileno())
+            root = buckets.read_root(file, case.meta.root)
+            trees = KeyTree(file, root).walk(), KeyTree(file, root).walk(parallel_from=0)
+        one, two = (vars(tree) | {"pieces": list(tree.pieces.between()), "_hole": None} for tree in trees)
+        assert one == two

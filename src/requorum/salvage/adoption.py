@@ -24,7 +24,6 @@ class Adoption:
     def __init__(self, tree: KeyTree, basis: Basis, scan: Orphans) -> None:
         self.tree, self.basis, self.scan = tree, basis, scan
         self.file, self.root = tree.file, basis.root
-        self.withheld = 0
         self.index_known = not basis.loose
         self._uncompacted = revision_key(self.root.compact + 1) if self.root.compact else START
 
@@ -103,7 +102,7 @@ class Adoption:
         whole: dict[int, bytes] = {}
         for pgid, run, is_whole in self.scan.runs():
             first, last = run[0].key[:17], run[-1].key[:17]
-            if not ranges.overlapping(tree.gaps, first, revision_key(main_of(last) + 1)):
+            if not ranges.intersects(tree.gaps, first, revision_key(main_of(last) + 1)):
                 continue
             if is_whole:
                 whole[pgid] = first + last
@@ -130,6 +129,8 @@ class Adoption:
             continued = number + 1 < len(run) and run[number + 1].key[:17] == ranges.after(item.key)
             if not checked or continued or ranges.follows(run[number - 1].key, item.key, self.root.compact):
                 yield item
+            else:
+                self.file.suspects.add(item.key)
 
     def _keep(self, found: pieces.Pieces, compacted: list[Gap], limit: bytes) -> list[Gap]:
         """Add one copy of each record that may be live, and return the places where copies disagree."""
@@ -140,9 +141,9 @@ class Adoption:
             if piece.origin == pieces.ORPHAN:  # a whole leaf outranks a damaged one
                 copies = [copy for copy in copies if copy.origin == pieces.ORPHAN]
             if key >= limit or (piece.key_size == 17 and ranges.contains(compacted, key)):
-                self.withheld += 1
+                self.file.suspects.add(piece.key)
             elif len(copies) > 1 and len({self.file.read(copy.offset, copy.size) for copy in copies}) > 1:
-                self.withheld += 1
+                self.file.suspects.add(piece.key)
                 disputed.append(Gap(key, ranges.after(key)))
             else:
                 self.tree.pieces.add(piece)

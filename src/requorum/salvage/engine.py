@@ -139,8 +139,7 @@ def _fill(remains: DbRemains, filler: Filler, origin: int, spool: BinaryIO) -> N
             added.add(piece)
         covered += parts
     spool.flush()
-    for piece in added.between():
-        held.add(piece)
+    held.extend(added)
     remains.gaps = ranges.subtract(remains.gaps, covered)
     for name, state in remains.states.items():
         if not state.exact and (items := filler.bucket(name)) is not None:
@@ -183,7 +182,7 @@ def _write(remains: DbRemains, output: BinaryIO, names: list[str], advance: Call
         stale_keys=stale,
         resurrected_keys=resurrected,
         unverified_keys=tuple(sorted(ledger.unverified)),
-        withheld_records=remains.withheld,
+        withheld_records=remains.withheld(),
         buckets=remains.states,
         lost_leases=tuple(sorted(set(ledger.leases.values()) - leases)),
         auth_enabled=_auth_enabled(remains),

@@ -1,11 +1,17 @@
 """Walk one transaction's ``key`` bucket, and find the ranges that its damaged pages held."""
 
+import contextlib
+import functools
 from collections.abc import Callable, Iterator, Sequence
 
+from requorum.etcdfiles import workers
+from requorum.etcdfiles.mvcc.verify import MIN_PARALLEL_BYTES
 from requorum.salvage import leaves, pages, pieces, ranges, values
 from requorum.salvage.buckets import Root
 from requorum.salvage.leaves import Item
 from requorum.salvage.model import END, START, Gap, main_of
+
+Advance = Callable[[int], None] | None
 
 
 class KeyTree:
@@ -32,10 +38,11 @@ class KeyTree:
         self._low: bytes | None = None
         self._hole: list[Item] | None = []
 
-    def walk(self, within: Sequence[Gap] = (), advance: Callable[[int], None] | None = None) -> "KeyTree":
-        """Read the leaves that overlap ``within``, or all of them."""
+    def walk(
+        self, within: Sequence[Gap] = (), advance: Advance = None, parallel_from: int = MIN_PARALLEL_BYTES
+    ) -> "KeyTree":
+        """Read the leaves that overlap ``within``, or all of them. ``parallel_from`` is a file size."""
         bucket = self.root.buckets.get("key")
-        branches: set[int] = set()
         if bucket is None:
             self._open_gap()
         elif bucket.inline:
@@ -44,15 +51,56 @@ class KeyTree:
                 self._take_records(slot, items, self.root.key_offset)
             elif pages.elements(slot.raw) != []:
                 self._lose(slot)
+        elif within or self.file.size < parallel_from or workers.process_count() < 2:
+            self._read(bucket.root, within, advance)
         else:
-            for slot in self.file.slots(bucket.root, branches, within):
-                self._visit(slot)
-                if advance:
-                    advance(len(slot.raw))
-        for pgid in branches:
-            self.reached[pgid] = 1
+            self._read_halves(bucket.root, advance)
         self._close_gap(END)
         return self
+
+    def _read(self, top: int, within: Sequence[Gap], advance: Advance = None) -> "KeyTree":
+        branches: set[int] = set()
+        for slot in self.file.slots(top, branches, within):
+            self._visit(slot)
+            if advance:
+                advance(len(slot.raw))
+        for pgid in branches:
+            self.reached[pgid] = 1
+        return self
+
+    def _read_halves(self, top: int, advance: Advance) -> None:
+        """Read the second half in a child process, which assumes that the first half ends with a sound leaf."""
+        file = self.file
+        middle = file.middle_key(top)
+        slot = next(file.slots(top, set(), [Gap(middle, END)]), None)
+        items = leaves.read(file, slot.raw, slot.pgid) if slot else []
+        if not (slot and slot.high and items):
+            self._read(top, (), advance)
+            return
+        halves = [[Gap(START, slot.high)], [Gap(slot.high, END)]]
+        second = KeyTree(file, self.root)
+        assumed = second._previous, second.leaf_depth, second._low = items[-1].key[:17], slot.depth, None
+        task = functools.partial(second._read, top, halves[1])
+        with contextlib.suppress(workers.ForkError), workers.run_forked([task], keep=(file.fd,)) as results:
+            self._read(top, halves.pop(0), (lambda size: advance(2 * size)) if advance else None)
+            if assumed == (self._previous, self.leaf_depth, self._low):
+                self._join(*results())
+                return
+        for half in halves:
+            self._read(top, half)
+
+    def _join(self, other: "KeyTree") -> None:
+        self.pieces.extend(other.pieces)
+        self.reached[:] = (int.from_bytes(self.reached) | int.from_bytes(other.reached)).to_bytes(len(self.reached))
+        self.gaps += other.gaps
+        self.damage |= other.damage
+        self.lost_depths |= other.lost_depths
+        self.odd |= other.odd
+        self.holes |= other.holes
+        self.named |= other.named
+        self.file.suspects |= other.file.suspects
+        self.file.bad_blocks.starts |= other.file.bad_blocks.starts
+        self._previous, self._low, self._hole = other._previous, other._low, other._hole
 
     def _visit(self, slot: pages.Slot) -> None:
         pgid, first, high, depth, raw = slot

@@ -7,7 +7,6 @@ from typing import NamedTuple
 
 from requorum.etcdfiles.faults import BLOCK
 from requorum.salvage import pages, values
-from requorum.salvage.model import main_of
 
 KEY = re.compile(rb"[\0-\x7f].{7}_\0{5}...t?", re.DOTALL)
 _VARINT = rb"([\x80-\xff]{0,9}[\x01-\x7f])"
@@ -53,7 +52,13 @@ def parse(raw: bytes, key: bytes, start: int) -> Fields | None:
     if not put:
         return None
     create, mod, version, size = map(_number, put.groups(b""))
-    if mod != main_of(key) or create > mod or (version == 1 and create != mod) or size >> 31 or version >> 63:
+    if (
+        mod != int.from_bytes(key[:8])
+        or create > mod
+        or (version == 1 and create != mod)
+        or size >> 31
+        or version >> 63
+    ):
         return None
     value = put.end()
     if lease := _LEASE.match(raw, value + size):
@@ -90,6 +95,9 @@ def read(file: pages.PageFile, raw: bytes, pgid: int | None) -> list[Item]:
         for number, item in enumerate(items) if file.bad_blocks.starts else ():
             if _is_unreadable(file, pgid, item):
                 _condemn(items, number)
+    for item in items:
+        if item.verdict == values.DAMAGED and item.end <= len(raw) and parse(raw, item.key, item.start + len(item.key)):
+            file.suspects.add(item.key)
     return items
 
 
@@ -113,6 +121,8 @@ def carve(file: pages.PageFile, raw: bytes, pgid: int) -> Iterator[Item]:
         if bounded and item.verdict != values.DAMAGED and not _is_unreadable(file, pgid, item):
             position = end
             yield item
+        else:
+            file.suspects.add(key)
 
 
 def _condemn(items: list[Item], number: int) -> None:

@@ -18,6 +18,7 @@ PAGE_SIZES = tuple(1024 << shift for shift in range(7))
 MAX_NODE_BYTES = 64 << 20
 """The most that is read on the word of a page header alone."""
 _CHUNK = 1 << 20
+_WINDOW = 120 << 10
 _ENOUGH_VOTES = 16
 
 Element = tuple[int, int, int]
@@ -43,13 +44,15 @@ class PageFile:
         if self.size > bbolt.MAX_FILE_BYTES:
             raise NothingToSalvage("the file is larger than any db that etcd could serve")
         self.bad_blocks = faults.BadBlocks()
+        self.suspects: set[bytes] = set()
+        """The revision keys of well-formed records that were rejected as possibly damaged, compacted or uncommitted."""
         self.metas = sorted(self._metas(), key=lambda meta: -meta.txid)
         self.page_size = self.metas[0].page_size if self.metas else self._detect_page_size()
         self.pages = -(-self.size // self.page_size)
         self.truncated = bool(self.metas) and self.metas[0].size > self.size
         self.is_snapshot = self.size % self.page_size == dbfile.TRAILER and not self.truncated
         self.pages -= self.is_snapshot
-        self._readahead = self.page_size
+        self._window, self._window_at = b"", 0
 
     def read(self, offset: int, size: int) -> bytes:
         """Read up to ``size`` bytes. Unreadable blocks are filled with 0xFF and added to ``bad_blocks``."""
@@ -60,17 +63,34 @@ class PageFile:
     def node(self, pgid: int) -> bytes:
         """Read a page, with its overflow pages if its header is valid."""
         size = self.page_size
-        raw = self.read(pgid * size, self._readahead) if pgid >= 2 else b""
-        if len(raw) < size:
+        raw = self._buffered(pgid * size, HEADER_SIZE) if pgid >= 2 else b""
+        if len(raw) < HEADER_SIZE:
             return raw
-        stored, flags, count, overflow = HEADER.unpack_from(raw)
+        stored, flags, _, overflow = HEADER.unpack(raw)
         wanted = (overflow + 1) * size if stored == pgid else size
         if wanted > MAX_NODE_BYTES:
-            found = elements(raw[:size]) if flags == LEAF and count else None
+            found = elements(self._buffered(pgid * size, size)) if flags == LEAF else None
             if not found or not 0 <= wanted - found[-1][2] <= size:
                 wanted = MAX_NODE_BYTES
-        self._readahead = min(wanted, bbolt.MAX_READAHEAD_PAGES * size)  # the next node probably has the same size
-        return raw[:wanted] if wanted <= len(raw) else raw + self.read(pgid * size + len(raw), wanted - len(raw))
+        return self._buffered(pgid * size, wanted)
+
+    def load(self, offset: int, size: int) -> bytes:
+        """Read bytes that were readable before. Return nothing if they no longer are."""
+        raw, bad = self._buffered(offset, size), self.bad_blocks.starts
+        return (
+            b""
+            if bad and not bad.isdisjoint(range(offset - offset % faults.BLOCK, offset + size, faults.BLOCK))
+            else raw
+        )
+
+    def _buffered(self, offset: int, size: int) -> bytes:
+        """Read through a window that grows while the reads are sequential."""
+        start, length = offset - self._window_at, len(self._window)
+        if start < 0 or start + size > length:
+            ahead = min(4 * length, _WINDOW) if 0 <= start <= 2 * length else 0
+            self._window, self._window_at = self.read(offset, max(size, ahead, 3 * self.page_size)), offset
+            start = 0
+        return self._window[start : start + size]
 
     def slots(self, root: int, branches: set[int], within: Sequence[Gap] = ()) -> Iterator[Slot]:
         """Yield the leaves under ``root`` (those that overlap ``within``, if given), and any damaged branches.
@@ -81,16 +101,22 @@ class PageFile:
         todo: list[tuple[int, bytes | None, bytes | None, int]] = [(root, None, None, 0)]
         while todo:
             pgid, first, limit, depth = todo.pop()
-            if within and not ranges.overlapping(within, first or START, limit or END):
+            if within and not ranges.intersects(within, first or START, limit or END):
                 continue
             raw = self.node(pgid)
-            keys, children = branch(raw, pgid)
+            keys, children = branch(raw, pgid) if raw[8:9] == b"\1" else ([], [])
             if keys and pgid not in branches and first in (None, keys[0]) and (limit is None or keys[-1] < limit):
                 branches.add(pgid)
                 limits = [*keys[1:], limit]
                 todo += [(children[n], keys[n], limits[n], depth + 1) for n in reversed(range(len(keys)))]
             else:
                 yield Slot(pgid, first, limit, depth, raw)
+
+    def middle_key(self, root: int) -> bytes:
+        """Return a key that divides the tree under ``root`` about in half, or START if it has no valid branch."""
+        keys, children = branch(self.node(root), root)
+        keys = [key for child in children for key in branch(self.node(child), child)[0]] or keys
+        return keys[len(keys) // 2] if keys else START
 
     def checksum_matches(self) -> bool:
         """Return whether the file ends with the SHA-256 of the rest."""

@@ -51,6 +51,11 @@ class Pieces:
         self._packed.append(_PACKED.pack(*piece))
         self._sorted = False
 
+    def extend(self, other: "Pieces") -> None:
+        """Add the pieces of ``other``."""
+        self._packed += other._packed
+        self._sorted = False
+
     def between(self, low: bytes = START, high: bytes = END) -> Iterator[Piece]:
         """Yield the pieces that overlap [low, high)."""
         packed = self._ordered()

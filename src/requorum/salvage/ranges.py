@@ -2,8 +2,11 @@
 
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
+from operator import attrgetter
 
-from requorum.salvage.model import START, Gap, main_of
+from requorum.salvage.model import START, Gap
+
+_HIGH = attrgetter("high")
 
 
 def after(key: bytes) -> bytes:
@@ -13,12 +16,12 @@ def after(key: bytes) -> bytes:
 
 def follows(previous: bytes, key: bytes, compact: int) -> bool:
     """Return whether ``key`` can come directly after ``previous`` in a db that is compacted at ``compact``."""
-    main = main_of(key)
+    main = int.from_bytes(key[:8])
     if main <= compact:
         return True
     if key[9:17] == b"\0\0\0\0\0\0\0\0":
-        return main == max(main_of(previous), compact, 1) + 1
-    return key[:17] == after(previous)
+        return main - 1 == max(int.from_bytes(previous[:8]), compact, 1)
+    return int.from_bytes(key[:17]) == int.from_bytes(previous[:17]) + 1
 
 
 def union(ranges: Iterable[Gap]) -> list[Gap]:
@@ -35,13 +38,18 @@ def union(ranges: Iterable[Gap]) -> list[Gap]:
 def overlapping(gaps: Sequence[Gap], low: bytes, high: bytes) -> range:
     """Return the positions of the sorted, disjoint ``gaps`` that overlap [low, high)."""
     stop = bisect_right(gaps, False, key=lambda gap: gap.low >= high)
-    return range(bisect_right(gaps, low, key=lambda gap: gap.high), stop)
+    return range(bisect_right(gaps, low, key=_HIGH), stop)
+
+
+def intersects(gaps: Sequence[Gap], low: bytes, high: bytes) -> bool:
+    """Return whether one of the sorted, disjoint ``gaps`` overlaps [low, high)."""
+    position = bisect_right(gaps, low, key=_HIGH)
+    return position < len(gaps) and gaps[position].low < high
 
 
 def contains(gaps: Sequence[Gap], key: bytes) -> bool:
     """Return whether ``key`` lies in one of the sorted, disjoint ``gaps``."""
-    position = bisect_right(gaps, key, key=lambda gap: gap.high)
-    return position < len(gaps) and gaps[position].low <= key
+    return intersects(gaps, key, key + b"\0")
 
 
 def subtract(gaps: Iterable[Gap], covered: Iterable[Gap]) -> list[Gap]:

@@ -45,10 +45,11 @@ class DbRemains:
             raise NothingToSalvage("the file is empty" if not file.size else "no etcd record survives in the file")
         if not self.basis.loose:
             self.damage |= self.tree.damage
-        self.withheld = adoption.withheld
-        if self.basis.rolled_back and not self.withheld and self._has_newer(scan):
+        self._rolled_back: set[bytes] = set()
+        if self.basis.rolled_back and self._has_newer(scan):
             high = max(ranges.after(self.tree.pieces.last), revision_key(root.compact + 1))
-            self.withheld = len({item.key for _, run, _ in scan.runs() for item in run if item.key >= high})
+            self._rolled_back = {item.key for _, run, _ in scan.runs() for item in run if item.key >= high}
+            self._rolled_back |= {key for key in file.suspects if key >= high}
         recovered = {name: self._recover(name, found, scan) for name, found in contents.items()}
         self.buckets: Mapping[str, Mapping[bytes, bytes]] = {name: items for name, (items, _) in recovered.items()}
         self.states: Mapping[str, BucketState] = {name: state for name, (_, state) in recovered.items()}
@@ -59,9 +60,15 @@ class DbRemains:
         self.consistent_index = root.index if adoption.index_known else 0
         self.term = main_of(root.meta.get(b"term", b"")) if self.consistent_index else 0
 
+    def withheld(self) -> int:
+        """Count the well-formed records that were left out, and that nothing has replaced."""
+        keys = self._rolled_back | {key for key in self.file.suspects if ranges.contains(self.gaps, key)}
+        return sum(not any(self.tree.pieces.between(key, key + b"u")) for key in keys)
+
     def load(self, piece: pieces.Piece) -> bytes:
         """Return the bytes of a piece. Raises OSError if they have become unreadable."""
-        raw = os.pread(self.file.fd if piece.origin < len(pieces.ORIGINS) else self.spool, piece.size, piece.offset)
+        own = piece.origin < len(pieces.ORIGINS)
+        raw = self.file.load(piece.offset, piece.size) if own else os.pread(self.spool, piece.size, piece.offset)
         if len(raw) != piece.size:
             raise OSError(errno.EIO, "a part of the db became unreadable during the salvage")
         return raw
