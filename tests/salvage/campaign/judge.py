@@ -1,7 +1,7 @@
 """Compare a salvaged snapshot and its report with the undamaged files."""
 
+import functools
 from collections import Counter, defaultdict
-from collections.abc import Iterable
 from pathlib import Path
 
 from requorum.salvage.combine import Combined
@@ -30,12 +30,16 @@ class Judgment:
         self.truth, self.result = contents.buckets(scene.original), contents.buckets(output)
         self.raw = scene.db.read_bytes()
         self.others = [path.read_bytes() for path in scene.others]
-        self.entries = _entries(scene.wals)
+        self.entries = _entries(*scene.wals)
         self.failures: dict[str, list[str]] = defaultdict(list)
         self.excused: Counter[str] = Counter()
         self.undetectable: Counter[str] = Counter()
         self.revision = contents.revision(self.result)
-        self.target = self.revision if report.rolled_back else max(self.revision, contents.revision(self.truth))
+        self.uncommitted = not report.rolled_back and self._lost_only_the_commit()
+        if self.uncommitted:
+            self.undetectable["lost meta write, which looks like an unfinished commit"] += 1
+        self.earlier = report.rolled_back or self.uncommitted
+        self.target = self.revision if self.earlier else max(self.revision, contents.revision(self.truth))
         self.expected = contents.live(store.written, self.target)
         self.live = contents.live(self.result["key"], self.revision)
         self.altered: set[bytes] = set()
@@ -45,6 +49,16 @@ class Judgment:
         self._check_buckets()
         self._check_figures()
         self._check_index()
+
+    def _lost_only_the_commit(self) -> bool:
+        """Return whether the result is older than the db because an earlier version replaced the newest meta page."""
+        old = self.store.earlier.get(self.scene.original)
+        if not old or not 0 < self.report.consistent_index < contents.index(self.truth):
+            return False
+        db = rawdisk.open_db(self.scene.original)
+        start = contents.layout(db)["newest meta"][0] * db.size
+        meta = slice(start, start + SECTOR)
+        return db.raw[meta] != self.raw[meta] == old.read_bytes()[meta]
 
     def _in_gap(self, key: bytes) -> bool:
         return any(gap.low <= key < gap.high for gap in self.report.gaps)
@@ -81,7 +95,7 @@ class Judgment:
         compacted = contents.compacted(self.result)
         needed = set(contents.live(self.store.written, compacted).values())
         for key, record in self.truth["key"].items():
-            if key in held:
+            if key in held or (self.uncommitted and number(key) > self.target):
                 continue
             if number(key) <= compacted and key not in needed:
                 self.excused["obsolete after compaction"] += 1
@@ -133,11 +147,13 @@ class Judgment:
         if contents.auth_enabled(self.truth) and not enabled and report.auth_enabled is not None:
             self.failures["auth silently off"].append(str(report.auth))
         truth = self.truth
-        if report.rolled_back or report.consistent_index > contents.index(truth):
+        if self.earlier or report.consistent_index > contents.index(truth):
             states = map(contents.buckets, [*self.store.backups[-1:], *(member / DB for member in self.store.members)])
             truth = next((db for db in states if contents.index(db) == report.consistent_index), None)
         for name in ("lease", "auth", "authUsers", "authRoles", "alarm") if truth else ():
             wanted, found = truth[name], self.result[name]
+            if name == "auth":  # etcd sets an absent revision to 1
+                wanted, found = ({b"authRevision": (1).to_bytes(8, "big")} | items for items in (wanted, found))
             doubted = name in report.buckets and not report.buckets[name].exact
             if wanted == found or doubted or report.checksum_mismatch:
                 continue
@@ -163,7 +179,7 @@ class Judgment:
         wrong = any(not kind.startswith("left in") for kind in self.failures)
         for name, true in {
             "revision": report.revision == self.revision,
-            "revision_may_be_lower": report.revision_may_be_lower or self.revision >= contents.revision(self.truth),
+            "revision_may_be_lower": report.revision_may_be_lower or self.uncommitted or self.revision >= contents.revision(self.truth),
             "live_keys": report.live_keys == len(self.live),
             "records": sum(report.records.values()) == len(self.result["key"]),
             "auth_enabled": bool(report.auth_enabled) == contents.auth_enabled(self.result),
@@ -177,7 +193,7 @@ class Judgment:
         index = self.report.consistent_index
         if not index or self.scene.original in self.store.backups or "API server" in self.store.traits:
             return  # a backup may predate the WAL, and an API server repeats values
-        entries = _entries([self.scene.original.parents[2]])
+        entries = _entries(self.scene.original.parents[2])
         later = b"".join(entry for at, entry in entries.items() if at > index)
         for key, record in self.store.written.items():
             if len(value := field(record, VALUE)) < _MIN_UNIQUE:
@@ -190,7 +206,8 @@ class Judgment:
                     self.failures["consistent index ahead of the records"].append(label(key))
 
 
-def _entries(directories: Iterable[Path]) -> dict[int, bytes]:
+@functools.lru_cache(maxsize=32)
+def _entries(*directories: Path) -> dict[int, bytes]:
     return {
         rawdisk.varint_field(record.data, 3): record.data
         for directory in directories

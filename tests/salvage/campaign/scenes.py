@@ -1,5 +1,6 @@
 """Choose the inputs of a case, and damage copies of them."""
 
+import functools
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -11,6 +12,7 @@ from tests.salvage.campaign.stores import DB, WAL, Store
 SECTOR = 512
 PAGE_FAULTS = ("zeroed", "noise", "sector zeroed", "torn", "header bit", "bit", "misdirected", "lost write", "extent")
 FILE_FAULTS = ("truncated", "both metas", "scattered")
+_read_original = functools.lru_cache(maxsize=16)(rawdisk.read_trimmed)
 
 
 @dataclass
@@ -59,7 +61,7 @@ def draw(store: Store, rng: Random, work: Path) -> Scene:
 def _copy(source: Path, target: Path) -> Path:
     target.parent.mkdir(parents=True, exist_ok=True)
     with target.open("wb") as file:
-        file.write(rawdisk.read_trimmed(source))
+        file.write(_read_original(source))
         # Reading all of a WAL's preallocated zeros would take most of a case's time.
         file.truncate((file.tell() // 4096 + 16) * 4096 if source.suffix == ".wal" else source.stat().st_size)
     return target
