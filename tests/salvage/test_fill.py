@@ -119,3 +119,13 @@ def test_flipped_bit_is_corrected_only_from_a_checksummed_input(tmp_path, helper
     dbs = {"wal": [], "backup": [stored.snapshot], "unchecked copy": [copy]}[helper]
     result = combine.salvage_inputs([db, *dbs], wals, out)
     assert result.lossless == (items(out) == original) == (helper != "unchecked copy")
+
+
+def test_purged_wal_fills_a_compacted_gap(tmp_path):
+    member = kubernetes.unpack(tmp_path).compacted / "member"
+    db, out = member / "snap/db", tmp_path / "out"
+    original = items(db)
+    destroy(db, b"/registry/services/specs/default/kubernetes")
+    result = combine.salvage_inputs([db], [purged(member / "wal", tmp_path / "wal")], out)
+    assert items(out) == original
+    assert result.lossless

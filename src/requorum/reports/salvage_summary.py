@@ -155,7 +155,7 @@ def _unused(combined: Combined, inputs: Inputs) -> Iterator[tuple[str, str]]:
         if path in combined.unreadable and own_wal(path) not in combined.wal_dirs:
             yield name, combined.unreadable[path]
         elif (revision := combined.revisions.get(path, 0)) > combined.result.revision or str(path) in foreign:
-            yield name, f"it reaches revision {revision}, possibly on another timeline; salvage it alone to compare"
+            yield name, f"its history up to revision {revision} is not proven to match; salvage it alone to compare"
     separate = set(combined.wal_dirs) - {own_wal(path) for path in inputs.dbs}
     for path, name in inputs.wal_dirs.items():
         if not path.exists():

@@ -78,7 +78,7 @@ def combine(
             nonlocal log
             log = log if log.dirs else fill_log.log_of(db, base, wals)
             donors = {str(path): donor for path, donor in others.items()}
-            Filling(db, take, log, findings).run(donors, with_tail=with_tail)
+            Filling(db, take, log, findings).run(base, donors, with_tail=with_tail)
 
         result = engine.salvage(base, target, progress=progress, repair=repair, keep_newest=with_tail and not wals)
     caught_up = 0 < log.last == result.consistent_index and result.revision >= result.newest_revision_seen

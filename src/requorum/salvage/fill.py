@@ -1,12 +1,15 @@
 """Fill a damaged db's gaps and buckets from other dbs and from WAL entries, and correct its altered values."""
 
+import contextlib
 from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 
+from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.replay.provenance import deletes_of, puts_of
-from requorum.salvage import fill_buckets, fill_values, keytree, ranges
+from requorum.salvage import fill_buckets, fill_past, fill_values, keytree, ranges
 from requorum.salvage.fill_compare import Agreement, compare, is_open_ended, name_of
 from requorum.salvage.fill_log import AUTH_CHANGE, Anchor, RaftLog, request_of
 from requorum.salvage.fill_records import RecordFiller
@@ -59,8 +62,8 @@ class Filling:
         self._bases: list[Remains] = [Replayed()] if log.starts_empty else []
         """The dbs whose consistent index refers to the same raft log as this db's."""
 
-    def run(self, donors: Mapping[str, DbRemains], *, with_tail: bool) -> None:
-        """Use every donor and the log. ``with_tail`` also applies the entries after the db."""
+    def run(self, path: Path, donors: Mapping[str, DbRemains], *, with_tail: bool) -> None:
+        """Repair the db at ``path`` with every donor and the log. ``with_tail`` also applies the entries after the db."""
         db = self.db
         if not is_sealed(db):
             self._check_values()
@@ -75,6 +78,7 @@ class Filling:
                 if not base.gaps and (db.gaps or isinstance(base, Replayed)):
                     self._use_replay(base, Anchor(base.revision, base.consistent_index))
             self._replay_gaps()
+            self._deduce_gaps(path)
         self._fill_buckets()
         self._confirm_auth_off()
         if with_tail:
@@ -177,6 +181,14 @@ class Filling:
             before = [anchor for anchor in before if revision_key(anchor.revision + 1) <= gap.low]
             if before:
                 self._use_replay(db, before[-1])
+
+    def _deduce_gaps(self, path: Path) -> None:
+        db = self.db
+        anchors = self.log.anchors(db) if db.gaps and db.states["meta"].exact else []
+        if anchors and any(gap.last and gap.last >= anchors[0].revision - 1 for gap in db.gaps):
+            with contextlib.suppress(EtcdFileError):
+                self._fill(WAL, fill_past.deduce(db, path, self.log.dirs[0]), db.revision)
+            self._replay_gaps()
 
     def _set_bucket(self, name: str, items: Mapping[bytes, bytes], state: BucketState | None = None) -> None:
         self.db.buckets = {**self.db.buckets, name: items}

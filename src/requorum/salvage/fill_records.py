@@ -18,9 +18,10 @@ class RecordFiller:
         self.withheld: dict[bytes, bytes] = {}
         """The etcd keys, by revision key, of the puts that the db may have deleted and compacted."""
         self._skipped: set[bytes] = set()
-        # Without its meta bucket, the db may have been compacted at any revision.
-        compact = db.compact_revision if db.states["meta"].exact or proven >= db.revision else db.revision
-        unknown = list(donor.gaps)
+        compact, unknown = db.compact_revision, list(donor.gaps)
+        if not db.buckets["meta"] and ranges.overlapping(db.gaps, self._high, revision_key(db.revision)):
+            # A later gap may be the work of a compaction that nothing records any more.
+            compact, unknown = db.revision, [Gap(START, END)]
         if donor.compact_revision > db.compact_revision or (donor.compact_revision and not _is_compacted(db)):
             unknown.append(Gap(START, revision_key(donor.compact_revision + 1)))
         if db.gaps and db.gaps[0].first <= compact:

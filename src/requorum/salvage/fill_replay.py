@@ -192,4 +192,6 @@ def _load(base: Remains, start: Anchor, gaps: Sequence[Gap], entries: Sequence[E
         elif version and (needed or lease) and not ranges.contains(gaps, key):
             put = messages.decode_key_value(value)
             store.keys[name] = put if needed else replace(put, value=b"")
+    if not gaps and not store.leases_known:
+        store.leases |= {put.lease for put in store.keys.values()} - {0}  # a revocation would have deleted the key
     return store
