@@ -124,6 +124,9 @@ class _Job:
         try:
             backup = self.reader.read(path, BACKUP, freed=False)
             why = bases.objection(backup, self.db, in_wal=bases.place(backup, self.wal) is not None)
+            pairs = (sorted((backup, other), key=lambda db: db.revision) for other in self.backups.values())
+            if not why and any(bases.objection(older, newer, in_wal=True) for older, newer in pairs):
+                why = "it contradicts another backup"
         except EtcdFileError as err:
             why = err.why
         if why:
@@ -191,7 +194,7 @@ class _Job:
         if len(wrong) * 10 >= len(shared):
             return None
         self.notes.append(
-            "the db lacks some of the records that the WAL wrote, so its other records may be damaged too"
+            "the db and the WAL disagree in places; the WAL is preferred, and the db may be damaged"
         )
         self.db = replace(self.db, intact=False, freed=[], records=[r for r in self.db.records if r not in wrong])
         return sweep
@@ -221,6 +224,13 @@ class _Job:
             dbs += sweep.timeline.states.values()
             result.uncommitted = self.wal.uncommitted
             _count_steps(result, sweep)
+        placed = [state.records for state in sweep.timeline.states.values()] if sweep else []
+        for path, backup in self.backups.items():
+            if not spans.span_at(self.db.known, backup.revision) and all(backup.records is not own for own in placed):
+                self.notes.append(
+                    f"backup {path} agrees with the db, but no WAL entries connect them; "
+                    "it may hold writes that a restore discarded"
+                )
         result.states = list({db.revision: db for db in reversed(dbs) if db.intact}.values())
         return result
 

@@ -20,6 +20,7 @@ class _Clue(NamedTuple):
     position: int
     revision: int
     firm: bool
+    key: bytes = b""
 
 
 def match_records(timeline: Timeline, bounds: Bounds) -> None:
@@ -75,13 +76,22 @@ def pin_agreeing(timeline: Timeline, bounds: Bounds, *, quorum: int, restored: b
         if not 0 < right[0].revision - left[-1].revision <= counts[right[0].position] - counts[left[-1].position]:
             refuted.update((number, number + 1))
     for number, run in enumerate(runs):
-        for clue in () if number in refuted else run:
+        for at, clue in enumerate(() if number in refuted else run):
             hole = timeline.holes[bisect_right(timeline.holes, clue.position) - 1]
             is_clear = (restored and not hole) or counts[clue.position] - counts[hole] > MARGIN
             if not clue.position:
                 bounds.limit(0, clue.revision, clue.revision)
-            elif clue.firm or (is_clear and clue not in (run[0], run[-1])):
+            elif clue.firm or (is_clear and _is_enclosed(run, at)):
                 bounds.pin(clue.position, clue.revision, clue.revision)
+
+
+def _is_enclosed(run: Sequence[_Clue], at: int) -> bool:
+    """Return whether independent clues lie on both sides of one.
+
+    A failed condition that is off by one makes two false clues about its key, which agree with the true ones after them.
+    """
+    sides = run[max(at - MARGIN, 0) : at], run[at + 1 : at + 1 + MARGIN]
+    return all(len(side) == MARGIN or any(clue.key != run[at].key for clue in side) for side in sides)
 
 
 def _clues(timeline: Timeline, bounds: Bounds, counts: Sequence[int]) -> List[_Clue]:
@@ -90,7 +100,7 @@ def _clues(timeline: Timeline, bounds: Bounds, counts: Sequence[int]) -> List[_C
     for record in _recent_records(timeline, bounds):
         authors = set(_outermost(timeline.authors.get((record.key, record.digest), ()), 0, ENDLESS, bounds))
         if len(authors) == 1:
-            found.append(_Clue(authors.pop(), record.revision, True))
+            found.append(_Clue(authors.pop(), record.revision, True, record.key))
     by_position: Dict[int, Optional[_Clue]] = {}
     by_revision: Dict[int, int] = {}
     for clue in found:
@@ -113,7 +123,7 @@ def _cited(timeline: Timeline, bounds: Bounds, counts: Sequence[int], key: bytes
         cited = None if txn.failure else txn.expected(key)
         author = _author(puts[-_LOOKBACK:], cited, counts) if cited else None
         if cited and author:
-            yield _Clue(author, cited, False)
+            yield _Clue(author, cited, False, key)
         if any(isinstance(op, Put) and op.key == key for op in txn.success):
             puts.append((position, cited))
 

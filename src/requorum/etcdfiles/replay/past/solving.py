@@ -7,7 +7,7 @@ from requorum.etcdfiles.replay.past.sweep import Sweep
 from requorum.etcdfiles.replay.past.timeline import Bounds, Contradiction, Timeline
 from requorum.etcdfiles.replay.past.versions import Values
 
-_QUORUMS = (3, 12)
+_QUORUMS = (4, 12)
 _MIN_ROUNDS, _MAX_ROUNDS, _MAX_WORK = 8, 100, 1_000_000
 """Limits on the rounds, and on rounds times steps. Stopping early only leaves more steps undecided."""
 
