@@ -65,8 +65,16 @@ def _search(file: pages.PageFile, named: Root | None, *, is_last: bool) -> Basis
 
     # Damage that took a meta page may also have taken a newer root.
     doubt = bool(scan.blank) or 2 in scan.unexplained[:1] or file.truncated
-    if best and not is_last and is_newest(best) and best != named and not KeyTree(file, best).walk().gaps:
-        return Basis(best, rolled_back=doubt or bool(named and not named.whole))
+    if best and not is_last and is_newest(best) and best != named:
+        tree = KeyTree(file, best).walk()
+        doubt = doubt or bool(tree.gaps)
+        # A freed root can point to the reused page of a later tree. One raft entry adds at most one revision.
+        plausible = any(
+            root.last is not None and 0 <= main_of(best.last or START) - main_of(root.last) <= best.index - root.index
+            for root in found[:-1]
+        )
+        if plausible or not doubt:
+            return Basis(best, rolled_back=doubt or bool(named and not named.whole))
     if named and named.whole:
         return Basis(named, rolled_back=doubt or not is_newest(named) or best != named)
     root = best or named or Root(0)

@@ -53,9 +53,9 @@ class Orphans:
         elif keys:
             self.branches.append(pgid)
             return 1
-        elif kind == bbolt.LEAF and pages.elements(raw):
+        elif kind == bbolt.LEAF and (found := pages.elements(raw)):
             self.others.append(pgid)
-            if not items:
+            if not leaves.KEY.match(raw, found[0][0]):
                 return 1
         elif kind == bbolt.FREELIST:
             return 1

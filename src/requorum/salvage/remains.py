@@ -114,6 +114,8 @@ class DbRemains:
             short = False  # each entry of the last transaction has its revision
         if short or later:  # an unfinished commit reuses the pages of the older tree
             self.basis = replace(self.basis, older=None, tail_disputed=short)
+        if later and not tail_lost and self._has_newer(scan) and not self.file.is_snapshot:
+            self.basis = replace(self.basis, rolled_back=True)  # the write of the last meta page may have been lost
         top = root.buckets["key"].root if "key" in root.buckets else 0
         if top and (tree.starts_late or (tree.leaf_depth == 0 and (short or self.basis.loose))):
             self.basis = replace(self.basis, older=None if later else older, tail_disputed=False)
