@@ -2,6 +2,7 @@
 
 import functools
 from collections import Counter, defaultdict
+from dataclasses import replace
 from pathlib import Path
 
 from requorum.salvage.combine import Combined
@@ -155,31 +156,36 @@ class Judgment:
             if name == "auth":  # etcd sets an absent revision to 1
                 wanted, found = ({b"authRevision": (1).to_bytes(8, "big")} | items for items in (wanted, found))
             doubted = name in report.buckets and not report.buckets[name].exact
+            doubted |= name == "auth" and report.auth_enabled is None
             if wanted == found or doubted or report.checksum_mismatch:
                 continue
-            if self._reads_as(name) == found and len(found) == len(wanted):
-                self.undetectable[f"altered {name} bucket"] += 1
+            originals = [key + value for key, value in wanted.items() - found.items()]
+            if self._reads_as(name) != found or len(found) != len(wanted):
+                self.failures["unreported bucket change"].append(name)
+            elif any(item in raw for item in originals for raw in self.others):
+                self.failures["altered, though another input has the item"].append(name)
             else:
-                self.failures["unreported bucket change"].append(f"{name} {sorted(wanted.items() ^ found.items())[:2]}")
+                self.undetectable[f"altered {name} bucket"] += 1
         leases = {rawdisk.varint_field(self.result["key"][key], contents.LEASE) for key in self.live.values()}
         if lost := leases - {0, *map(number, self.result["lease"]), *report.lost_leases}:
             self.failures["unreported lost lease"] += map(str, lost)
 
     def _reads_as(self, name: str) -> contents.Records | None:
-        """Return a bucket of the damaged db, if it is well formed and has its original root."""
+        """Return a bucket of the damaged db as read from the original root page, or None if it is malformed."""
+        db = replace(rawdisk.open_db(self.scene.original), raw=self.raw)
         try:
-            db = rawdisk.open_db(self.scene.db)
-            items = {item.key: item.value for item in rawdisk.bucket(db, name.encode())}
+            return {item.key: item.value for item in rawdisk.bucket(db, name.encode())}
         except rawdisk.Unreadable:
             return None
-        return items if db.root == rawdisk.open_db(self.scene.original).root else None
 
     def _check_figures(self) -> None:
         report = self.report
         wrong = any(not kind.startswith("left in") for kind in self.failures)
         for name, true in {
             "revision": report.revision == self.revision,
-            "revision_may_be_lower": report.revision_may_be_lower or self.uncommitted or self.revision >= contents.revision(self.truth),
+            "revision_may_be_lower": report.revision_may_be_lower
+            or self.uncommitted
+            or self.revision >= contents.revision(self.truth),
             "live_keys": report.live_keys == len(self.live),
             "records": sum(report.records.values()) == len(self.result["key"]),
             "auth_enabled": bool(report.auth_enabled) == contents.auth_enabled(self.result),
@@ -194,6 +200,7 @@ class Judgment:
         if not index or self.scene.original in self.store.backups or "API server" in self.store.traits:
             return  # a backup may predate the WAL, and an API server repeats values
         entries = _entries(self.scene.original.parents[2])
+        applied = b"".join(entry for at, entry in entries.items() if at <= index)
         later = b"".join(entry for at, entry in entries.items() if at > index)
         for key, record in self.store.written.items():
             if len(value := field(record, VALUE)) < _MIN_UNIQUE:
@@ -201,9 +208,8 @@ class Judgment:
             if key in self.result["key"]:
                 if value in later:
                     self.failures["record after the consistent index"].append(label(key))
-            elif number(key) > self.revision and not self._in_gap(key):
-                if any(value in entry for at, entry in entries.items() if at <= index):
-                    self.failures["consistent index ahead of the records"].append(label(key))
+            elif number(key) > self.revision and not self._in_gap(key) and value in applied:
+                self.failures["consistent index ahead of the records"].append(label(key))
 
 
 @functools.lru_cache(maxsize=32)
