@@ -71,7 +71,7 @@ def _write(inputs: salvage_paths.Inputs, target: Path) -> combine.Combined:
             activity.transferring("salvage", size) as advance,
         ):
             built = Path(directory, "snapshot.db")
-            combined = combine.combine([*inputs.dbs], [*inputs.wal_dirs], built, progress=advance, with_tail=True)
+            combined = combine.combine([*inputs.dbs], [*inputs.wal_dirs], built, progress=advance, with_tail=True, compact_gaps=True)
             plans.require_new_file(target)
             built.replace(target)
     except OSError as err:

@@ -174,5 +174,7 @@ def _notes(combined: Combined, inputs: Inputs) -> Iterator[str]:
     wal_dir = own_wal(combined.base)
     if wal_dir and wal_dir not in inputs.wal_dirs and glob.glob("*.wal", root_dir=wal_dir):
         yield f"the WAL was not read; add {wal_dir} to fill gaps and to include the newest writes"
+    if revision := combined.findings.marked_compacted:
+        yield f"the snapshot is marked as compacted at revision {revision}, because the history up to it may have gaps"
     if combined.result.auth_enabled:
         yield "authentication is on in the snapshot"

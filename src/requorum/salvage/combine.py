@@ -53,8 +53,12 @@ def combine(
     primary: Path | None = None,
     progress: Callable[[int], None] | None = None,
     with_tail: bool = False,
+    compact_gaps: bool = False,
 ) -> Combined:
-    """Salvage like :func:`salvage_inputs`. ``with_tail`` also applies the later entries whose outcome is certain."""
+    """Salvage like :func:`salvage_inputs`. ``with_tail`` also applies the later entries whose outcome is certain.
+
+    ``compact_gaps`` marks any lost revisions as compacted. Without that, a restore rejects the snapshot as damaged.
+    """
     wals = fill_log.read_wals(wal_dirs)
     unreadable = {wal_dir: "no WAL file can be read" for wal_dir in wal_dirs if wal_dir not in wals}
     base = primary or (dbs[0] if len(dbs) == 1 else None)
@@ -78,7 +82,10 @@ def combine(
             nonlocal log
             log = log if log.dirs else fill_log.log_of(db, base, wals)
             donors = {str(path): donor for path, donor in others.items()}
-            Filling(db, take, log, findings).run(base, donors, with_tail=with_tail)
+            filling = Filling(db, take, log, findings)
+            filling.run(base, donors, with_tail=with_tail)
+            if compact_gaps:
+                filling.compact_gaps()
 
         result = engine.salvage(base, target, progress=progress, repair=repair, keep_newest=with_tail and not wals)
     caught_up = 0 < log.last == result.consistent_index and result.revision >= result.newest_revision_seen

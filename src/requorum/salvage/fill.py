@@ -37,6 +37,7 @@ class Findings:
     """An upper bound on the revisions that those entries add."""
     omitted_keys: set[bytes] = field(default_factory=set)
     omitted_auth: bool = False
+    marked_compacted: int = 0
 
 
 def is_sealed(db: DbRemains) -> bool:
@@ -85,6 +86,14 @@ class Filling:
             self._apply_tail()
         self._add_leases([donor for name, donor in donors.items() if self.findings.shared[name]])
         self._name_withheld()
+
+    def compact_gaps(self) -> None:
+        """Schedule a compaction past the last gap, so that etcd serves no history that lacks revisions."""
+        db, newest = self.db, self.db.revision - 1
+        last = max((min(gap.last or newest, newest) for gap in db.gaps if gap.first <= newest), default=0)
+        if last > db.compact_revision:
+            self._set_bucket("meta", {**db.buckets["meta"], b"scheduledCompactRev": revision_key(last)})
+            self.findings.marked_compacted = last
 
     def _fill(self, name: str, donor: Remains, proven: int, *, final: bool = False) -> None:
         db = self.db
