@@ -26,7 +26,7 @@ class Judgment:
 
     def __init__(self, store: Store, scene: Scene, output: Path, combined: Combined) -> None:
         report = combined.result
-        self.withheld_keys = combined.findings.withheld
+        self.findings = combined.findings
         self.store, self.scene, self.report = store, scene, report
         self.truth, self.result = contents.buckets(scene.original), contents.buckets(output)
         self.raw = scene.db.read_bytes()
@@ -106,8 +106,10 @@ class Judgment:
             donors = [raw for raw in self.others if key + record in raw]
             if number(key) > self.target and self.report.consistent_index and self.scene.wals:
                 self.excused["left to the WAL replay"] += 1
-            elif number(key) <= compacted and field(record, NAME) in self.withheld_keys:
+            elif number(key) <= compacted and field(record, NAME) in self.findings.withheld:
                 self.excused["named as possibly deleted"] += 1
+            elif number(key) > self.revision and field(record, NAME) in self.findings.omitted_keys:
+                self.excused["named as an unapplied WAL entry"] += 1
             elif key + record in self.raw:
                 if (withheld := withheld - 1) >= 0:
                     self.excused["reported as withheld"] += 1
@@ -151,6 +153,8 @@ class Judgment:
         if self.earlier or report.consistent_index > contents.index(truth):
             states = map(contents.buckets, [*self.store.backups[-1:], *(member / DB for member in self.store.members)])
             truth = next((db for db in states if contents.index(db) == report.consistent_index), None)
+            if self.store.version.startswith("3.4."):
+                truth = None  # some entries leave the index unchanged, and each member salts passwords itself
         for name in ("lease", "auth", "authUsers", "authRoles", "alarm") if truth else ():
             wanted, found = truth[name], self.result[name]
             if name == "auth":  # etcd sets an absent revision to 1
