@@ -12,4 +12,6 @@ def test_lossy_salvage_can_be_restored(one, requorum, tmp_path):
     db, out = one.first.data_dir / "member/snap/db", tmp_path / "salvaged.db"
     destroy(db, sorted(items(db))[-20])
     assert "marked as compacted" in requorum("salvage", db, "-o", out, code=3).out
-    requorum("restore", out, "-i", one.inventory, "--yes", "--confirm", clusters.confirmation(one.first, "solo"), code=3)
+    requorum(
+        "restore", out, "-i", one.inventory, "--yes", "--confirm", clusters.confirmation(one.first, "solo"), code=3
+    )

@@ -4,6 +4,7 @@ import shutil
 
 import pytest
 
+from requorum.operations.salvage import salvage
 from requorum.rehearsal.gateway import RequestFailed, b64
 from requorum.salvage import combine
 from tests.replay import recording
@@ -71,3 +72,7 @@ def test_denied_writes_stay_out_and_lost_users_come_back(etcd, tmp_path):
     assert combine.salvage_inputs([db, etcd.moments["before"].backup], [wal], out).auth_enabled
     for name in (b"key", b"auth", b"authUsers", b"members"):
         assert items(out, name) == items(original, name)
+
+    report = salvage([out], tmp_path / "open", disable_auth=True)
+    assert items(tmp_path / "open", b"auth")[b"authEnabled"] == b"\0"
+    assert [reason.code for reason in report.warning_reasons] == ["salvage-auth-uncertain"]

@@ -21,11 +21,13 @@ from requorum.survey.unpacking import scope
 _UNCHANGED = "nothing was written"
 
 
-def salvage(paths: Sequence[Path], target: Path, *, identities: Sequence[Path] = ()) -> Salvage:
+def salvage(
+    paths: Sequence[Path], target: Path, *, identities: Sequence[Path] = (), disable_auth: bool = False
+) -> Salvage:
     """Write what survives in ``paths`` to the new snapshot ``target``, and report what is missing.
 
     ``paths`` are dbs, data dirs, WAL directories and backups, which are only read. ``identities`` are the age identity
-    files that decrypt the backups.
+    files that decrypt the backups. ``disable_auth`` turns authentication off in the snapshot.
 
     Raises UsageError if ``target`` exists or is inside an input, Refused if etcd is using an input, and NoSource if no
     db has any of etcd's records.
@@ -45,7 +47,7 @@ def salvage(paths: Sequence[Path], target: Path, *, identities: Sequence[Path] =
             raise RequorumError("; ".join(skipped), code="backup-not-unpacked", changed=_UNCHANGED)
         rebuild = _rebuild_command(paths, inputs, target, identities)
         try:
-            combined = _write(inputs, target)
+            combined = _write(inputs, target, disable_auth=disable_auth)
         except NothingToSalvage as err:
             raise NoSource(
                 "; ".join([f"no etcd db can be salvaged from {', '.join(map(str, paths))}: {err}", *skipped]),
@@ -63,7 +65,7 @@ def _rebuild_command(paths: Sequence[Path], inputs: salvage_paths.Inputs, target
     return " ".join(map(quote, ["requorum", "rebuild", *words]))
 
 
-def _write(inputs: salvage_paths.Inputs, target: Path) -> combine.Combined:
+def _write(inputs: salvage_paths.Inputs, target: Path, *, disable_auth: bool) -> combine.Combined:
     size = max((db.stat().st_size for db in inputs.dbs if db.exists()), default=0)
     try:
         with (
@@ -71,7 +73,15 @@ def _write(inputs: salvage_paths.Inputs, target: Path) -> combine.Combined:
             activity.transferring("salvage", size) as advance,
         ):
             built = Path(directory, "snapshot.db")
-            combined = combine.combine([*inputs.dbs], [*inputs.wal_dirs], built, progress=advance, with_tail=True, compact_gaps=True)
+            combined = combine.combine(
+                [*inputs.dbs],
+                [*inputs.wal_dirs],
+                built,
+                progress=advance,
+                with_tail=True,
+                compact_gaps=True,
+                disable_auth=disable_auth,
+            )
             plans.require_new_file(target)
             built.replace(target)
     except OSError as err:

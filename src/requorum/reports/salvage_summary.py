@@ -30,7 +30,7 @@ def summarize(combined: Combined, inputs: Inputs, target: Path, rebuild_command:
     warnings = [
         *_record_warnings(result, gaps),
         *_tail_warnings(combined, rebuild_command),
-        *_bucket_warnings(result),
+        *_bucket_warnings(result, auth_disabled=combined.findings.auth_disabled),
         *(
             Reason(code="salvage-input-unused", subject=name, text=f"{name} may hold more data: {problem}")
             for name, problem in _unused(combined, inputs)
@@ -129,15 +129,18 @@ def _tail_warnings(combined: Combined, rebuild_command: str) -> Iterator[Reason]
         yield Reason(code="salvage-end-unknown", text=text)
 
 
-def _bucket_warnings(result: SalvageResult) -> Iterator[Reason]:
-    if result.auth_enabled is None:
+def _bucket_warnings(result: SalvageResult, *, auth_disabled: bool) -> Iterator[Reason]:
+    if auth_disabled or result.auth_enabled is None:
+        before = "was on;" if auth_disabled else "may have been on; if it was,"
         yield Reason(
             code="salvage-auth-uncertain",
-            text="authentication is OFF in the snapshot, but may have been on; if it was, keep clients away after the "
+            text=f"authentication is OFF in the snapshot, but {before} keep clients away after the "
             "restore until you have checked the users and roles and run `etcdctl auth enable`",
         )
     elif not result.auth.exact:
         text = "users or roles may be missing or out of date; after the restore, check them with `etcdctl user list`"
+        if result.auth_enabled:
+            text += "; if root is lost, nobody can manage them, so first add a backup or salvage again with `--disable-auth`"
         yield Reason(code="salvage-auth-uncertain", text=text)
     for name, state in result.buckets.items():
         if not state.exact and name not in (*AUTH_BUCKETS, *_REPLACEABLE):

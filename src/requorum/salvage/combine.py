@@ -7,7 +7,7 @@ from pathlib import Path
 
 from requorum.salvage import engine, fill_log
 from requorum.salvage.fill import Filling, Findings, is_same_state, is_sealed
-from requorum.salvage.fill_compare import compare, is_open_ended
+from requorum.salvage.fill_compare import compare, is_open_ended, tracks_raft
 from requorum.salvage.fill_log import RaftLog
 from requorum.salvage.model import Filler, NothingToSalvage, SalvageResult
 from requorum.salvage.remains import DbRemains
@@ -54,6 +54,7 @@ def combine(
     progress: Callable[[int], None] | None = None,
     with_tail: bool = False,
     compact_gaps: bool = False,
+    disable_auth: bool = False,
 ) -> Combined:
     """Salvage like :func:`salvage_inputs`. ``with_tail`` also applies the later entries whose outcome is certain.
 
@@ -86,10 +87,12 @@ def combine(
             filling.run(base, donors, with_tail=with_tail)
             if compact_gaps:
                 filling.compact_gaps()
+            if disable_auth:
+                filling.disable_auth()
 
         result = engine.salvage(base, target, progress=progress, repair=repair, keep_newest=with_tail and not wals)
     caught_up = 0 < log.last == result.consistent_index and result.revision >= result.newest_revision_seen
-    if caught_up and not log.end_lost and result.auth_enabled is None and result.auth.exact:
+    if caught_up and result.term > 1 and not log.end_lost and result.auth_enabled is None and result.auth.exact:
         result = replace(result, auth_enabled=False)
     return Combined(
         result=replace(result, rolled_back=not proven or (result.rolled_back and (log.end_lost or not caught_up))),
@@ -127,6 +130,8 @@ def _choose_base(lead: Path, dbs: Mapping[Path, DbRemains], log: RaftLog) -> tup
         mendable = db.consistent_index and not is_open_ended(db) and db.compact_revision == first.compact_revision
         if db.consistent_index < first.consistent_index or not (_is_whole(db) or mendable):
             continue
+        if db.consistent_index == first.consistent_index and not tracks_raft(first):
+            continue  # its users and leases may be older
         agreement = compare(first, db)
         if agreement.forked:
             continue

@@ -10,7 +10,7 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.replay.provenance import deletes_of, puts_of
 from requorum.salvage import fill_buckets, fill_past, fill_values, keytree, ranges
-from requorum.salvage.fill_compare import Agreement, compare, is_open_ended, name_of
+from requorum.salvage.fill_compare import Agreement, compare, is_open_ended, name_of, tracks_raft
 from requorum.salvage.fill_log import AUTH_CHANGE, Anchor, RaftLog, request_of
 from requorum.salvage.fill_records import RecordFiller
 from requorum.salvage.fill_replay import Replayed, replay
@@ -38,6 +38,7 @@ class Findings:
     omitted_keys: set[bytes] = field(default_factory=set)
     omitted_auth: bool = False
     marked_compacted: int = 0
+    auth_disabled: bool = False
 
 
 def is_sealed(db: DbRemains) -> bool:
@@ -94,6 +95,12 @@ class Filling:
         if last > db.compact_revision:
             self._set_bucket("meta", {**db.buckets["meta"], b"scheduledCompactRev": revision_key(last)})
             self.findings.marked_compacted = last
+
+    def disable_auth(self) -> None:
+        """Turn authentication off, and keep the users and roles."""
+        if self.db.buckets["auth"].get(b"authEnabled") == b"\x01":
+            self._set_bucket("auth", {**self.db.buckets["auth"], b"authEnabled": b"\0"})
+            self.findings.auth_disabled = True
 
     def _fill(self, name: str, donor: Remains, proven: int, *, final: bool = False) -> None:
         db = self.db
@@ -217,13 +224,15 @@ class Filling:
         for base in reversed(self._bases) if db.consistent_index else ():
             for name in [name for name, state in db.states.items() if not state.exact and name != "meta"]:
                 if (items := fill_buckets.at(base, name, db.consistent_index, self.log)) is not None:
-                    self._set_bucket(name, items, BucketState.FILLED)
+                    current = tracks_raft(db) or fill_buckets.is_settled(name, db.consistent_index, self.log)
+                    if current or not db.buckets[name]:
+                        self._set_bucket(name, items, BucketState.FILLED if current else BucketState.STALE)
 
     def _confirm_auth_off(self) -> None:
         db, log = self.db, self.log
         if db.states["auth"].exact or not db.consistent_index or not (anchors := log.anchors(db)):
             return
-        later = range(anchors[-1].entry + 1, db.consistent_index + 1)
+        later = range(anchors[-1].entry + 1, max(db.consistent_index, log.last) + 1)
         if log.is_anonymous(anchors[-1]) and all(at in log.entries and not log.may_enable_auth(at) for at in later):
             settings = {key: value for key, value in db.buckets["auth"].items() if key != b"authEnabled"}
             self._set_bucket("auth", settings, BucketState.FILLED)

@@ -27,6 +27,14 @@ def at(db: Remains, name: str, index: int, log: RaftLog) -> Mapping[bytes, bytes
     return with_lease_events(db.buckets[name], events)
 
 
+def is_settled(name: str, index: int, log: RaftLog) -> bool:
+    """Return whether the log shows that a bucket lacks no change that a db at entry ``index`` may have had."""
+    if log.end_lost or log.last < index or not log.has_all(index, log.last):
+        return False
+    later = (event for position, event in log.events.items() if position > index)
+    return name not in AUTH_BUCKETS or not any(_changes(event, name) for event in later)  # a replay restores the rest
+
+
 def _changes(event: requests.Request, name: str) -> bool:
     if event is UNDECODABLE:
         return True

@@ -45,6 +45,14 @@ def is_open_ended(db: Remains) -> bool:
     return bool(db.gaps) and db.gaps[-1].high == END
 
 
+def tracks_raft(db: Remains) -> bool:
+    """Return whether a db's term and index are current.
+
+    etcd 3.4 never updates the term, which a restore sets to 1, and may change leases or users without saving the index.
+    """
+    return db.term > 1 and not db.buckets["cluster"].get(b"clusterVersion", b"").startswith(b"3.4.")
+
+
 def looks_altered(ours: Record, theirs: Record) -> bool:
     """Return whether two records differ by only a bit, a byte, or overwritten sectors of the value."""
     if ours.key != theirs.key or len(ours.value) != len(theirs.value):

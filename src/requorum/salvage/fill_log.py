@@ -13,7 +13,7 @@ from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import permissions, requests
 from requorum.etcdfiles.replay.provenance import puts_of
 from requorum.etcdfiles.wal import scan, waldir
-from requorum.salvage.fill_compare import is_open_ended, is_put
+from requorum.salvage.fill_compare import is_open_ended, is_put, tracks_raft
 from requorum.salvage.model import Remains, revision_key
 
 UNDECODABLE = requests.Other("undecodable", True)
@@ -107,7 +107,7 @@ class RaftLog:
     def wrote(self, db: Remains) -> bool | None:
         """Return whether this log wrote the db's newest puts, or None if the two have nothing to compare."""
         index = db.consistent_index or self.last
-        if db.term and index in self.entries and self.entries[index].term != db.term:
+        if tracks_raft(db) and index in self.entries and self.entries[index].term != db.term:
             return False
         newest = [(put.mod_revision, fingerprint(put)) for _, put in self.puts_in(db)][-_NEWEST_PUTS:]
         if any(mark in self.puts and self.puts[mark][0] <= index - db.revision + main for main, mark in newest):

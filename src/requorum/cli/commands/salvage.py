@@ -28,7 +28,7 @@ _HEADINGS = {
     "missing": "missing",
     "possibly-missing": "absent, and either lost or deleted",
     "unverified": "may have an altered value",
-    "write-omitted": "named by WAL entries that were not applied",
+    "write-omitted": "may have been changed by WAL entries that were not applied",
     "stale": "may be out of date",
     "resurrected": "may be out of date, or may have been deleted",
     "corrected": "altered on disk, and corrected",
@@ -47,13 +47,16 @@ _HEADINGS = {
 )
 @options.identities
 @click.option(
+    "--disable-auth", is_flag=True, help="Turn authentication off in the snapshot, for when the root user is lost."
+)
+@click.option(
     "--format",
     "how",
     type=click.Choice(["table", "json", "yaml"]),
     default="table",
     help="The format of the report (default: table).",
 )
-def salvage(paths: tuple[Path, ...], target: Path, identities: tuple[Path, ...], how: str) -> int:
+def salvage(paths: tuple[Path, ...], target: Path, identities: tuple[Path, ...], disable_auth: bool, how: str) -> int:
     """Build a working snapshot from damaged dbs, and list what is missing.
 
     PATHS are data dirs, dbs, WAL directories and backups; they are not modified. Name the damaged one first. The others
@@ -65,7 +68,7 @@ def salvage(paths: tuple[Path, ...], target: Path, identities: tuple[Path, ...],
     from requorum.cli.terminal import console, text
     from requorum.operations import salvage as operation
 
-    report = operation.salvage(paths, target, identities=identities)
+    report = operation.salvage(paths, target, identities=identities, disable_auth=disable_auth)
     if how != "table":
         render.print_data(report, how)
     else:
