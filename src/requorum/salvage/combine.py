@@ -94,6 +94,8 @@ def combine(
     caught_up = 0 < log.last == result.consistent_index and result.revision >= result.newest_revision_seen
     if caught_up and result.term > 1 and not log.end_lost and result.auth_enabled is None and result.auth.exact:
         result = replace(result, auth_enabled=False)
+    if not result.auth_enabled and any(log.may_enable_auth(at) for at in log.events if at in findings.omitted_entries):
+        result = replace(result, auth_enabled=None)
     return Combined(
         result=replace(result, rolled_back=not proven or (result.rolled_back and (log.end_lost or not caught_up))),
         base=base,
