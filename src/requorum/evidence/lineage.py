@@ -9,7 +9,9 @@ class Lineage:
 
     - ``shared``: the last revision that both are known to share, or 0 if they could not be compared.
     - ``diverged``: whether they are known to differ after that revision.
+    - ``unbroken``: whether it is known that no revision bump followed it.
     """
 
     shared: int = 0
     diverged: bool = False
+    unbroken: bool = False

@@ -28,7 +28,7 @@ from requorum.run.engine import runbook
 from requorum.run.hooks import origin
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import resurvey
-from requorum.run.support import disk_probe, space
+from requorum.run.support import disk_probe, lost_writes, space
 from requorum.shellwords import quote
 from requorum.survey.member import status
 from requorum.verdict.model import REBUILD, START_AS_IS
@@ -123,6 +123,7 @@ def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> Plan
     stored_backups.require_hosts_listed(judged.survey, judged.verdict, plan, listed)
     plan = origin.with_hooks(plan, world.inventory)
     space.require_space(plan, judged.survey)
+    plan = lost_writes.add_to(plan, judged.survey, world.connections)
     return PlanReport(survey=judged.survey, verdict=judged.verdict, plan=runbook.with_commands(plan))
 
 

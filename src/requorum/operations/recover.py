@@ -421,6 +421,7 @@ def _report(journal: Journal, verification: Proof) -> Recovery:
         source=plan.source.id if plan.source else "",
         predicted_lost_max=plan.loss_at_most if plan.loss_at_most >= 0 else None,
         rolled_back_writes=plan.rolled_back_writes,
+        lost_writes=plan.lost_writes,
         since=plan.since,
         bump=plan.bump,
         removed=plan.lost,

@@ -39,6 +39,7 @@ from requorum.hosts.parallel import in_background
 from requorum.hosts.system import commands, files
 from requorum.hosts.timeouts import time_limit, timeout_for_size
 from requorum.polling import attempts
+from requorum.workbench import rewind
 
 START_SECONDS = 120.0
 STOP_SECONDS = 30.0
@@ -68,6 +69,7 @@ class Recipe:
     - ``db``: the path of the base db, or an empty string to start from an empty store.
     - ``parts``: the entries to replay, in order.
     - ``revision``: the expected revision. It is an upper bound unless ``exact`` is set.
+    - ``keeps``: a revision that no replayed compaction may remove, or 0.
     """
 
     db: str
@@ -75,6 +77,7 @@ class Recipe:
     revision: int
     exact: bool
     saved_snapshot: bool
+    keeps: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -192,7 +195,7 @@ def _append_entries(recipe: Recipe, data_dir: Path) -> int:
     restored_wal = read_restored_wal(wal_dir)
     if not recipe.parts:
         return restored_wal.last[1]
-    wal = extend_wal(restored_wal, _read_entries(recipe.parts))
+    wal = extend_wal(restored_wal, rewind.keeping(recipe.keeps, _read_entries(recipe.parts)))
     files.remove_created(wal_dir)
     writing.write_wal(str(wal_dir), **wal)
     return wal["entries"][-1].index

@@ -21,6 +21,7 @@ from requorum.hosts.system import commands, files
 from requorum.hosts.timeouts import timeout_for_size
 from requorum.survey.member.copies import Mirror
 from requorum.workbench import build as workbench_build
+from requorum.workbench import rewind
 from requorum.workbench.build import BuiltSnapshot, Recipe
 
 _META_BYTES = 2 * 65536
@@ -43,7 +44,7 @@ def build(
     host.call(files.make_dir, build_dir)
     try:
         _restore(host, recipe, build_dir, binaries)
-        _append_entries(mirror, list(entries), build_dir / "data/member/wal")
+        _append_entries(mirror, list(rewind.keeping(recipe.keeps, entries)), build_dir / "data/member/wal")
         _apply(host, db, build_dir, binaries)
         size = _truncate(mirror, db)
         host.call(files.replace_durably, db, target)

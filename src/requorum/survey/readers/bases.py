@@ -34,6 +34,16 @@ def read_wal_copy(wal_dir: str, key: bytes) -> LogEvidence | Unknown:
     return evidence
 
 
+@time_limit(600.0)
+def read_live_wal(directory: str, wal_dir: str) -> LogEvidence | Unknown:
+    """Read the whole WAL of the member that runs on the data dir ``directory``."""
+    layout = datadir.layout_of(directory, wal_dir)
+    try:
+        return wal_reader.read(layout, dbfile.read_facts(layout.db), in_full=True, live=True)[1]
+    except EtcdFileError as err:
+        return causes.unknown_of(err)
+
+
 @time_limit(1800.0)
 def compare_with_entries(
     db: str, index: int, encoded: tuple[bytes, ...], *, begins_empty: bool

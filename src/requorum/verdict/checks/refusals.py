@@ -32,7 +32,7 @@ def find_refusals(survey: Survey, cluster: ClusterView, kind: str) -> tuple[Refu
     return settings.coded_refusal(survey, survey.members) or version_refusal, rebuild_refusal
 
 
-def for_snapshot(survey: Survey, snapshot: DbEvidence, without: Sequence[str]) -> Refusal | None:
+def for_snapshot(survey: Survey, snapshot: DbEvidence | None, without: Sequence[str]) -> Refusal | None:
     """Return the reason to refuse a rebuild from a snapshot alone, or None.
 
     The members' data is only set aside, so its version does not matter. Members in ``without`` are not started.
@@ -40,7 +40,7 @@ def for_snapshot(survey: Survey, snapshot: DbEvidence, without: Sequence[str]) -
     if displaced_files := leftovers.refusal(survey):
         return Refusal(code="open-files-displaced", text=displaced_files)
     started = [member for member in survey.members if member.name not in without]
-    text, hint = versions.snapshot_refusal(survey, started, snapshot)
+    text, hint = versions.snapshot_refusal(survey, started, snapshot) if snapshot else ("", "")
     return Refusal(code="version-mismatch", text=text, hint=hint) if text else settings.coded_refusal(survey, started)
 
 
