@@ -1,4 +1,4 @@
-"""Take a cluster back to a snapshot on purpose, whether or not it is serving."""
+"""Take a cluster back to a snapshot or a revision on purpose, whether or not it is serving."""
 
 import glob
 from collections.abc import Sequence
@@ -10,10 +10,12 @@ from requorum.abridge import abridged
 from requorum.errors import Refused, UsageError
 from requorum.evidence.model import Survey
 from requorum.evidence.stores import is_side_file
+from requorum.history.rewind import backups, refusal
+from requorum.history.rewind.finder import FIRST_WRITE
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.location import Location, parse_location
 from requorum.hosts.system import files
-from requorum.operations import after_recovery, hosts, recover, restore_backup
+from requorum.operations import after_recovery, hosts, recover, recovery_stores, restore_backup
 from requorum.operations import plan as plans
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
@@ -24,6 +26,7 @@ from requorum.reports.plan import PlanReport
 from requorum.reports.runs import Recovery
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import resurvey
+from requorum.run.support import rewind
 from requorum.shellwords import quote
 from requorum.verdict.checks import distributions
 
@@ -38,14 +41,17 @@ def restore(
     powered_off: Sequence[str] = (),
     without: Sequence[str] = (),
     seen_revision: int = 0,
+    at: int | None = None,
 ) -> Recovery:
-    """Replace the cluster's data with exactly that of ``snapshot``, and run the after-recovery hooks.
+    """Replace the cluster's data with exactly that of ``snapshot`` or revision ``at``, and run the after-recovery hooks.
 
     Nothing is stopped until the operator has confirmed. See :func:`plan_restore` for the arguments and the planning
     errors. Raises Refused if the operator declines, and Locked if another run holds a lock. Raises StoppedMidway if a
     step fails after a change; the run can then be resumed or rolled back.
     """
-    planned = plan_restore(world, snapshot, powered_off=powered_off, without=without, seen_revision=seen_revision)
+    planned = plan_restore(
+        world, snapshot, powered_off=powered_off, without=without, seen_revision=seen_revision, at=at
+    )
     if operator.yes or not operator.attended:  # no prompt will say this
         for line in procedure.statement(planned.plan).split("\n"):
             world.where.tell(line)
@@ -67,6 +73,7 @@ def plan_restore(
     powered_off: Sequence[str] = (),
     without: Sequence[str] = (),
     seen_revision: int = 0,
+    at: int | None = None,
 ) -> PlanReport:
     """Verify a snapshot, survey the cluster, and return the plan of a restore, without changing anything.
 
@@ -74,32 +81,50 @@ def plan_restore(
     - ``powered_off``: hosts or members that are known to be powered off
     - ``without``: stopped members to leave unchanged
     - ``seen_revision``: a revision that the cluster is known to have served, or 0; the bump exceeds it
+    - ``at``: the revision to go back to; ``snapshot`` may then be empty, to search the members and the backups
 
     Raises UsageError if ``snapshot`` names several files, NoSource if it is damaged, and Refused if a safety check
-    fails.
+    fails or ``at`` is out of reach.
     """
+    if at is not None and at < FIRST_WRITE:
+        raise UsageError(f"invalid revision {at}; a cluster's first write has revision {FIRST_WRITE}")
+    places = [str(place) for place in world.inventory.snapshots]
     world = replace(world, inventory=replace(world.inventory, snapshots=()))
     if stored := restore_backup.choose(world, snapshot, powered_off):
         location = stored.path
         world = replace(world, inventory=replace(world.inventory, snapshots=(location,)))
         judged, excluded = plans.survey_for_plan(world, (), powered_off, without, seen_revision, stores=stored.search)
     else:
-        location = _single_file(world, snapshot)
-        judged, excluded = plans.survey_for_plan(world, [location], powered_off, without, seen_revision, stores=False)
+        location = _single_file(world, snapshot) if snapshot or not at else ""
+        named = [location] if location else []
+        judged, excluded = plans.survey_for_plan(world, named, powered_off, without, seen_revision, stores=False)
     survey, verdict = judged.survey, judged.verdict
     distributions.require_none(survey)
     off = plans.expand_powered_off(world, survey, powered_off)
     plans.require_powered_off(world, survey, off)
+    route = None
+    if at:
+        finder = resurvey.finder_for(survey, verdict, at, world.connections)
+        route = rewind.require_route(finder, verdict, location) if location else finder.from_members()
+        if route is None:
+            search = recovery_stores.search_for(world.inventory, world.where.stores)
+            only = recovery_stores.named(search.stores, world.where.stores)
+            if not (backup := backups.choose(finder, places, replace(search, stores=only or search.stores))):
+                raise refusal.out_of_reach(finder)
+            return plan_restore(
+                world, backup, powered_off=powered_off, without=without, seen_revision=seen_revision, at=at
+            )
     plan = procedure.make_plan(
         survey,
         verdict,
         location,
-        resurvey.trace_snapshot(survey, verdict, location, world.connections),
+        route.lineage if route else resurvey.trace_snapshot(survey, verdict, location, world.connections),
         run=plans.new_run_id(),
         tools=world.programs.folder if world.programs else "",
         powered_off=off,
         without=excluded,
         earlier_revision=_earlier_revision(survey),
+        route=route,
     )
     if stored:
         plan = add_warnings(replace(plan, stores=stored.search), *stored.caveats)

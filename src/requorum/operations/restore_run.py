@@ -6,7 +6,7 @@ from requorum.evidence.stores import is_stored
 from requorum.hosts.connection import LocalConnection
 from requorum.operations.operator import Operator
 from requorum.procedures import outage, restore
-from requorum.procedures.model import Plan, stored_trees
+from requorum.procedures.model import Plan, Restore, stored_trees
 from requorum.reasons import reasons_of
 from requorum.reports.runs import RestoreResult
 from requorum.run.engine import hints
@@ -30,23 +30,28 @@ def reconfirm(context: Context, operator: Operator) -> None:
     fenced = all(fence.STEP.result_in(journal, member.name) for member in context.members)
     if plan.restore is None or not plan.restore.serving or fenced:
         return
-    source = context.source
-    host = context.connections[source.host] if source.host else LocalConnection()
-    if is_stored(source.db):
-        mirrors.source_reader(context)  # its error names the missing key or store
-    db = access.read(host, source.db, source.host, in_full=True).sound_db
-    if db is None or db.status is None or db.status.hash != plan.restore.hash:
-        raise Refused(
-            f"{plan.restore.snapshot} is missing or has changed since it was verified",
-            code="plan-outdated",
-            changed=hints.describe_changes(journal),
-            hint=f"put the snapshot at that path and {hints.hint(journal)}",
-        )
+    if plan.restore.snapshot:
+        _require_same_snapshot(context, plan.restore)
     try:
         confirm(plan, operator)
     except Refused as err:
         err.changed, err.hint = hints.describe_changes(journal), hints.hint(journal)
         raise
+
+
+def _require_same_snapshot(context: Context, agreed: Restore) -> None:
+    source, journal = context.source, context.journal
+    host = context.connections[source.host] if source.host else LocalConnection()
+    if is_stored(source.db):
+        mirrors.source_reader(context)  # its error names the missing key or store
+    db = access.read(host, source.db, source.host, in_full=True).sound_db
+    if db is None or db.status is None or db.status.hash != agreed.hash:
+        raise Refused(
+            f"{agreed.snapshot} is missing or has changed since it was verified",
+            code="plan-outdated",
+            changed=hints.describe_changes(journal),
+            hint=f"put the snapshot at that path and {hints.hint(journal)}",
+        )
 
 
 def result(journal: Journal) -> RestoreResult | None:
@@ -60,4 +65,6 @@ def result(journal: Journal) -> RestoreResult | None:
         if (moved := set_aside.STEP.result_in(journal, member.name)) and moved.files
         for path, _ in stored_trees(member, plan.run, "old")
     )
-    return RestoreResult(snapshot=plan.restore.snapshot, discarded=plan.restore.discarded, set_aside=locations)
+    return RestoreResult(
+        snapshot=plan.restore.snapshot, discarded=plan.restore.discarded, set_aside=locations, at=plan.restore.at
+    )

@@ -13,6 +13,7 @@ from requorum.deployments import kinds
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.errors import Locked, Refused, RequorumError, UsageError
 from requorum.etcdfiles import datadir
+from requorum.history.losses.model import LostWrites, suffix
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files, net, processes
 from requorum.operations import hosts, recover
@@ -64,9 +65,11 @@ def roll_back(
         first_revision = writes.first_revision(context)
         expected = _count_affected_writes(context, first_revision, current)
         name = data_extent.current_name(context.plan, current)
-        operator.gate(_prompt(run, name, expected), name, also=(context.plan.cluster,))
+        unasked = operator.yes and 0 <= expected.writes <= discard_writes
+        lost = None if unasked else writes.describe(context, first_revision, current, expected)
+        operator.gate(_prompt(run, name, expected, lost), name, also=(context.plan.cluster,))
         if operator.yes:
-            _check_write_limit(journal, expected, discard_writes)
+            _check_write_limit(journal, expected, discard_writes, lost)
         if expected.writes:
             _record_write_count(journal, expected, here_only=True)
         return _execute(context, operator, first_revision)
@@ -121,17 +124,19 @@ def dry_run(
         report = RollbackPreview(run=run, cluster=data_extent.current_name(context.plan, current))
         try:
             _check_preconditions(context, current)
-            expected = _count_affected_writes(context, writes.first_revision(context), current)
+            first_revision = writes.first_revision(context)
+            expected = _count_affected_writes(context, first_revision, current)
             report = replace(
                 report,
                 actions=rollback_preview.actions(context),
                 set_aside_writes=expected.writes,
                 writes_exact=expected.exact,
+                lost_writes=writes.describe(context, first_revision, current, expected),
                 left=_incomplete_hosts(rollback_run.skipped_hosts(journal)),
                 removed=_removed_member(context),
             )
             if discard_writes is not None:
-                _check_write_limit(journal, expected, discard_writes)
+                _check_write_limit(journal, expected, discard_writes, report.lost_writes)
         except (Refused, Locked, UsageError) as err:
             return replace(report, refusal=Refusal.of(err))
         return report
@@ -258,20 +263,21 @@ def _count_affected_writes(context: Context, first_revision: int, current: Seque
     return count if count.writes > journal.discarded else Count(writes=journal.discarded)
 
 
-def _prompt(run: str, cluster: str, expected: Count) -> str:
+def _prompt(run: str, cluster: str, expected: Count, lost: LostWrites | None) -> str:
     text = (
         f"Rolling back run {run} on cluster {cluster} will stop the services that the run started, set the "
         "recovered data aside, and restore the data from before the run."
     )
-    return f"{text}\nThe rollback will revert {expected} made since the recovery." if expected.writes else text
+    reverted = f"\nThe rollback will revert {expected} made since the recovery{suffix(lost)}."
+    return text + reverted if expected.writes else text
 
 
-def _check_write_limit(journal: Journal, expected: Count, allowed: int) -> None:
+def _check_write_limit(journal: Journal, expected: Count, allowed: int, lost: LostWrites | None) -> None:
     if journal.state == journals.ROLLING_BACK:
         return  # the operator agreed when the rollback began
     if expected.writes > allowed or (expected.writes == writes.UNKNOWN and not allowed):
         raise Refused(
-            f"a rollback would revert {expected} made since the recovery",
+            f"a rollback would revert {expected} made since the recovery{suffix(lost)}",
             code="writes-since-recovery",
             changed="nothing was changed",
             hint=f"add `--discard-writes {max(expected.writes, 1)}` to roll back anyway (the writes are kept in "
@@ -302,6 +308,7 @@ def _report(context: Context, first_revision: int, undone: int, skipped: dict[st
         undone=undone,
         set_aside_writes=max(count.writes, 0),
         writes_exact=count.exact,
+        lost_writes=writes.describe(context, first_revision, set_aside, count),
         left=_incomplete_hosts(skipped),
         removed=_removed_member(context),
         set_aside=data_extent.locations(context, (data_extent.ROLLED_BACK,), members) if served else (),

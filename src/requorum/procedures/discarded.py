@@ -7,6 +7,8 @@ from requorum.evidence import revision_bumps
 from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import MemberEvidence, Survey
 from requorum.grammar import format_count
+from requorum.history.losses.model import suffix
+from requorum.procedures.model import Plan
 from requorum.verdict import model
 from requorum.verdict.codes import Reason, RuleCode
 from requorum.verdict.decide import decide
@@ -24,19 +26,39 @@ def serving_revision(survey: Survey) -> int:
     return max((status.revision for status in statuses), default=0)
 
 
-def count(survey: Survey, verdict: Verdict, snapshot: Source, lineage: Lineage) -> Loss:
-    """Count the cluster's writes that ``snapshot`` lacks. A serving cluster is counted up to its surveyed revision."""
-    unclear = Loss.unknown(Reason("ambiguous", "it is unclear which data is the cluster's latest"))
+def is_clear(survey: Survey, verdict: Verdict) -> bool:
+    """Return whether it is known which data is the cluster's latest."""
     if live := {member.status.cluster_id for member in survey.members if member.status and member.status.leader}:
-        if len(live) > 1 or verdict.rule_code not in _ONE_LIVE_HISTORY or not serving_revision(survey):
-            return unclear
-        return _count_up_to(serving_revision(survey), survey, verdict, snapshot, lineage)
-    if verdict.kind == model.UNDECIDED:
+        return len(live) == 1 and verdict.rule_code in _ONE_LIVE_HISTORY and bool(serving_revision(survey))
+    return verdict.kind != model.UNDECIDED
+
+
+def judge_disks(survey: Survey) -> Verdict:
+    """Return the verdict on the members' disks alone."""
+    return decide(replace(survey, snapshots=(), snapshot_timelines=(), fits=(), seen_revision=0))
+
+
+def count(survey: Survey, verdict: Verdict, snapshot: Source, lineage: Lineage, *, rewound: bool = False) -> Loss:
+    """Count the cluster's writes that ``snapshot`` lacks. A serving cluster is counted up to its surveyed revision.
+
+    Set ``rewound`` if it stands for a chosen revision, whose loss the verdict does not have.
+    """
+    unclear = Loss.unknown(Reason("ambiguous", "it is unclear which data is the cluster's latest"))
+    if not is_clear(survey, verdict):
         return unclear
+    if serving_revision(survey):
+        return _count_up_to(serving_revision(survey), survey, verdict, snapshot, lineage)
     complete = _complete_source(verdict)
     if complete and lineage.shared:
         loss = _count_up_to(complete.revision, survey, verdict, snapshot, lineage)
         loss = replace(loss, exact=loss.exact and complete.revision_exact)
+    elif rewound:
+        if (best := verdict.source) is None:
+            return unclear
+        later = _count_up_to(best.revision, survey, verdict, snapshot, lineage)
+        exact = best.loss.exact and best.revision_exact and later.exact and best.revision >= snapshot.revision
+        loss = replace(best.loss, at_most=best.loss.at_most + later.at_most, exact=exact, why=best.loss.why + later.why)
+        loss = loss if best.loss.known else best.loss
     else:
         loss = next((source.loss for source in verdict.sources if source.id == snapshot.id), unclear)
         if any(member.sound_db for member in survey.members):  # the verdict may have compared only revision numbers
@@ -49,8 +71,7 @@ def recount(survey: Survey, snapshot: Source, lineage: Lineage, served: int) -> 
 
     Such disks hold the data that is discarded, even if a backup is ahead of them. Return None if they are incomplete.
     """
-    disks = replace(survey, snapshots=(), snapshot_timelines=(), fits=(), seen_revision=0)
-    verdict = decide(disks)
+    verdict = judge_disks(survey)
     complete = _complete_source(verdict)
     if verdict.kind == model.UNDECIDED or complete is None or complete.revision < served:
         return None
@@ -73,7 +94,7 @@ def _count_up_to(revision: int, survey: Survey, verdict: Verdict, snapshot: Sour
     writes = revision_bumps.writes_between(shared, revision, rebuild)
     why = [_describe_lineage(lineage)] if shared < min(snapshot.revision, revision) else []
     compacted = any(member.readable_db and member.readable_db.compact_revision > shared for member in survey.members)
-    if not why and (compacted or writes != max(revision - shared, 0)):
+    if not why and ((compacted and not lineage.unbroken) or writes != max(revision - shared, 0)):
         why.append("the history since the snapshot was compacted, and a revision bump may have skipped part of it")
     return Loss(at_most=writes, exact=not why, why=tuple(why), unproven="")
 
@@ -96,6 +117,16 @@ def describe(loss: Loss) -> str:
         return "an unknown number of writes"
     text = format_count(loss.at_most, "write") if loss.exact else revision_bumps.format_max_writes(loss.at_most)
     return f"{text} as far as the disks show" if loss.unproven else text
+
+
+def describe_plan(plan: Plan) -> str:
+    """Return a phrase such as "discards 2 writes: 1 Event, Secret shop/tls" for a recovery."""
+    loss = (
+        plan.source.loss
+        if plan.source
+        else Loss(at_most=plan.loss_at_most, exact=False, why=(), unproven=plan.unproven)
+    )
+    return f"discards {describe(loss)}{suffix(plan.lost_writes)}"
 
 
 def highest_revision(survey: Survey, run: str) -> int:

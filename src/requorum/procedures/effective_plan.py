@@ -7,6 +7,7 @@ resumed run uses them too.
 
 from dataclasses import dataclass, replace
 
+from requorum.history.losses.model import LostWrites
 from requorum.procedures import outlines
 from requorum.procedures.model import MemberRole, Phase, Plan, PlanKind, Restore
 from requorum.reasons import Reason, merged, reasons_of, with_warnings
@@ -70,6 +71,7 @@ class Decision:
     spares: tuple[str, ...] = ()
     highest: tuple[str, ...] = ()
     restore: Restore | None = None
+    lost_writes: LostWrites | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,6 +122,7 @@ def make_decision(
         danger_findings=current.danger_findings,
         named=current.named,
         restore=current.restore,
+        lost_writes=current.lost_writes,
         weaker=weaker,
         witnesses=witnesses,
     )
@@ -167,6 +170,7 @@ def apply_decision(approved: Plan, decided: Decision) -> Plan:
         danger_findings=decided.danger_findings,
         named=decided.named,
         restore=decided.restore,
+        lost_writes=decided.lost_writes,
     )
     plan = with_warnings(plan, reasons_of(decided))
     return replace(plan, phases=_updated_phases(approved, plan))

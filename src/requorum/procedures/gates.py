@@ -57,7 +57,7 @@ def check_all(
 
 
 def check_restore(
-    survey: Survey, verdict: Verdict, snapshot: DbEvidence, powered_off: Sequence[str], without: Sequence[str]
+    survey: Survey, verdict: Verdict, snapshot: DbEvidence | None, powered_off: Sequence[str], without: Sequence[str]
 ) -> None:
     """Run the safety checks for a restore, which accepts any verdict. Raises Refused at the first one that fails."""
     if refusal := refusals.for_snapshot(survey, snapshot, without):

@@ -13,6 +13,8 @@ from requorum.evidence.model import HERE, Address, Binaries, ControlPod, Deploym
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import MissedBackup
+from requorum.history.losses.model import LostWrites
+from requorum.history.rewind.route import Rewind
 from requorum.reasons import Reason
 from requorum.verdict.model import Finding, Loss, Origin, RolledBackWrites, Source
 
@@ -199,12 +201,13 @@ class PlanHook:
 class Restore:
     """The plan fields that only ``requorum restore`` uses.
 
-    - ``snapshot``: the snapshot's location, as an absolute path or ``HOST:PATH``.
+    - ``snapshot``: the snapshot's location, as an absolute path or ``HOST:PATH``. Empty if ``at`` needs none.
     - ``hash``: the hash of its contents, or empty if it has not been read in full yet.
     - ``discarded``: the cluster's writes that the snapshot lacks.
     - ``counted_to``: the revision up to which a serving cluster's writes were counted, or 0 once it is stopped.
     - ``serving``: the members that had a leader when the operator was asked.
     - ``entry``: the snapshot's name in its archive, if any.
+    - ``at``: set if the restore goes to a revision.
     """
 
     snapshot: str
@@ -214,6 +217,7 @@ class Restore:
     counted_to: int = 0
     serving: tuple[str, ...] = ()
     entry: str = ""
+    at: Rewind | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -270,6 +274,7 @@ class Plan:
     missed_backup: MissedBackup | None = None  # a stored backup with writes that the disks lack
     downloads: tuple[tuple[str, str], ...] = ()  # the path and URL of each stored backup that it read
     restore: Restore | None = None  # set if this rebuild goes back to a snapshot on purpose
+    lost_writes: LostWrites | None = None  # what the lost writes changed, if they could be read
 
     @property
     def stops_live_cluster(self) -> bool:
@@ -279,7 +284,10 @@ class Plan:
     @property
     def start_over(self) -> str:
         """The command that plans this recovery or restore again."""
-        return shellwords.requorum(*(("restore", self.restore.snapshot) if self.restore else ("recover",)))
+        if self.restore is None:
+            return shellwords.requorum("recover")
+        at = ("--at", str(self.restore.at.revision)) if self.restore.at else ()
+        return shellwords.requorum("restore", *filter(None, [self.restore.snapshot]), *at)
 
     @property
     def switches(self) -> bool:

@@ -30,7 +30,7 @@ def find_regressions(approved: Plan, current: Plan) -> tuple[str, ...]:
     if approved.restore and current.restore:
         # The state of the disks that a restore replaces matters only for the number of discarded writes.
         return (
-            *_compare_source(approved, current),
+            *(_compare_users if approved.restore.at else _compare_source)(approved, current),
             *_compare_loss(approved, current),
             *_compare_lineage(approved.restore.lineage, current.restore.lineage),
             *_compare_members(approved, current),
@@ -46,6 +46,14 @@ def find_regressions(approved: Plan, current: Plan) -> tuple[str, ...]:
         *_new_warnings(approved, current),
         *_new_dangers(approved, current),
     )
+
+
+def _compare_users(approved: Plan, current: Plan) -> tuple[str, ...]:
+    """Compare two routes to a revision. Both give the same keys, so only the users can differ."""
+    before, after = (plan.restore and plan.restore.at and plan.restore.at.users for plan in (approved, current))
+    if before == after or not (approved.auth_enabled or current.auth_enabled):
+        return ()
+    return ("etcd's users and roles would now come from a different point in the cluster's history",)
 
 
 def _compare_lineage(approved: Lineage, current: Lineage) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""Plan a restore: a rebuild from exactly one snapshot, which may stop a serving cluster and always bumps the revision."""
+"""Plan a restore: a rebuild from one snapshot or revision, which may stop a serving cluster and always bumps."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -6,19 +6,28 @@ from dataclasses import replace
 from requorum.abridge import abridged
 from requorum.errors import NoSource, Refused, RequorumError, Unreachable
 from requorum.evidence.backup_dates import taken_at
+from requorum.evidence.bases import find_base
 from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import DbEvidence, SnapshotEvidence, Survey, Unknown
 from requorum.evidence.stores import is_stored
+from requorum.history.losses.model import suffix
+from requorum.history.rewind.route import Route, Users
 from requorum.procedures import discarded, gates, recover
 from requorum.procedures.model import Plan, Restore
 from requorum.reasons import Reason, add_warnings
 from requorum.verdict.checks import leftovers, packing
 from requorum.verdict.explain import rolled_back
+from requorum.verdict.explain.text import describe_source
 from requorum.verdict.model import Loss, Source, Verdict
 from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP
 
 UNCHANGED = "nothing was changed"
 _NOT_FINAL = Loss(at_most=-1, exact=False, why=("clients can write until etcd is stopped",), unproven="")
+_USERS: dict[Users, str] = {
+    "current": "stay as they are",
+    "snapshot": "will be those in the snapshot",
+    "revision": "go back to that revision too",
+}
 
 
 def usable_snapshot(survey: Survey, verdict: Verdict, location: str) -> SnapshotEvidence:
@@ -80,23 +89,35 @@ def make_plan(
     earlier_revision: int = 0,
     bump: int = 0,
     served: int = 0,
+    route: Route | None = None,
 ) -> Plan:
     """Return the plan that restores the snapshot at ``location``. Raises Refused if a safety check fails.
 
     - ``earlier_revision``: a revision that an earlier run reached, and that the hosts may no longer show.
     - ``bump``: the revision bump, if it is already fixed.
     - ``served``: the revision up to which the writes were counted before the fence, or 0.
+    - ``route``: the way to a chosen revision. ``location`` is empty if it needs no snapshot.
     """
-    snapshot = usable_snapshot(survey, verdict, location)
-    db = snapshot.readable_db
-    assert db is not None
-    gates.check_restore(survey, verdict, db, powered_off, without)
+    snapshot = usable_snapshot(survey, verdict, location) if location else None
+    base = find_base(survey, route.source.base) if route else None
+    db = snapshot.readable_db if snapshot else base.db if base else None
+    suppliers = {part.member for part in route.source.slices} if route else set()
+    for written in (db, *(member.sound_db for member in survey.members if member.name in suppliers)):
+        gates.check_restore(survey, verdict, written, powered_off, without)
     # etcdutl adds the bump to the revision of the last record. The margin covers writes that left no trace.
     highest = max(discarded.highest_revision(survey, run), earlier_revision)
-    source = _source(snapshot, db, bump or highest - min(db.revision, db.last_revision) + FALLBACK_BUMP)
-    loss = discarded.count(survey, verdict, source, lineage)
+    if route:
+        bump = bump or max(highest - route.source.revision, 0) + FALLBACK_BUMP
+        source = replace(route.source, loss=_NOT_FINAL, bump=bump)
+        # Count it like a snapshot that was taken at that revision, and has no place in any WAL.
+        counted = replace(source, id=snapshot.name if snapshot else source.id, kind="snapshot", base="")
+    else:
+        assert snapshot is not None
+        assert db is not None
+        counted = source = _source(snapshot, db, bump or highest - min(db.revision, db.last_revision) + FALLBACK_BUMP)
+    loss = discarded.count(survey, verdict, counted, lineage, rewound=bool(route))
     if served and not (loss.known and loss.exact):
-        loss = discarded.recount(survey, source, lineage, served) or loss
+        loss = discarded.recount(survey, counted, lineage, served) or loss
     plan = recover.plan_from_source(
         # A restore discards served revisions on purpose, so they need no warning.
         replace(survey, seen_revision=0),
@@ -110,25 +131,29 @@ def make_plan(
     serving = gates.members_with_leader(survey)
     plan = replace(
         plan,
-        summary=f"restore {location}",
+        summary=f"restore revision {source.revision}" if route else f"restore {location}",
+        least_revision=source.revision + plan.bump if route else plan.least_revision,
         proof=(),
-        named=True,
-        snapshots=(location,),
+        named=bool(snapshot),
+        snapshots=(location,) if snapshot else (),
         seen_revision=survey.seen_revision,
-        full=any("NOSPACE" in alarm for alarm in db.alarms),
+        full=any("NOSPACE" in alarm for alarm in source.alarms) or bool(source.slices and plan.full),
         restore=Restore(
             snapshot=location,
-            hash=db.status.hash if db.status else "",
+            hash=db.status.hash if snapshot and db and db.status else "",
             lineage=lineage,
             discarded=loss,
             serving=serving,
             counted_to=discarded.serving_revision(survey),
-            entry=snapshot.packing.entry if snapshot.packing else "",
+            entry=snapshot.packing.entry if snapshot and snapshot.packing else "",
+            at=route.rewind if route else None,
         ),
     )
     if serving:
         plan = replace(plan, source=source, loss_at_most=source.loss.at_most)
-    return add_warnings(plan, *_warnings(survey, snapshot, db, lineage))
+    if snapshot is None or db is None:
+        return plan
+    return add_warnings(plan, *_warnings(survey, replace(snapshot, wal_dir="") if route else snapshot, db, lineage))
 
 
 def _source(snapshot: SnapshotEvidence, db: DbEvidence, bump: int) -> Source:
@@ -185,13 +210,27 @@ def statement(plan: Plan) -> str:
     writes, caveat = discarded.describe(restore.discarded), rolled_back.format_caveat(plan.rolled_back_writes)
     entry = f"entry {restore.entry}, " if restore.entry else ""
     lines = [f"{plan.cluster} will go back to {restore.snapshot} ({entry}revision {source.revision}{date})."]
-    if restore.counted_to:
+    if restore.at:
+        holder = source.base if source.from_snapshot else f"{source.member}'s db"
+        origin = describe_source(source) if source.slices else f"the history in {holder}"
+        lines = [
+            f"{plan.cluster} will go back to revision {source.revision}, using {origin}.",
+            f"etcd's users and roles, and whether authentication is enabled, {_USERS[restore.at.users]}.",
+        ]
+        if restore.at.reaches > source.revision or restore.counted_to:
+            lines.append("Keys whose lease has ended since will come back, and expire unless a client renews it.")
+    if restore.counted_to and plan.lost_writes:
+        lines += [
+            f"Up to revision {restore.counted_to}, the restore discards {writes}{suffix(plan.lost_writes)}.",
+            f"The cluster is SERVING, so every later write is discarded too, until etcd is stopped{caveat}.",
+        ]
+    elif restore.counted_to:
         lines.append(
             f"The cluster is SERVING. The restore discards {writes} up to revision {restore.counted_to}, and every "
             f"later write until etcd is stopped{caveat}."
         )
     else:
-        lines.append(f"The restore discards {writes}{caveat}.")
+        lines.append(f"The restore discards {writes}{suffix(plan.lost_writes)}{caveat}.")
     if restore.discarded.why and not restore.discarded.exact:
         lines.append(f"The number is not exact: {restore.discarded.why[0]}.")
     lines.append(

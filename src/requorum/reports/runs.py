@@ -4,6 +4,8 @@ from dataclasses import dataclass
 
 from requorum.error_codes import ErrorCode
 from requorum.errors import Locked, Refused, RequorumError, UsageError
+from requorum.history.losses.model import LostWrites
+from requorum.history.rewind.route import Rewind
 from requorum.procedures.model import PlanKind
 from requorum.proof.prove import Proof
 from requorum.reasons import Reason
@@ -38,6 +40,8 @@ class RestoreResult:
     snapshot: str
     discarded: Loss
     set_aside: tuple[Location, ...]
+    at: Rewind | None = None
+    """Set by a restore to a revision. ``snapshot`` is empty if it needed none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,6 +80,7 @@ class Recovery:
     rolled_back_writes: tuple[RolledBackWrites, ...] = ()
     restore: RestoreResult | None = None
     since: Origin | None = None
+    lost_writes: LostWrites | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -122,6 +127,7 @@ class Rollback:
     """Whether etcd clients may need a restart because the rollback invalidated their authentication tokens."""
     restart_watchers: bool = False
     """Whether etcd clients may have seen revisions that the rollback reverted, through a bump or through writes."""
+    lost_writes: LostWrites | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -164,6 +170,7 @@ class RollbackPreview:
     left: tuple[IncompleteHost, ...] = ()
     removed: str = ""
     refusal: Refusal | None = None
+    lost_writes: LostWrites | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,7 +15,13 @@ if TYPE_CHECKING:
 
 
 @click.command(context_settings={"allow_extra_args": True})  # to explain a pattern that the shell has expanded
-@click.argument("snapshot", type=click.Path(readable=False))
+@click.argument("snapshot", type=click.Path(readable=False), required=False)
+@click.option(
+    "--at",
+    type=int,
+    metavar="REVISION",
+    help="Go back to this revision, using a db's own history, or a backup and the WAL. SNAPSHOT is then optional.",
+)
 @options.cluster_selection
 @options.stores
 @options.powered_off
@@ -26,7 +32,8 @@ if TYPE_CHECKING:
 @cli_confirm.options
 @options.output("name")
 def restore(
-    snapshot: str,
+    snapshot: str | None,
+    at: int | None,
     where: HostSelection,
     powered_off: tuple[str, ...],
     without: tuple[str, ...],
@@ -37,10 +44,13 @@ def restore(
     confirm: str,
     output: str,
 ) -> int:
-    """Take the cluster back to SNAPSHOT, and discard every later write.
+    """Take the cluster back to SNAPSHOT or to a revision, and discard every later write.
 
     SNAPSHOT is `latest`, the ID of a stored backup, a file on this machine, or HOST:/PATH for a host in the inventory.
     Use NAME/latest or NAME/ID if the stores know the cluster by another name. With --store, no other store is read.
+
+    With --at and no SNAPSHOT, the members' files are tried first, and then the backups. If the revision is out of
+    reach, the command names the nearest ones that are not, and exits with 4.
 
     The cluster may be serving or down. To keep as many writes as possible instead, use `requorum recover`.
 
@@ -59,17 +69,22 @@ def restore(
         raise errors.UsageError(
             f"{len(extra) + 1} files were named, but a restore needs exactly one snapshot", hint="name one file"
         )
+    if not snapshot and (at is None or snapshot is not None):
+        raise errors.UsageError("no snapshot was named", hint="name a file or `latest`, or pass only `--at REVISION`")
+    snapshot = snapshot or ""
     if where.cluster == hosts.ALL:
-        raise errors.UsageError("--cluster all cannot be used, because a snapshot belongs to a single cluster")
+        raise errors.UsageError(
+            "--cluster all cannot be used, because a snapshot or revision belongs to a single cluster"
+        )
     with hosts.open_cluster(where, powered_off) as access:
         if not dry_run:
             operator = cli_confirm.make_operator(yes, confirm, output, explain=explain)
             report = operation.restore(
-                access, snapshot, operator, powered_off=powered_off, without=without, seen_revision=seen_revision
+                access, snapshot, operator, powered_off=powered_off, without=without, seen_revision=seen_revision, at=at
             )
             return render_recovery.report_recovery(report, output)
         planned = operation.plan_restore(
-            access, snapshot, powered_off=powered_off, without=without, seen_revision=seen_revision
+            access, snapshot, powered_off=powered_off, without=without, seen_revision=seen_revision, at=at
         )
     if options.is_machine_readable(output):
         render.print_data(planned.plan, output, [planned.plan.run])

@@ -9,6 +9,7 @@ from requorum.cli.render import common as render
 from requorum.cli.render import power as render_power
 from requorum.cli.render.verdict import print_outcome, print_verdict
 from requorum.cli.terminal import console
+from requorum.history.losses.model import suffix
 from requorum.procedures import discarded, restore
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import QUOTA_NOTE
@@ -70,6 +71,8 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
     if commands and plan.kind != "replace member":  # the runbook has pushed the verdict off the screen
         screen.print()
         print_outcome(screen, proposal.verdict, summarize(proposal.survey, proposal.verdict, chosen_source))
+    if plan.lost_writes:
+        console.print_lines(f"the recovery {discarded.describe_plan(plan)}")
 
 
 def _print_restore_plan(proposal: PlanReport, *, wide: bool, explain: bool, commands: bool) -> None:
@@ -121,8 +124,12 @@ def _print_recovery(report: Recovery, *, wide: bool) -> None:
             f"a snapshot {description} is on {snapshot.host}: {snapshot.path} ({render.format_size(snapshot.size)})",
             soft_wrap=True,
         )
+    if report.lost_writes and not report.restore:
+        console.print_lines(f"discarded writes: {report.lost_writes.text}")
     if restored := report.restore:
-        console.print_lines(f"restored {restored.snapshot}, and discarded {discarded.describe(restored.discarded)}")
+        target = f"revision {restored.at.revision}" if restored.at else restored.snapshot
+        writes = discarded.describe(restored.discarded) + suffix(report.lost_writes)
+        console.print_lines(f"restored {target}, and discarded {writes}")
         if not restored.set_aside:
             console.print_lines(
                 f"run {report.run} is done; the members had no data to set aside",

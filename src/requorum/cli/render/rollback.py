@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from requorum import shellwords
 from requorum.abridge import group_subjects
 from requorum.cli.terminal import console
+from requorum.history.losses.model import suffix
 from requorum.reports.runs import Rollback, RollbackPreview
 from requorum.run.history.writes import UNKNOWN, Count
 
@@ -64,7 +65,8 @@ def print_preview(report: RollbackPreview) -> None:
     if report.removed:
         console.print_lines(f"{report.removed} would stay removed, because etcd cannot undo a member's removal")
     if report.set_aside_writes is not None:
-        console.print_lines(f"{Count(writes=report.set_aside_writes, exact=report.writes_exact)} would be set aside")
+        count = Count(writes=report.set_aside_writes, exact=report.writes_exact)
+        console.print_lines(f"{count} would be set aside{suffix(report.lost_writes)}")
     if report.refusal is not None:
         console.print_lines(f"the rollback would be refused ({report.refusal.code})")
 
@@ -85,7 +87,7 @@ def _print_still_fenced(report: Rollback) -> None:
 
 def _print_set_aside(report: Rollback, host_args: Sequence[str]) -> None:
     count = Count(writes=report.set_aside_writes or UNKNOWN, exact=report.writes_exact)
-    console.print_lines(f"the rollback set aside {count}; the pre-rollback data is in:")
+    console.print_lines(f"the rollback set aside {count}{suffix(report.lost_writes)}; the pre-rollback data is in:")
     console.print_lines(*(f"  {location}" for location in report.set_aside))
     console.print_lines("to undo the rollback and restore that data, run:", f"  {report.bring_back}")
     if report.running:

@@ -4,15 +4,20 @@ import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from requorum.etcdfiles import datadir
 from requorum.etcdfiles.raft import identity
+from requorum.history.losses import reading
+from requorum.history.losses.model import LostWrites
 from requorum.procedures.model import Plan
 from requorum.run.history import data_extent
 from requorum.run.history.data_extent import DataExtent
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import verify
 from requorum.run.steps.restore import build_snapshot
+from requorum.run.support import lost_writes
 from requorum.run.support.context import Context
 from requorum.survey.readers import data_dir
+from requorum.survey.readers.lost_keys import Query
 from requorum.verdict.cluster.wal_checks import majority
 
 UNKNOWN = -1
@@ -101,6 +106,27 @@ def count_set_aside(context: Context, first: int, kept: Sequence[DataExtent]) ->
     if context.plan.kind == "start as is" and 0 <= counted.writes < context.journal.discarded:
         return Count(writes=context.journal.discarded)  # counted while the copies still showed the first revision
     return counted
+
+
+def describe(context: Context, first: int, extents: Sequence[DataExtent], count: Count) -> LostWrites | None:
+    """Name what the ``count`` writes after revision ``first`` changed, if they can be read."""
+    if not count.writes:
+        return None
+    queries, expected = [], (0, cluster_id_after(context.journal))
+    for extent in sorted(extents, key=lambda extent: -extent.revision):
+        member, db = extent.member, extent.db
+        if member in context.plan.started and extent.cluster_id in expected and (db or extent.serving):
+            query = Query(
+                db=db.path if db else datadir.layout_of(member.place.data_dir).db,
+                wal_dir=extent.wal.wal_dir if extent.wal else member.place.wal_dir if extent.serving else "",
+                revision=first,
+                applied=db.applied_index if db else 0,
+                served=extent.revision if extent.serving else 0,
+                guarded=bool(db and (db.auth_enabled or db.alarms)),
+                budget=lost_writes.BUDGET,
+            )
+            queries.append((context.host(member), query))
+    return reading.describe(queries, count.writes, exact=count.exact)
 
 
 def _count(extents: Sequence[DataExtent], first: int) -> Count:

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from requorum.errors import StoppedMidway
 from requorum.evidence.revision_bumps import format_max_writes
-from requorum.procedures import restore
+from requorum.procedures import discarded, restore
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import QUOTA_NOTE
 from requorum.run.steps.common import pin_images
@@ -81,6 +81,7 @@ def prompt_text(context: Context) -> str:
     )
     if plan.restore:
         return f"{preamble}All checks are complete.\n{restore.statement(plan)}"
+    preamble += f"The recovery {discarded.describe_plan(plan)}.\n" if plan.lost_writes else ""
     exception = rolled_back.format_caveat(plan.rolled_back_writes)
     if plan.kind == "start as is":
         loss = f"no write is lost{format_since(plan.since)}{exception}"

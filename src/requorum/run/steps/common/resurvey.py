@@ -12,16 +12,18 @@ from requorum.errors import Refused, RequorumError, Unreachable
 from requorum.etcd.binaries import Binaries
 from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import MemberEvidence, Survey
+from requorum.history.rewind.finder import Finder
+from requorum.history.rewind.route import Route
 from requorum.hosts.connection import Connections
 from requorum.inventory.inventory import Host, Inventory
-from requorum.procedures import effective_plan, names, restore
+from requorum.procedures import discarded, effective_plan, names, restore
 from requorum.procedures.effective_plan import ResurveyResult
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import holding_run, make_plan
 from requorum.procedures.regressions import find_regressions
 from requorum.procedures.skip_host import skip_hosts
 from requorum.reasons import reasons_of, with_warnings
-from requorum.run.support import mirrors
+from requorum.run.support import lost_writes, mirrors, rewind
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment, line, quote
@@ -70,8 +72,7 @@ def do(context: Context, _: None) -> ResurveyResult:
     elif agreed.without_python:
         hint = mirrors.replan_hint(agreed, verdict)
     try:
-        lineage = trace_snapshot(survey, verdict, agreed.restore.snapshot, readers) if agreed.restore else None
-        current = replan(agreed, survey, verdict, lineage)
+        current = replan(agreed, survey, verdict, *_retrace(agreed, survey, verdict, readers))
     except RequorumError as err:
         raise Refused(
             f"{'the restore cannot continue' if agreed.restore else 'the disks no longer match the plan'}: {err.message}",
@@ -79,6 +80,7 @@ def do(context: Context, _: None) -> ResurveyResult:
             changed=changed,
             hint=hint,
         ) from err
+    current = lost_writes.add_to(current, survey, readers, agreed)
     regressions = find_regressions(agreed, current)
     decision = effective_plan.make_decision(agreed, current, regressions, reference_members(verdict))
     if missing_binaries := effective_plan.members_without_binaries(
@@ -124,7 +126,29 @@ def trace_snapshot(survey: Survey, verdict: Verdict, location: str, connections:
     return shared_history.trace(survey, snapshot, reference_members(verdict), connections)
 
 
-def replan(agreed: Plan, survey: Survey, verdict: Verdict, lineage: Lineage | None = None) -> Plan:
+def finder_for(survey: Survey, verdict: Verdict, revision: int, connections: Connections) -> Finder:
+    """Start a search for a way back to ``revision``."""
+    clear = discarded.is_clear(survey, verdict)
+    return Finder(survey, verdict, connections, revision, reference_members(verdict), clear=clear)
+
+
+def _retrace(
+    agreed: Plan, survey: Survey, verdict: Verdict, readers: Connections
+) -> tuple[Lineage | None, Route | None]:
+    """Return the lineage and the route of a restore, now that the disks no longer change."""
+    if (before := agreed.restore) is None:
+        return None, None
+    if before.at is None:
+        return trace_snapshot(survey, verdict, before.snapshot, readers), None
+    # The disks of a cluster that was serving are its latest data, even if a backup is ahead of them.
+    judged = discarded.judge_disks(survey) if before.counted_to and before.discarded.known else verdict
+    route = rewind.require_route(finder_for(survey, judged, before.at.revision, readers), verdict, before.snapshot)
+    return route.lineage, route
+
+
+def replan(
+    agreed: Plan, survey: Survey, verdict: Verdict, lineage: Lineage | None = None, route: Route | None = None
+) -> Plan:
     """Return a new plan for the current state of the disks.
 
     The new plan keeps the approved recovery source if that source still exists and no alternative loses fewer writes. A
@@ -154,6 +178,7 @@ def replan(agreed: Plan, survey: Survey, verdict: Verdict, lineage: Lineage | No
             powered_off=powered_off,
             without=without,
             bump=agreed.bump,
+            route=route,
             served=agreed.restore.counted_to if agreed.restore.discarded.known else 0,
         )
         current = restore.update(agreed, current, survey)

@@ -16,7 +16,7 @@ from requorum.hosts.connection import LocalConnection
 from requorum.hosts.parallel import in_background
 from requorum.hosts.system import files
 from requorum.procedures.model import Plan, PlanMember, work_dir_of
-from requorum.run.support import mirrors
+from requorum.run.support import mirrors, rewind
 from requorum.run.support.context import Context, require_fenced
 from requorum.run.support.disk_probe import min_free_space
 from requorum.run.support.step_type import StepType
@@ -69,6 +69,8 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
             f"append entries {source.from_index + 1} to {source.to_index} from {source.wal_dir} to the WAL of "
             "the temporary etcd (in a manual recovery, run `requorum rebuild DIR -o FILE` for this step)"
         )
+    if plan.restore and plan.restore.at and plan.restore.at.cuts:
+        notes.append(f"remove the records after revision {source.revision} from the db; etcd has no tool for this step")
     return (
         *([comment(mirrors.builder_note(plan))] if mirrors.builds_locally(plan) else []),
         *(_unpacking_lines(plan, source.db, db) if mirrors.source_is_packed(plan) else []),
@@ -116,7 +118,7 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
     other_dbs = [db for db in reference_dbs(context) if db.host is not host]
     with in_background(lambda: audit.read_ahead(other_dbs, source.revision)) as reading:
         try:
-            snapshot = _build(context, member, recipe)
+            snapshot = _build_to_revision(context, member, recipe)
         finally:
             host.call(files.remove_created, copied_db)
             host.call(files.remove_created, work / SLICES_DIRECTORY)
@@ -124,15 +126,34 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
     return BuiltSource(path=snapshot.path, revision=snapshot.revision, size=snapshot.size)
 
 
-def _build(context: Context, member: PlanMember, recipe: Recipe) -> BuiltSnapshot:
+def _build_to_revision(context: Context, member: PlanMember, recipe: Recipe) -> BuiltSnapshot:
+    """Build the snapshot. If the source goes past the revision of a restore, remove the later records first."""
+    at = context.plan.restore.at if context.plan.restore else None
+    if at is None or not at.cuts:
+        return _build(context, member, recipe)
+    host, work, db = context.host(member), context.work_dir(member), recipe.db
+    if context.source.slices:
+        db = _build(context, member, replace(recipe, revision=at.reaches, keeps=at.revision)).path
+    rewound = work / "rewound.db"
+    try:
+        rewind.cut(context, member, db, rewound)
+        host.call(files.remove_created, work / "source.db")
+        return _build(context, member, replace(recipe, db=str(rewound), parts=(), saved_snapshot=False), replay=False)
+    finally:
+        host.call(files.remove_created, rewound)
+
+
+def _build(context: Context, member: PlanMember, recipe: Recipe, *, replay: bool = True) -> BuiltSnapshot:
     """Build the snapshot on the member's host.
 
     If that host has no Python, this machine controls the temporary etcd remotely.
     """
     work, binaries = context.work_dir(member), context.binaries_of(member)
     if mirror := mirrors.mirror_of(context, member.host):
-        return remote.build(mirror, recipe, _entries(context), work / "source.db", work / "bench", binaries)
-    if context.source.pieces or context.source.member != member.name:
+        return remote.build(
+            mirror, recipe, _entries(context) if replay else (), work / "source.db", work / "bench", binaries
+        )
+    if replay and (context.source.pieces or context.source.member != member.name):
         recipe = replace(recipe, parts=_collect_slices(context, member))
     return context.host(member).call(build.build, recipe, work / "source.db", work / "bench", binaries, in_full=False)
 

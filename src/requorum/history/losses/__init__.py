@@ -1,0 +1,1 @@
+"""Name the objects and keys of the writes that a run discards."""

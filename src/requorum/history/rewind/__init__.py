@@ -1,0 +1,1 @@
+"""Find out how a cluster can be taken back to a revision."""

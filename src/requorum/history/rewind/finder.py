@@ -1,0 +1,248 @@
+"""Find a db whose history includes a revision, or a base and the WAL entries that lead to it."""
+
+import contextlib
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from functools import cached_property
+
+from requorum.errors import RequorumError
+from requorum.evidence import ranges
+from requorum.evidence.bases import Base, list_bases
+from requorum.evidence.lineage import Lineage
+from requorum.evidence.merge_plan import MergePlan
+from requorum.evidence.model import (
+    BaseFit,
+    DbEvidence,
+    IndexRange,
+    MemberEvidence,
+    ReplayResult,
+    SnapshotEvidence,
+    Survey,
+    WalSlice,
+    known,
+)
+from requorum.evidence.wal_timeline import Disk, Timeline, list_timelines
+from requorum.history.rewind.route import Rewind, Route, Users
+from requorum.hosts.connection import Connection, Connections, LocalConnection
+from requorum.hosts.parallel import parallel_map
+from requorum.survey.compare import base_fit, merge, shared_history
+from requorum.survey.readers import bases as base_reader
+from requorum.survey.snapshots import access
+from requorum.verdict.model import Loss, Source, Verdict
+
+FIRST_WRITE = 2
+
+
+class Finder:
+    """A search for one revision. ``reachable``, ``obstacles`` and ``alternative`` explain a failure.
+
+    ``trusted`` names the members with a trusted db. Set ``clear`` if it is known which data is the cluster's latest.
+    """
+
+    def __init__(
+        self,
+        survey: Survey,
+        verdict: Verdict,
+        connections: Connections,
+        revision: int,
+        trusted: Collection[str],
+        *,
+        clear: bool,
+    ) -> None:
+        self.survey, self.connections, self.revision, self.clear = survey, connections, revision, clear
+        self._verdict, self._trusted = verdict, trusted
+        self.reachable: list[IndexRange] = []
+        self.obstacles: list[str] = []
+        self.alternative = ""
+        self._serving = {
+            member.name: member.status.revision for member in survey.members if member.status and member.status.leader
+        }
+
+    @cached_property
+    def dbs(self) -> list[Base]:
+        """The members' trusted dbs on the cluster's timeline, newest first."""
+        timeline, best = self._timeline_of(self.survey.members), self._verdict.source
+        names = {disk.name for disk in timeline.disks} if timeline else set()
+        names |= {member.name for member in self.survey.members if not member.wal}
+        names &= {source.member for source in self._verdict.sources if source.loss.known or source is best}
+        usable = set(self._serving) or names.intersection(self._trusted)
+        bases = [base for base in list_bases(self.survey.members) if base.name in usable and base.db.sound]
+        return sorted(bases, key=lambda base: -base.db.applied_index) if self.clear else []
+
+    @cached_property
+    def timeline(self) -> Timeline | None:
+        """The cluster's WAL, including the older files of running members, which a survey skips."""
+        return self._timeline_of(parallel_map(self._with_whole_wal, self.survey.members))
+
+    def from_members(self) -> Route | None:
+        """Return a route that needs no backup."""
+        for base in self.dbs:
+            # A running etcd saves its db a moment after each write. The route is found again after the fence.
+            if self._spans(base.db.compact_revision, max(base.db.revision, self._serving.get(base.name, 0))):
+                return self._route(base, (), max(base.db.revision, self.revision), "current")
+        if not self.clear or not self.timeline:
+            return None
+        for base in () if self._serving else self.dbs:
+            if route := self._replay(base, self.timeline.slices_after(base.db.applied_index, base.name)):
+                return route
+        if self.timeline.begins_empty and all(self.revision < base.db.revision for base in self.dbs):
+            return self._replay(None, self.timeline.slices_after(0))
+        return None
+
+    def from_snapshot(self, snapshot: SnapshotEvidence, *, named: bool) -> Route | None:
+        """Return a route that starts from a snapshot. Unless it was ``named``, it must be of the cluster's timeline."""
+        (base,) = list_bases((), [snapshot])
+        db, fit = base.db, self._fit(base)
+        fits = bool(fit and fit.confirmed)
+        lineage = Lineage(shared=db.revision, unbroken=True)
+        if not fits:
+            lineage = shared_history.trace(self.survey, snapshot, self._trusted, self.connections)
+        lineage = replace(lineage, diverged=lineage.diverged and lineage.shared < self.revision)
+        last = db.revision if named else min(lineage.shared, db.revision)
+        lineage = replace(lineage, shared=min(lineage.shared, self.revision))
+        if self._spans(db.compact_revision, last):
+            return replace(self._route(base, (), db.revision, "snapshot"), lineage=lineage)
+        if fit and self.timeline:
+            if fits and (route := self._replay(base, self.timeline.slices_after(fit.index), fit.index)):
+                return route
+            if not fits and named and db.revision < self.revision:
+                self.obstacles.append(f"the cluster's WAL is not known to continue the snapshot: {fit.why}")
+        for source in self._verdict.sources if named else ():  # the survey also follows set-aside and backed-up WALs
+            usable = source.base == base.name and not source.last_resort
+            if usable and any(part.from_copy for part in source.slices):
+                route = self._replay(base, source.slices, ours=False)
+                if route:
+                    return replace(route, lineage=lineage)
+        return None
+
+    def _spans(self, first: int, last: int) -> bool:
+        """Record that the revisions ``first`` to ``last`` are in reach, and return whether the wanted one is."""
+        first = max(first, FIRST_WRITE)
+        if first <= last:
+            self.reachable.append(IndexRange(first=first, last=last))
+        return first <= self.revision <= last
+
+    def _open(self, host: str, path: str) -> Connection:
+        return access.reader(self.connections[host] if host else LocalConnection(), path)
+
+    def _with_whole_wal(self, member: MemberEvidence) -> MemberEvidence:
+        host = self.connections[member.host]
+        with contextlib.suppress(RequorumError, OSError):
+            if member.wal and not host.has_python:
+                self.obstacles.append(f"{member.host} needs python3 to plan a replay of its WAL")
+                return replace(member, log=replace(member.wal, runs=())) if self._serving else member
+            if member.wal and member.known_process and member.known_process.running:
+                wal = known(host.call(base_reader.read_live_wal, member.data_dir, member.wal_dir))
+                return replace(member, log=wal or member.log)
+        return member
+
+    def _timeline_of(self, members: Sequence[MemberEvidence]) -> Timeline | None:
+        if self._serving:
+            members = [member for member in members if member.name in self._serving and member.wal and member.wal.runs]
+        timelines = list_timelines(members, self.survey.forks, self.survey.wal_copies)
+        timelines = [timeline for timeline in timelines if isinstance(timeline.head, MemberEvidence)]
+        if len(timelines) == 1:
+            return timelines[0]
+        head = self._verdict.basis.follows if self.clear and self._verdict.basis else ""
+        timelines.sort(key=lambda timeline: timeline.head.name != head)
+        return next((timeline for timeline in timelines if any(disk.name == head for disk in timeline.disks)), None)
+
+    def _fit(self, base: Base) -> BaseFit | None:
+        survey, timeline = self.survey, self.timeline
+        if timeline is None:
+            return None
+        surveyed = survey.fit_of(base.name, timeline.head.name)
+        return surveyed or base_fit.check(base, timeline, survey.members, survey.compared, self._open)
+
+    def _replay(
+        self, base: Base | None, slices: Sequence[WalSlice], index: int = 0, *, ours: bool = True
+    ) -> Route | None:
+        """Return a route through ``slices``, which follow entry ``index``. Set ``ours`` for the cluster's own WAL."""
+        start = base.db.revision if base else 1
+        index = slices[0].first - 1 if slices else index or (base.db.applied_index if base else 0)
+        slices = _up_to(slices, next((part.first - 1 for part in slices if not part.proven), 1 << 62))
+        if self.revision <= start:
+            return None
+        end = slices[-1].last if slices else index
+        if ours and self.timeline and end < self.timeline.wal.last_index:
+            self.obstacles.append(f"the WAL has a gap at entry {end + 1}")
+        if not slices:
+            return None
+        whole = self._predict(base, slices)
+        # A member's db shows which revision its last entry reached, even if the simulation cannot.
+        anchors = [other.db for other in self.dbs if ours and index < other.db.applied_index <= end]
+        if any(not _explains(whole, start, db) for db in anchors):
+            self.obstacles.append("a replay of the WAL does not arrive at the revision of the members' dbs")
+            return None
+        beyond = None
+        if anchors and self._spans(start, anchors[0].revision):
+            beyond = self._route(base, _up_to(slices, anchors[0].applied_index), anchors[0].revision, "current")
+            if anchors[0].auth_enabled:  # stopping early could turn authentication off
+                return beyond
+        needed = _up_to(slices, _index_of_write(whole.writes, self.revision - start) or end)
+        result = self._predict(base, needed) if whole.doubts and needed != slices else whole
+        if result.doubts:
+            self.obstacles.append("the revisions of some WAL entries cannot be determined")
+            return beyond
+        # The end of a serving cluster's WAL may not be committed.
+        if self._spans(start, min(result.revision, max(self._serving.values(), default=result.revision))):
+            return self._route(base, needed, self.revision, "revision")
+        return beyond
+
+    def _predict(self, base: Base | None, slices: tuple[WalSlice, ...]) -> ReplayResult:
+        disks: list[Disk] = [*self.survey.members, *self.survey.wal_copies]
+        plan = MergePlan(
+            follows=slices[0].member,
+            base=base,
+            from_index=slices[0].first - 1,
+            to_index=slices[-1].last,
+            to_term=0,
+            slices=slices,
+        )
+        return merge.predict(plan, disks, self._open, in_full=True).tail
+
+    def _route(self, base: Base | None, slices: tuple[WalSlice, ...], reaches: int, users: Users) -> Route:
+        name = base.member if base else slices[0].member
+        holder = next((member for member in self.survey.members if member.name == name), None)
+        label = "empty store" if base is None else f"{base.name}: db" if base.member else base.name
+        source = Source(
+            id=f"{label} + WAL" if slices else label,
+            kind="merged log" if slices else "bare db" if holder else "snapshot",
+            base=base.name if base else "",
+            member=holder.name if holder else "",
+            host=base.host if base else holder.host if holder else "",
+            db=base.db.path if base else "",
+            modified=base.db.modified if base else "",
+            wal_dir=holder.wal_dir if holder else "",
+            from_index=slices[0].first - 1 if slices else 0,
+            to_index=slices[-1].last if slices else 0,
+            to_term=0,
+            revision=self.revision,
+            revision_exact=True,
+            saved_snapshot=base is not None and base.has_checksum,
+            loss=Loss(at_most=-1, exact=False, why=(), unproven=""),
+            bump=0,
+            alarms=base.db.alarms if base else (),
+            pieces=slices,
+        )
+        rewind = Rewind(revision=self.revision, reaches=reaches, users=users)
+        return Route(source=source, rewind=rewind, lineage=Lineage(shared=self.revision, unbroken=True))
+
+
+def _up_to(slices: Sequence[WalSlice], index: int) -> tuple[WalSlice, ...]:
+    return tuple(replace(part, last=min(part.last, index)) for part in slices if part.first <= index)
+
+
+def _index_of_write(writes: Sequence[IndexRange], number: int) -> int:
+    """Return the entry that makes write ``number``, counting from 1, or 0 if there are fewer."""
+    for entries in writes:
+        if number <= entries.count:
+            return entries.first + number - 1
+        number -= entries.count
+    return 0
+
+
+def _explains(replay: ReplayResult, start: int, db: DbEvidence) -> bool:
+    """Return whether a replay from revision ``start`` can have a db's revision at that db's last entry."""
+    revision = start + ranges.count(ranges.within(replay.writes, 0, db.applied_index))
+    return revision >= db.revision if replay.doubts else revision == db.revision

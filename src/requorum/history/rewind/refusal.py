@@ -1,0 +1,47 @@
+"""Explain why a revision is out of reach, and name the nearest ones that are not."""
+
+from requorum.errors import Refused
+from requorum.evidence import revision_bumps
+from requorum.evidence.model import DbEvidence
+from requorum.grammar import join_names
+from requorum.history.rewind.finder import Finder
+from requorum.shellwords import requorum
+
+
+def out_of_reach(finder: Finder, location: str = "", snapshot: DbEvidence | None = None) -> Refused:
+    """Return the error for a failed search. Pass the snapshot and its location if the operator named one."""
+    revision = finder.revision
+    below = max((span.last for span in finder.reachable if span.last < revision), default=0)
+    above = min((span.first for span in finder.reachable if span.first > revision), default=0)
+    nearest = [str(number) for number in (below, above) if number]
+    reasons = [*dict.fromkeys([_cause(finder, snapshot), *finder.obstacles])]
+    hints = [finder.alternative]
+    if nearest:
+        reasons.append(f"the nearest reachable revision{'s are' if below and above else ' is'} {join_names(nearest)}")
+        commands = (requorum("restore", *filter(None, [location]), "--at", number, "--dry-run") for number in nearest)
+        hints.append(f"to preview the nearest, run {' or '.join(f'`{command}`' for command in commands)}")
+    if location:
+        hints.append("omit the snapshot to search the members' files and the other backups")
+    else:
+        hints.append(f"to start from another backup, run `requorum restore FILE --at {revision}`")
+    return Refused(
+        f"cannot reach revision {revision}: {'; '.join(reasons)}",
+        code="revision-out-of-reach",
+        changed="nothing was changed",
+        hint="; ".join(filter(None, hints)),
+    )
+
+
+def _cause(finder: Finder, snapshot: DbEvidence | None) -> str:
+    revision = finder.revision
+    dbs, subject = ([snapshot], "snapshot") if snapshot else ([base.db for base in finder.dbs], "cluster")
+    if not dbs:
+        return "no member has a usable db" if finder.clear else "it is unclear which data is the cluster's latest"
+    compacted = [db.compact_revision for db in dbs if revision < db.compact_revision]
+    if not compacted:
+        return "it is after the last write that can be restored"
+    for member in () if snapshot else finder.survey.members:
+        for run in revision_bumps.member_rebuild_records(member):
+            if run.bumped_from < revision < run.bumped_to:
+                return f"run {run.run} skipped it with a revision bump from {run.bumped_from} to {run.bumped_to}"
+    return f"the {subject}'s history before revision {min(compacted)} was compacted"

@@ -1,0 +1,36 @@
+"""The data types for a way back to a revision."""
+
+from dataclasses import dataclass
+from typing import Literal
+
+from requorum.evidence.lineage import Lineage
+from requorum.verdict.model import Source
+
+Users = Literal["current", "snapshot", "revision"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rewind:
+    """How a restore gets to ``revision``.
+
+    - ``reaches``: the revision of the source's db after any replay. The records after ``revision`` are then removed.
+    - ``users``: whether etcd's users and roles are the cluster's current ones, the snapshot's, or those at ``revision``.
+    """
+
+    revision: int
+    reaches: int
+    users: Users
+
+    @property
+    def cuts(self) -> bool:
+        """Whether the db must be cut back, because no replay ends with the write of ``revision``."""
+        return self.users != "revision"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Route:
+    """A source whose loss and bump are still to be set, and the history that its result shares with the cluster."""
+
+    source: Source
+    rewind: Rewind
+    lineage: Lineage

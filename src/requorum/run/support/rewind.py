@@ -1,0 +1,45 @@
+"""Find the route of a restore to a revision, and cut a db back to that revision on the build host."""
+
+from pathlib import Path
+
+from requorum.errors import RequorumError
+from requorum.etcdfiles.faults import EtcdFileError
+from requorum.etcdfiles.mvcc import rewind
+from requorum.history.rewind import refusal
+from requorum.history.rewind.finder import Finder
+from requorum.history.rewind.route import Route
+from requorum.hosts import transfer
+from requorum.hosts.connection import LocalConnection
+from requorum.hosts.system import files
+from requorum.procedures import restore
+from requorum.procedures.model import PlanMember
+from requorum.run.support import mirrors
+from requorum.run.support.context import Context
+from requorum.verdict.model import Verdict
+from requorum.workbench.rewind import write_db
+
+
+def require_route(finder: Finder, verdict: Verdict, location: str) -> Route:
+    """Return the route from the snapshot at ``location`` or, if that is empty, from the members. Raises Refused."""
+    snapshot = restore.usable_snapshot(finder.survey, verdict, location) if location else None
+    route = finder.from_snapshot(snapshot, named=True) if snapshot else finder.from_members()
+    if route is None:
+        raise refusal.out_of_reach(finder, location, snapshot.sound_db if snapshot else None)
+    return route
+
+
+def cut(context: Context, member: PlanMember, db: str, target: Path) -> None:
+    """Create ``target`` on a member's host as ``db`` was at the source's revision. Raises RequorumError or OSError."""
+    host, revision = context.host(member), context.source.revision
+    for path in (target, files.partial_path(target)):
+        host.call(files.remove_created, path)
+    try:
+        if (mirror := mirrors.mirror_of(context, member.host)) is None:
+            host.call(write_db, db, revision, target)
+            return
+        with mirror.unnamed_file() as (file, local):
+            rewind.write(str(mirror.copy_file(db)), revision, file)
+            digest = files.compute_sha256(Path(local))
+            transfer.copy(LocalConnection(), local, [(host, str(target))], digest, context.on_transfer)
+    except EtcdFileError as err:
+        raise RequorumError(f"{member.name}: cannot take {db} back to revision {revision}: {err.why}") from err

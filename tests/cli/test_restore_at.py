@@ -1,0 +1,217 @@
+"""``restore --at`` serves what a client saw at that revision, and every loss is described by its keys."""
+
+import json
+import shutil
+import signal
+from contextlib import closing
+
+import pytest
+
+from lab import etcds
+from requorum.etcdfiles.mvcc.rewind import LEASE_SECONDS
+from requorum.rehearsal import cluster as members
+from requorum.rehearsal.gateway import Gateway, b64
+
+from . import clusters, history, secured
+from .process import warning_codes
+from .test_restore import count, served_after_rollback
+
+pytestmark = pytest.mark.etcd
+slow = pytest.mark.slow
+LEASE, SECRET = "/registry/leases/kube-system/scheduler", "/registry/secrets/shop/tls"
+LOST = "3 Lease renewals, 1 Event, Deployment shop/web, Secret shop/tls (deletion), key /lock (deletion)"
+
+
+def state(live):
+    with closing(Gateway(live.first.client_url)) as gateway:
+        return list(gateway.read_all())
+
+
+def put(live, key, **fields):
+    live.call("/v3/kv/put", key=b64(key), value=b64(f"hunter2 {live.revision()}"), **fields)
+    live.seen[live.revision()] = state(live)
+
+
+def compact(live):
+    live.call("/v3/kv/compaction", revision=live.revision(), physical=True)
+
+
+@pytest.fixture
+def shop(tmp_path, etcd_dir):
+    """``shop()`` starts a cluster with a snapshot at revision 13, and the writes ``LOST`` from revision 17 to 23."""
+    created = []
+
+    def start(size=1, binaries=etcd_dir):
+        root = tmp_path / "cluster"
+        created.append(live := clusters.Cluster(root, binaries, members.write_configs(root, size, binaries, "live")))
+        live.start()
+        live.seen, live.confirm = {}, clusters.confirmation(live.first, "live")
+        for number in range(12):
+            put(live, f"/plain/{number}")
+        live.save_snapshot()
+        live.call("/v3/lease/grant", ID=7, TTL=3000)
+        put(live, "/lock", lease=7)
+        for key in (SECRET, *[LEASE] * 4, "/registry/events/shop/web.1", "/registry/deployments/shop/web"):
+            put(live, key)
+        never = {"key": b64(SECRET), "target": "MOD", "mod_revision": 2}
+        live.call("/v3/kv/txn", compare=[never], success=[{"request_put": {"key": b64("/failed")}}])
+        live.call("/v3/lease/revoke", ID=7)
+        live.call("/v3/kv/deleterange", key=b64(SECRET))
+        live.seen[23] = state(live)
+        return live
+
+    yield start
+    for live in created:
+        live.end()
+
+
+def at(live, revision, *words):
+    return "restore", *words, "--at", revision, "-i", live.inventory
+
+
+def refusal(requorum, live, revision, *words):
+    return " ".join(requorum(*at(live, revision, *words), *live.yes, code=4).err.split())
+
+
+def test_serving_cluster_goes_back_in_its_own_history_and_forward_again(shop, requorum):
+    live = shop(3)
+    assert "nearest reachable revision is 23" in refusal(requorum, live, 24)
+    result = requorum(*at(live, 16), *live.yes, "-o", "json", code=0)
+    report = json.loads(result.out)
+    assert f"discards 7 writes: {LOST}" in " ".join(result.err.split())
+    assert (count(report), report["lost_writes"]["text"]) == ((7, True), LOST)
+    assert "hunter2" not in result.out + result.err
+    assert (state(live), live.revision()) == (live.seen[16], 1_000_000_023)
+    with closing(Gateway(live.first.client_url)) as gateway:
+        assert int(gateway.call("/v3/lease/timetolive", {"ID": 7})["grantedTTL"]) == LEASE_SECONDS
+    live.call("/v3/lease/revoke", ID=7)
+    assert "key /lock (deletion)" in requorum("rollback", report["run"], "--dry-run", code=0).out
+    undone = requorum.json("rollback", report["run"], *live.yes, "--discard-writes", 1)
+    assert undone["lost_writes"]["text"] == "key /lock (deletion)"
+    served_after_rollback(live)
+    assert state(live) == live.seen[23]
+
+
+@pytest.mark.parametrize("base", ["empty", pytest.param("snapshot", marks=slow)])
+@pytest.mark.parametrize("running", [True, pytest.param(False, marks=slow)])
+def test_compacted_revision_is_replayed(shop, requorum, base, running):
+    live = shop()
+    compact(live)
+    if not running:
+        live.kill()
+    report = requorum.json(*at(live, 16, *[live.saved] * (base == "snapshot")), *live.yes)
+    assert (count(report), report["lost_writes"]["text"]) == ((7, True), LOST)
+    assert report["source"].startswith(base)
+    assert state(live) == live.seen[16]
+
+
+@slow
+def test_compaction_after_the_question_changes_the_route(shop, requorum):
+    live = shop()
+    child = requorum.stopped_at("done", "lock", 1, *at(live, 16), *live.yes)
+    put(live, "/late")
+    compact(live)
+    child.send_signal(signal.SIGCONT)
+    assert "key /late" in " ".join(requorum.end(child, code=0).out.split())
+    assert state(live) == live.seen[16]
+
+
+@slow
+def test_bump_is_out_of_reach_but_backups_on_both_sides_are_found(shop, requorum):
+    live = shop()
+    run = requorum.json(*at(live, 8, live.saved), *live.yes)["run"]
+    assert state(live) == live.seen[8]
+    bumped = live.revision()
+    assert f"are 8 and {bumped}" in refusal(requorum, live, 5000)
+    assert "/old/member/snap/db --at 20" in refusal(requorum, live, 20)
+    history.write(live, "before", 12)
+    requorum("backup", "create", "-i", live.inventory, code=(0, 3))
+    for key in ("/a", "/b", "/c"):
+        put(live, key)
+    compact(live)
+    assert f"{run}/proven.db" in requorum.json(*at(live, bumped), "--dry-run")["source"]["db"]
+    report = requorum.json(*at(live, bumped + 13), *history.confirmation(requorum, live))
+    assert report["restore"]["snapshot"].startswith("live/")
+    assert (count(report), state(live)) == ((2, True), live.seen[bumped + 13])
+
+
+@slow
+def test_wal_gap_limits_the_reach_and_the_description(shop, requorum):
+    live = shop()
+    history.stop(live)
+    live.db.unlink()
+    with live.wal.open("r+b") as wal:
+        wal.seek(wal.read(1 << 20).index(b"hunter2 18"))
+        wal.write(b"damaged")
+    assert "nearest reachable revision is 18" in refusal(requorum, live, 20)
+    lost = requorum.json("plan", "-i", live.inventory)["lost_writes"]
+    assert [item["kind"] for item in lost["objects"]] == ["Deployment", "Event"]
+    assert (lost["identified"], lost["undecided"], lost["unreadable"]) == (2, 3, 1)
+    assert lost["text"] in " ".join(requorum("plan", "-i", live.inventory, code=0).out.split())
+    assert count(requorum.json(*at(live, 16), *live.yes, code=(0, 3)))[0] >= 7
+    assert state(live) == live.seen[16]
+
+
+@slow
+def test_writes_that_only_the_wal_has_are_reached_and_described(shop, requorum):
+    live = shop()
+    live.kill()
+    live.db.write_bytes(live.saved.read_bytes()[:-32])
+    assert requorum.json("plan", "-i", live.inventory)["lost_writes"] is None
+    assert requorum.json("plan", "-i", live.inventory, "--source", "m1: bare db")["lost_writes"]["identified"] == 10
+    report = requorum.json(*at(live, 16), *live.yes)
+    assert (count(report), report["lost_writes"]["text"], state(live)) == ((7, True), LOST, live.seen[16])
+
+
+@slow
+def test_backup_of_a_data_dir_is_replayed_on_wiped_disks(shop, requorum, tmp_path):
+    live = shop()
+    live.kill()
+    live.db.write_bytes(live.saved.read_bytes()[:-32])
+    shutil.move(live.data, tmp_path / "copy")
+    requorum.fails("revision-out-of-reach", *at(live, 16), "--dry-run")
+    requorum(*at(live, 16, tmp_path / "copy/member/snap/db"), *history.confirmation(requorum, live), code=3)
+    assert state(live) == live.seen[16]
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize("version", ["3.4.23", "3.5.16", "3.6.16", "3.7.3"])
+def test_deletion_at_the_compact_revision_is_reached(shop, requorum, version):
+    live = shop(1, etcds.directory_for(version))
+    compact(live)
+    put(live, "/late")
+    report = requorum.json(*at(live, 23), "--etcd-dir", live.etcd_dir, *live.yes, code=(0, 3))
+    assert set(warning_codes(report)) <= {"revision-not-bumped"}
+    assert (state(live), live.revision()) == (live.seen[23], 23 + report["bump"])
+    put(live, "/after")
+    history.stop(live)
+    assert requorum.json("plan", "-i", live.inventory, "--etcd-dir", live.etcd_dir)["loss_at_most"] == 0
+
+
+@slow
+@pytest.mark.parametrize("step", ["lock", "look-again", "set-aside"])
+def test_killed_restore_is_resumed(shop, requorum, step):
+    live = shop()
+    requorum.killed_at("done", step, 1, *at(live, 16), *live.yes)
+    report = requorum.json("resume", requorum.run_name(), *live.yes)
+    assert (count(report), report["lost_writes"]["text"], state(live)) == ((7, True), LOST, live.seen[16])
+
+
+@slow
+def test_replay_keeps_the_current_users(requorum, tmp_path, etcd_dir):
+    live = secured.lay_out(tmp_path / "cluster", etcd_dir, 1)
+    try:
+        live.start()
+        live.enable()
+        live.write(2)
+        for value in "ab":
+            last = json.loads(live.ctl("put", "/app/later", value, "-w", "json").stdout)["header"]["revision"]
+        live.ctl("user", "add", "late:password")
+        live.ctl("compact", "--physical", str(last))
+        yes = "--yes", "--confirm", clusters.confirmation(live.first, "secured")
+        report = requorum.json(*at(live, last - 2), *yes, *live.login, code=3)
+        assert (report["source"], count(report)) == ("empty store + WAL", (2, True))
+        assert "late" in live.ctl("user", "list").stdout
+        live.assert_intact()
+    finally:
+        live.end()
