@@ -309,3 +309,15 @@ def test_two_processes_find_the_same_as_one(case: Case) -> None:
             trees = KeyTree(file, root).walk(), KeyTree(file, root).walk(parallel_from=0)
         one, two = (vars(tree) | {"pieces": list(tree.pieces.between()), "_hole": None} for tree in trees)
         assert one == two
+
+
+def test_one_bit_in_an_element_table_loses_at_most_the_last_users(case: Case) -> None:
+    (leaf,) = case.leaves[b"authUsers"]
+    users = case.before[b"authUsers"]
+    for bit in range(8 * 16 * (leaf.elements + 1)):
+        raw = bytearray(leaf.data)
+        raw[bit // 8] ^= 1 << bit % 8
+        items, whole = buckets.leaf_items("authUsers", bytes(raw))
+        assert items.items() <= users.items()
+        assert len(items) >= len(users) - (0 if whole else 2)
+        assert b"root" in items

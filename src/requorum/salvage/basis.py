@@ -55,6 +55,7 @@ def _search(file: pages.PageFile, named: Root | None, *, is_last: bool) -> Basis
     if named and is_last and "key" in named.buckets and not buckets.read(file, named, "meta").lost:
         return Basis(named)
     scan = Orphans(file, bytearray(file.pages))
+    scan.search_fragments()
     found = sorted(
         scan.roots, key=lambda root: (root.index, root.compact, root.finished, root.last or START, root == named)
     )

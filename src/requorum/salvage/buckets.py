@@ -125,7 +125,8 @@ def read(file: pages.PageFile, root: Root, name: str) -> Contents:
         items, whole = leaf_items(name, bucket.inline.data)
         return Contents(items, lost=[] if whole else [everything])
     for slot in file.slots(bucket.root, contents.pgids):
-        items, whole = leaf_items(name, slot.raw) if pages.kind_of(slot.raw, slot.pgid) == bbolt.LEAF else ({}, False)
+        has_id = int.from_bytes(slot.raw[:8], "little") == slot.pgid
+        items, whole = leaf_items(name, slot.raw) if has_id and slot.raw else ({}, False)
         if not all(in_slot(slot, key) for key in items) or (whole and slot.first and slot.first not in items):
             items = {}
         if items:
@@ -146,9 +147,14 @@ def in_slot(slot: pages.Slot, key: bytes) -> bool:
 def leaf_items(name: str, raw: bytes) -> tuple[dict[bytes, bytes], bool]:
     """Return the items of a leaf that are valid in bucket ``name``, and whether all of them are."""
     found = pages.elements(raw)
+    if found is None:
+        guesses = (
+            (raw[start:middle], raw[middle:end]) for start, middle, end in pages.guess_elements(raw) if end <= len(raw)
+        )
+        return {key: value for key, value in guesses if name in NAMES and _is_valid(name, key, value)}, False
     items: dict[bytes, bytes] = {}
     previous = b""
-    for start, middle, end in found or ():
+    for start, middle, end in found:
         key, value = raw[start:middle], raw[middle:end]
         if end <= len(raw) and _is_valid(name, key, value):
             items[key], previous = value, key
@@ -156,7 +162,7 @@ def leaf_items(name: str, raw: bytes) -> tuple[dict[bytes, bytes], bool]:
             items.pop(previous, None)  # the damage may begin inside the previous value
     if found and name in _WIRE_TYPES and any(raw[found[-1][2] :][:32]):
         items.pop(previous, None)
-    return items, found is not None and len(items) == len(found)
+    return items, len(items) == len(found)
 
 
 def _is_valid(name: str, key: bytes, value: bytes) -> bool:

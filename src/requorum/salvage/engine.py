@@ -186,6 +186,7 @@ def _write(remains: DbRemains, output: BinaryIO, names: list[str], advance: Call
         buckets=remains.states,
         lost_leases=tuple(sorted(set(ledger.leases.values()) - leases)),
         auth_enabled=_auth_enabled(remains),
+        root_user_lost=bool(_auth_enabled(remains)) and b"root" not in remains.buckets["authUsers"],
         rolled_back=remains.basis.rolled_back,
         newest_revision_seen=max(remains.newest_seen, revision),
         checksum_mismatch=remains.checksum_mismatch,

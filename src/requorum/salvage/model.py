@@ -98,6 +98,7 @@ class SalvageResult:
     consistent_index: int = 0
     """The last raft entry that the snapshot reflects, or 0 if that is unknown. Replay no WAL on top if it is 0."""
     term: int = 0
+    """The term that the db stores. etcd 3.4 does not update it."""
     size: int = 0
     sha256: str = ""
     records: Mapping[str, int] = field(default_factory=dict)
@@ -122,6 +123,8 @@ class SalvageResult:
     """The leases that live keys refer to but that the snapshot lacks. These keys no longer expire."""
     auth_enabled: bool | None = False
     """Whether authentication is on in the snapshot. None means that it is off, but may have been on in the db."""
+    root_user_lost: bool = False
+    """Whether authentication is on but the user ``root`` is lost, so that possibly nobody can administer the cluster."""
     rolled_back: bool = False
     """Whether the snapshot may be of an earlier transaction than the db's last. Replaying the WAL makes up for that."""
     newest_revision_seen: int = 0

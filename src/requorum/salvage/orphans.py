@@ -68,6 +68,14 @@ class Orphans:
             items = leaves.read(self.file, self.file.node(pgid), pgid)
             for run in _neighbors([item for item in items if item.verdict != values.DAMAGED]):
                 yield pgid, run, len(run) == len(items)
+        yield from self._carved()
+
+    def search_fragments(self) -> None:
+        """Raise ``newest`` to the records on damaged pages."""
+        for _, run, _ in self._carved():
+            self.newest = max(self.newest, run[-1].key[:17] if len(run[-1].key) == 17 or _is_plausible(run) else START)
+
+    def _carved(self) -> Iterator[tuple[int, list[leaves.Item], bool]]:
         size = self.file.page_size
         spans: list[list[int]] = []
         for pgid in self.unexplained:

@@ -192,3 +192,35 @@ def elements(raw: bytes, flags: int = 0) -> list[Element] | None:
         end += key + value
         offset += ELEMENT_SIZE
     return found
+
+
+def guess_elements(raw: bytes) -> Iterator[Element]:
+    """Yield the possible places of the items of a leaf whose element table is damaged. The caller must check each.
+
+    An item counts only if it ends where another begins, or where the padding does, so that none is cut short.
+    """
+    for count in sorted({int.from_bytes(raw[10:12], "little"), int.from_bytes(raw[20:24], "little") // ELEMENT_SIZE}):
+        end = HEADER_SIZE + count * ELEMENT_SIZE
+        if end > len(raw):
+            continue
+        table = list(bbolt.LEAF_ELEMENT.iter_unpack(raw[HEADER_SIZE:end]))
+        starts = [HEADER_SIZE + number * ELEMENT_SIZE + element[1] for number, element in enumerate(table)]
+        padding = len(raw.rstrip(b"\0"))
+        for number, (_, _, key, value) in enumerate(table):
+            start, stop = starts[number], starts[number + 1] if number + 1 < count else padding
+            following = sum(table[number + 1][2:]) if number + 1 < count else 0
+            for begin in (start, end):
+                finish = begin + key + value
+                if finish == stop or finish + following in (*starts[number + 2 : number + 3], padding, padding + 1):
+                    yield begin, begin + key, finish
+                    end = finish
+                    break
+            else:
+                if start == end:  # one of the two sizes is wrong
+                    for finish in (stop, stop + 1) if stop == padding else (stop,):
+                        yield from (
+                            (start, middle, finish)
+                            for middle in (start + key, finish - value)
+                            if start < middle <= finish
+                        )
+                end = stop

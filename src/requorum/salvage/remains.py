@@ -30,6 +30,8 @@ class DbRemains:
         checked = file.is_snapshot and not self.damage and not self.tree.damage
         self.checksum_mismatch = checked and not file.checksum_matches()
         sealed = checked and not self.checksum_mismatch
+        if self.basis.rolled_back:
+            scan.search_fragments()
         if keep_newest and self.basis.rolled_back and self._has_newer(scan):
             self.basis = replace(self.basis, loose=True)
         if sealed:
@@ -152,16 +154,17 @@ class DbRemains:
             # Each change to a user or role raises authRevision.
             if not before.lost and buckets.read(file, older, "auth").items == buckets.read(file, root, "auth").items:
                 return before.items, BucketState.STALE if self.basis.loose else BucketState.INTACT
-        spare = self._spare_items(name, scan) if name != "meta" else {}
+        spare = self._spare_items(name, found, scan) if name != "meta" else {}
         lost = [key for key in spare.keys() - found.items.keys() if any(buckets.in_slot(s, key) for s in found.lost)]
         if lost:
             return found.items | {key: spare[key] for key in lost}, BucketState.STALE
         return found.items, BucketState.PARTIAL if found.items else BucketState.LOST
 
-    def _spare_items(self, name: str, scan: Orphans) -> dict[bytes, bytes]:
+    def _spare_items(self, name: str, found: buckets.Contents, scan: Orphans) -> dict[bytes, bytes]:
         """Return a bucket's items from orphaned pages, except users and roles whose copies disagree."""
         versions: dict[bytes, set[bytes]] = {}
-        for pgid in scan.others if name in ("lease", "authUsers", "authRoles", "members", "members_removed") else ():
+        paged = name in ("lease", "authUsers", "authRoles", "members", "members_removed")
+        for pgid in (*scan.others, *(slot.pgid for slot in found.lost)) if paged else ():
             raw = self.file.node(pgid)
             items, whole = buckets.leaf_items(name, raw)
             if name == "lease" or (whole and not (name == "authUsers" and buckets.leaf_items("authRoles", raw)[1])):
