@@ -155,10 +155,12 @@ def test_an_intact_db_becomes_a_private_snapshot_with_the_same_contents(case: Ca
 
 
 @pytest.mark.parametrize("slots", [(0,), (1,), (0, 1)])
-def test_lost_meta_pages_cost_nothing(case: Case, slots: tuple[int, ...]) -> None:
+def test_lost_meta_pages_cost_no_record(case: Case, slots: tuple[int, ...]) -> None:
     case.zero(*slots)
-    assert case.run().exact
-    assert case.after == case.before
+    result = case.run()
+    case.check(result)
+    assert result.consistent_index and not result.gaps
+    assert case.after[b"key"] == case.before[b"key"]
 
 
 def test_a_lost_branch_costs_no_record(case: Case) -> None:
@@ -321,3 +323,13 @@ def test_one_bit_in_an_element_table_loses_at_most_the_last_users(case: Case) ->
         assert items.items() <= users.items()
         assert len(items) >= len(users) - (0 if whole else 2)
         assert b"root" in items
+
+
+def test_roots_with_the_same_index_dispute_the_buckets_that_differ(case: Case) -> None:
+    root = case.raw[case.meta.root * PAGE : (case.meta.root + 1) * PAGE]
+    root[:8] = case.meta.hwm.to_bytes(8, "little")
+    root[root.index(b"authRevision") + 19] -= 1
+    case.raw[case.meta.hwm * PAGE :] = root
+    case.zero(0, 1)
+    assert case.run().auth is BucketState.STALE
+    assert case.after == case.before

@@ -21,6 +21,8 @@ class Basis:
     """Whether the root is of unknown age, so that it says nothing about the newest records."""
     tail_disputed: bool = False
     """Whether other pages continue the tree's last leaf. Either that leaf is stale or they were never committed."""
+    disputed: frozenset[str] = frozenset()
+    """The buckets that differ in another root, which may be newer."""
     remnant: Root | None = None
     """The damaged root of the last transaction, whose intact buckets are current."""
 
@@ -56,9 +58,7 @@ def _search(file: pages.PageFile, named: Root | None, *, is_last: bool) -> Basis
         return Basis(named)
     scan = Orphans(file, bytearray(file.pages))
     scan.search_fragments()
-    found = sorted(
-        scan.roots, key=lambda root: (root.index, root.compact, root.finished, root.last or START, root == named)
-    )
+    found = sorted(scan.roots, key=lambda root: (_age(root), _auth_rank(file, root), root == named))
     best = found[-1] if found else None
 
     def is_newest(root: Root) -> bool:
@@ -75,10 +75,33 @@ def _search(file: pages.PageFile, named: Root | None, *, is_last: bool) -> Basis
             for root in found[:-1]
         )
         if plausible or not doubt:
-            return Basis(best, rolled_back=doubt or bool(named and not named.whole))
+            return _among(file, best, found, rolled_back=doubt or bool(named and not named.whole))
     if named and named.whole:
-        return Basis(named, rolled_back=doubt or not is_newest(named) or best != named)
+        return _among(file, named, found, rolled_back=doubt or not is_newest(named) or best != named)
     root = best or named or Root(0)
     if named and is_last and named.last is not None:
         root = replace(root, buckets=root.buckets | {"key": named.buckets["key"]}, key_offset=named.key_offset)
     return Basis(replace(root, whole=False), rolled_back=True, loose=True, remnant=named if is_last else None)
+
+
+def _age(root: Root) -> tuple[int, int, int, bytes]:
+    return root.index, root.compact, root.finished, root.last or START
+
+
+def _auth_rank(file: pages.PageFile, root: Root) -> tuple[bytes, bytes]:
+    auth = buckets.read(file, root, "auth").items
+    return auth.get(b"authRevision", b""), auth.get(b"authEnabled", b"")
+
+
+def _among(file: pages.PageFile, root: Root, found: list[Root], *, rolled_back: bool) -> Basis:
+    """Return ``root`` as the basis, and dispute the buckets that differ in roots of the same apparent age.
+
+    etcd 3.4 does not advance the consistent index when it grants a lease or enables authentication.
+    """
+    rivals = [other for other in found if other != root and _age(other) == _age(root)]
+    disputed = frozenset(
+        name
+        for name in set(buckets.NAMES) - {"meta"}
+        if any(buckets.read(file, other, name).items != buckets.read(file, root, name).items for other in rivals)
+    )
+    return Basis(root, rolled_back=rolled_back, disputed=disputed)

@@ -148,7 +148,8 @@ class DbRemains:
         if self.basis.remnant and name != "meta" and not (current := buckets.read(file, self.basis.remnant, name)).lost:
             return current.items, BucketState.INTACT
         if not found.lost:
-            return found.items, BucketState.STALE if self.basis.loose else BucketState.INTACT
+            stale = self.basis.loose or name in self.basis.disputed
+            return found.items, BucketState.STALE if stale else BucketState.INTACT
         if older and name in ("authUsers", "authRoles"):
             before = buckets.read(file, older, name)
             # Each change to a user or role raises authRevision.
