@@ -93,7 +93,7 @@ class Judgment:
     def _check_absences(self) -> None:
         """Check that each absent record is reported, and that it survives nowhere or has an explanation."""
         held, withheld = self.result["key"], self.report.withheld_records
-        compacted = contents.compacted(self.result)
+        compacted = contents.compacted(self.truth if self.findings.marked_compacted else self.result)
         needed = set(contents.live(self.store.written, compacted).values())
         for key, record in self.truth["key"].items():
             if key in held or (self.uncommitted and number(key) > self.target):
@@ -161,6 +161,9 @@ class Judgment:
                 wanted, found = ({b"authRevision": (1).to_bytes(8, "big")} | items for items in (wanted, found))
             doubted = name in report.buckets and not report.buckets[name].exact
             doubted |= name == "auth" and report.auth_enabled is None
+            if name == "authUsers" and wanted != found and self.store.version.startswith("3.4."):
+                salted = [contents.buckets(member / DB)[name] for member in self.store.members]
+                doubted |= found in salted  # the same users, with another member's password hashes
             if wanted == found or doubted or report.checksum_mismatch:
                 continue
             originals = [key + value for key, value in wanted.items() - found.items()]

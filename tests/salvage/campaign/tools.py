@@ -19,6 +19,8 @@ from tests.salvage.campaign import contents
 from tests.salvage.campaign.scenes import Scene
 from tests.salvage.campaign.stores import LOGIN
 
+LOGIN_FAILED = "authentication failed"
+
 
 def rejection(snapshot: Path, etcd_dir: Path, work: Path) -> str:
     """Return why a tool rejects the snapshot, or "" if etcd serves exactly its keys and accepts a write."""

@@ -1,5 +1,6 @@
 """Run the cases of a salvage campaign, and add up their results."""
 
+import functools
 import hashlib
 import pickle
 import shutil
@@ -32,6 +33,7 @@ class Salvages(Tally):
     failed_cases: int = 0
     outcomes: Counter[str] = field(default_factory=Counter)
     accepted: int = 0
+    locked_out: int = 0
     records: Counter[str] = field(default_factory=Counter)
     excused_records: Counter[str] = field(default_factory=Counter)
     surgery: Counter[str] = field(default_factory=Counter)
@@ -89,10 +91,11 @@ class Trial:
     def _salvage(self, scene: scenes.Scene, work: Path, report: Salvages, case: dict[str, str]) -> dict[str, list[str]]:
         output, truth = work / "salvaged.db", contents.buckets(scene.original)["key"]
         report.records["original"] = len(truth)
+        salvage = functools.partial(
+            combine, [scene.db, *scene.others], scene.wals, output, primary=scene.db, with_tail=scene.with_tail
+        )
         try:
-            combined = combine(
-                [scene.db, *scene.others], scene.wals, output, primary=scene.db, with_tail=scene.with_tail
-            )
+            combined = salvage()
         except NothingToSalvage as err:
             report.outcomes["nothing to salvage"] = 1
             raw = scene.db.read_bytes()
@@ -109,7 +112,12 @@ class Trial:
         digest = hashlib.sha256(output.read_bytes()).digest()
         if digest not in self._rejections:
             self._rejections[digest] = tools.rejection(output, etcds.directory_for(self.store.version), work / "etcd")
-        if reason := self._rejections[digest]:
+        reason = self._rejections[digest]
+        if tools.LOGIN_FAILED in reason and not result.auth.exact:
+            report.locked_out = 1
+            salvage(disable_auth=True)
+            reason = tools.rejection(output, etcds.directory_for(self.store.version), work / "etcd-without-auth")
+        if reason:
             judgment.failures["rejected"].append(reason)
         report.accepted = int(not reason)
         if self.comparisons and not scene.company:
