@@ -45,7 +45,7 @@ def _copy(bolt: Bolt, revision: int, compacted: bool, output: IO[bytes]) -> None
             bytes(item.key): bytes(item.value) for item in bolt.items(bbolt.bucket_of(top, bolt.meta.root))
         }
         for top in bolt.items(bolt.root_bucket())
-        if top.key != b"key"
+        if bytes(top.key) != b"key"
     }
     for lease in set(leases.values()):
         record = protowire.int_field(1, lease) + protowire.int_field(2, LEASE_SECONDS)
