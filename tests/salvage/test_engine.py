@@ -159,7 +159,8 @@ def test_lost_meta_pages_cost_no_record(case: Case, slots: tuple[int, ...]) -> N
     case.zero(*slots)
     result = case.run()
     case.check(result)
-    assert result.consistent_index and not result.gaps
+    assert result.consistent_index
+    assert not result.gaps
     assert case.after[b"key"] == case.before[b"key"]
 
 

@@ -66,6 +66,7 @@ def _search(file: pages.PageFile, named: Root | None, *, is_last: bool) -> Basis
 
     # Damage that took a meta page may also have taken a newer root.
     doubt = bool(scan.blank) or 2 in scan.unexplained[:1] or file.truncated
+    doubt = doubt or bool(scan.root_like - {root.pgid for root in found})
     if best and not is_last and is_newest(best) and best != named:
         tree = KeyTree(file, best).walk()
         doubt = doubt or bool(tree.gaps)

@@ -196,5 +196,5 @@ def _write(remains: DbRemains, output: BinaryIO, names: list[str], advance: Call
 def _auth_enabled(remains: DbRemains) -> bool | None:
     if remains.buckets["auth"].get(b"authEnabled") == b"\x01":
         return True
-    could_be_enabled = remains.basis.rolled_back and b"root" in remains.buckets["authUsers"]
+    could_be_enabled = remains.auth_seen or (remains.basis.rolled_back and b"root" in remains.buckets["authUsers"])
     return False if remains.states["auth"].exact and not could_be_enabled else None

@@ -38,18 +38,17 @@ class Ledger:
         main, before = main_of(key), self.live.get(name, 0)
         if before:
             self.leases.pop(name, None)
-            self.unverified.discard(name)
             self._maybe_compacted.discard(name)
         if name in self._lost_puts and self._lost_puts[name] <= key:
             del self._lost_puts[name]
+        if key in self.tree.odd:
+            self.unverified.add(name)
         if not version:
             self.live.pop(name, None)
             return
         self.live[name] = version << 64 | main
         if lease:
             self.leases[name] = signed(lease)
-        if key in self.tree.odd:
-            self.unverified.add(name)
         if main <= self._compact:
             if ranges.contains(self.gaps, key):
                 self._maybe_compacted.add(name)

@@ -114,7 +114,7 @@ class SalvageResult:
     resurrected_keys: tuple[bytes, ...] = ()
     """Live keys that a lost record may have deleted."""
     unverified_keys: tuple[bytes, ...] = ()
-    """Live keys whose value is well formed, but looks like damage or disagrees with another record."""
+    """Keys with a current or past record that is well formed, but looks like damage or disagrees with another record."""
     withheld_records: int = 0
     """Well-formed records in gaps that were left out because they may be compacted, uncommitted or overwritten."""
     buckets: Mapping[str, BucketState] = field(default_factory=dict)

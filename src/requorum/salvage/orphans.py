@@ -19,6 +19,8 @@ class Orphans:
         self.unexplained = array("Q")
         """Pages that are part of no intact node. They are damaged, or are what is left of a freed leaf."""
         self.blank: set[int] = set()
+        self.root_like: set[int] = set()
+        """Pages that mention the names in a root page, whether or not they are intact."""
         self.newest = START
         self.end = max(reached.rfind(1) + 1, 2)
         """The page after the last one that is known to have been written."""
@@ -38,6 +40,9 @@ class Orphans:
             self.end = max(self.end, pgid + 1)
         elif raw[:32] in (bytes(32), b"\xff" * 32):
             self.blank.add(pgid)
+        head = raw[: file.page_size]
+        if b"members_removed" in head or b"authRoles" in head:
+            self.root_like.add(pgid)
         keys, _ = pages.branch(raw, pgid)
         items = leaves.read(file, raw, pgid) if kind == bbolt.LEAF else []
         if good := [item for item in items if item.verdict != values.DAMAGED]:

@@ -47,6 +47,11 @@ class DbRemains:
             raise NothingToSalvage("the file is empty" if not file.size else "no etcd record survives in the file")
         if not self.basis.loose:
             self.damage |= self.tree.damage
+        self.auth_seen = any(
+            other.index >= root.index and buckets.read(file, other, "auth").items.get(b"authEnabled") == b"\x01"
+            for other in (() if sealed else scan.roots)
+        )
+        """Whether a root page that may be newer has authentication on."""
         self._rolled_back: set[bytes] = set()
         if self.basis.rolled_back and self._has_newer(scan):
             high = max(ranges.after(self.tree.pieces.last), revision_key(root.compact + 1))
@@ -116,7 +121,7 @@ class DbRemains:
             short = False  # each entry of the last transaction has its revision
         if short or later:  # an unfinished commit reuses the pages of the older tree
             self.basis = replace(self.basis, older=None, tail_disputed=short)
-        if later and not tail_lost and self._has_newer(scan) and not self.file.is_snapshot:
+        if later and self._has_newer(scan) and not self.file.is_snapshot:
             self.basis = replace(self.basis, rolled_back=True)  # the write of the last meta page may have been lost
         top = root.buckets["key"].root if "key" in root.buckets else 0
         if top and (tree.starts_late or (tree.leaf_depth == 0 and (short or self.basis.loose))):
