@@ -139,8 +139,10 @@ def _bucket_warnings(result: SalvageResult, *, auth_disabled: bool) -> Iterator[
         )
     elif not result.auth.exact:
         text = "users or roles may be missing or out of date; after the restore, check them with `etcdctl user list`"
-        if result.auth_enabled:
-            text += "; if root is lost, nobody can manage them, so first add a backup or salvage again with `--disable-auth`"
+        if result.root_user_lost:
+            text += (
+                "; root is lost, so nobody could manage them: first add a backup or salvage again with `--disable-auth`"
+            )
         yield Reason(code="salvage-auth-uncertain", text=text)
     for name, state in result.buckets.items():
         if not state.exact and name not in (*AUTH_BUCKETS, *_REPLACEABLE):
