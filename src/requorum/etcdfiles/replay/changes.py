@@ -16,6 +16,7 @@ from requorum.etcdfiles.replay.past.stored import Reader, Stored
 from requorum.etcdfiles.replay.past.sweep import Sweep
 from requorum.etcdfiles.replay.past.timeline import Contradiction, Timeline
 from requorum.etcdfiles.replay.past.versions import BACKUP, DB, Change
+from requorum.etcdfiles.replay.permissions import Policy
 from requorum.etcdfiles.replay.requests import Revoke
 from requorum.etcdfiles.wal import waldir
 
@@ -161,7 +162,7 @@ class _Job:
                 states[position] = backup
         if db.index:
             states[bases.position_of(db.index, self.wal)] = db
-        origin = Stored(intact=True, leases=set()) if self.wal.restored_at == 0 else origin
+        origin = Stored(intact=True, leases=set(), policy=Policy(1, {})) if self.wal.restored_at == 0 else origin
         if origin and states.setdefault(0, origin).revision != origin.revision:
             return None
         records = _by_key(db.records, *(backup.records for backup in backups), db.freed)
@@ -193,9 +194,7 @@ class _Job:
         wrong = {record for record in shared if (record.key, record.revision, record.digest) not in written}
         if len(wrong) * 10 >= len(shared):
             return None
-        self.notes.append(
-            "the db and the WAL disagree in places; the WAL is preferred, and the db may be damaged"
-        )
+        self.notes.append("the db and the WAL disagree in places; the WAL is preferred, and the db may be damaged")
         self.db = replace(self.db, intact=False, freed=[], records=[r for r in self.db.records if r not in wrong])
         return sweep
 

@@ -2,7 +2,7 @@
 
 import itertools
 from bisect import bisect_left, bisect_right
-from typing import Dict, Iterator, List, NamedTuple, Optional, Sequence, Tuple
+from typing import Dict, Iterator, List, NamedTuple, Optional, Sequence, Set, Tuple
 
 from requorum.etcdfiles.replay.past.spans import ENDLESS, covers
 from requorum.etcdfiles.replay.past.steps import Put, Txn
@@ -71,7 +71,7 @@ def pin_agreeing(timeline: Timeline, bounds: Bounds, *, quorum: int, restored: b
         clues.insert(0, _Clue(0, timeline.db.bump, True))
     runs = [list(run) for _, run in itertools.groupby(clues, lambda clue: counts[clue.position] - clue.revision)]
     runs = [run for run in runs if len(run) >= quorum]
-    refuted = set()
+    refuted: Set[int] = set()
     for number, (left, right) in enumerate(zip(runs, runs[1:])):
         if not 0 < right[0].revision - left[-1].revision <= counts[right[0].position] - counts[left[-1].position]:
             refuted.update((number, number + 1))

@@ -8,6 +8,7 @@ from bisect import bisect_right
 from typing import Dict, Hashable, Iterator, List, Mapping, Optional, Sequence, Set, Tuple
 
 from requorum.etcdfiles.mvcc.dbfile import Alarm
+from requorum.etcdfiles.replay.past.spans import ENDLESS
 from requorum.etcdfiles.replay.past.steps import AlarmChange, AuthChange, Hole, Put, Step, Txn, writes_in
 from requorum.etcdfiles.replay.past.stored import Stored
 from requorum.etcdfiles.replay.requests import Grant, Revoke
@@ -72,7 +73,7 @@ def _auth_gates(steps: Sequence[Step], states: Mapping[int, Stored], db: Stored)
     toggles = [position for position in changes if getattr(steps[position].action, "toggles", True)]
     policies, switches = _by_period(changes, steps, states), _by_period(toggles, steps, states)
     never_used = db.facts and not db.facts.auth_enabled and db.policy and db.policy.revision <= 1
-    for position, step in enumerate(steps):
+    for position, (step, ceiling) in enumerate(zip(steps, _auth_ceilings(steps, states))):
         state, period = switches.get(bisect_right(toggles, position)), bisect_right(changes, position)
         disabled = (never_used and step.entry <= db.index) or (state and not (state.facts and state.facts.auth_enabled))
         # A sender's auth revision cannot be ahead of the store's, so the db's policy applies once a sender names it.
@@ -82,11 +83,25 @@ def _auth_gates(steps: Sequence[Step], states: Mapping[int, Stored], db: Stored)
         elif step.permitted is not None and (current or policies.get(period) is db):
             yield () if step.permitted else None
         elif step.sender[0] == b"root":
-            yield ((period, step.sender),)
+            yield () if step.sender[1] >= ceiling else ((period, step.sender),)
         elif not step.sender[0] and isinstance(step.action, Txn) and _is_flat(step.action):
             yield None if state else (("anonymous", bisect_right(toggles, position)),)
         else:
             yield (position,)
+
+
+def _auth_ceilings(steps: Sequence[Step], states: Mapping[int, Stored]) -> Iterator[int]:
+    """Yield the highest possible auth revision at each step. etcd denies even root a request with an older one."""
+    ceiling = ENDLESS
+    for position, step in enumerate(steps):
+        yield ceiling
+        if isinstance(step.action, Hole):
+            ceiling = ENDLESS
+        elif isinstance(step.action, AuthChange):
+            ceiling += step.action.adds_revision
+        policy = states[position].policy if position in states else None
+        if policy:
+            ceiling = policy.revision
 
 
 def _is_flat(txn: Txn) -> bool:

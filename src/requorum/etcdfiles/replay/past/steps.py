@@ -68,6 +68,7 @@ class AuthChange(NamedTuple):
     """A request to change users or roles, or, if ``toggles`` is set, to enable or disable authentication."""
 
     toggles: bool
+    adds_revision: bool
 
 
 Op = Union[Put, DeleteRange, Range, Txn]
@@ -182,7 +183,8 @@ class _Decoder:
         if isinstance(request, requests.Other):
             if request.kind != "auth" or permissions.is_query(entry):
                 return None
-            return Step(entry.index, AuthChange(bool(_fields(entry.data).keys() & {_AUTH_ENABLE, _AUTH_DISABLE})))
+            toggles = _fields(entry.data).keys() & {_AUTH_ENABLE, _AUTH_DISABLE}
+            return Step(entry.index, AuthChange(bool(toggles), _AUTH_ENABLE not in toggles))
         # Only root may write the empty key, which stands for the unknown keys of an older lease.
         permitted = (
             self.policy.permits(entry, request, lambda lease: self.attached.get(lease, [b""])) if self.policy else None

@@ -114,7 +114,7 @@ class Sweep:
 
     def _flatten(self, operations: Sequence[Op], sure: bool) -> List[Tuple[Op, bool]]:
         """Return the operations that may run, and whether each is certain to."""
-        plan = []
+        plan: List[Tuple[Op, bool]] = []
         for op in operations:
             if not isinstance(op, Txn):
                 plan.append((op, sure))

@@ -1,0 +1,157 @@
+"""The deduced history agrees with a real etcd's watch stream."""
+
+import os
+import random
+import shutil
+from dataclasses import replace
+
+import pytest
+
+from lab import etcds
+from requorum.etcdfiles.bolt.bbolt import Bolt
+from requorum.etcdfiles.faults import EtcdFileError
+from requorum.etcdfiles.messages import HardState
+from requorum.etcdfiles.mvcc import dbfile
+from requorum.etcdfiles.wal import waldir, writing
+from requorum.history import reading
+from tests.history.workload import DB, WAL, record, rewrite_wal
+
+SEED = int(os.environ.get("REQUORUM_SEED", "0"))
+OLD = b"/registry/secrets/shop/old"
+
+
+@pytest.fixture(scope="module")
+def shop(etcd_dir, tmp_path_factory):
+    return record(tmp_path_factory.mktemp("shop"), etcd_dir, 2, "kubernetes", guarded=True)
+
+
+@pytest.fixture(scope="module")
+def mixed(etcd_dir, tmp_path_factory):
+    return record(tmp_path_factory.mktemp("mixed"), etcd_dir, 1, "mixed")
+
+
+def read(recording, db="defragmented", wal=None, **options):
+    db = recording.root / db / DB if isinstance(db, str) else db
+    history = reading.read(db, wal or recording.root / "defragmented" / WAL, **options)
+    recording.check(history)
+    return history
+
+
+def purged(recording, target, last=60):
+    return rewrite_wal(recording.root / "defragmented" / WAL, target / "wal", lambda index: index > last)
+
+
+@pytest.mark.parametrize("db", ["middle", "defragmented"])
+def test_a_whole_wal_gives_etcds_own_records(shop, mixed, db):
+    for recording in (shop, mixed):
+        history = read(recording, db)
+        assert (history.complete_from, history.undecided, history.notes) == (1, 0, ())
+        with Bolt(str(recording.root / "full" / DB)) as bolt:
+            stored = [(bytes(item.key), bytes(item.value)) for item in bolt.items(bolt.bucket(b"key"))]
+        assert [change.record() for change in history.changes()] == stored
+
+
+def test_a_purged_wal_gives_deleted_values_and_names_the_rest(shop, tmp_path):
+    history = read(shop, wal=purged(shop, tmp_path))
+    (old,) = history.deletions_of(OLD)
+    assert [gone.key for gone in history.deletions() if gone.revision >= old.revision and not gone.last] == [OLD]
+    assert history.partial_from < 80 < history.complete_from == old.revision
+    assert history.state_at(old.revision - 1).missing == (OLD,)
+    assert history.nearest_complete(100) == (old.revision,)
+    assert 0 < history.undecided < 20
+
+
+def test_a_backup_supplies_what_precedes_the_wal(shop, tmp_path):
+    assert read(shop, wal=purged(shop, tmp_path), backups=[shop.root / "early.db"]).complete_from == 1
+
+
+def test_a_condition_confirms_a_value_from_a_much_older_backup(shop, tmp_path):
+    history = read(shop, wal=purged(shop, tmp_path, 250), backups=[shop.root / "early.db"])
+    (old,) = history.deletions_of(OLD)
+    assert (old.last.origin, old.stale, len(history.complete)) == ("backup", False, 2)
+
+
+def test_freed_pages_give_values_without_a_wal(shop):
+    history = reading.read(shop.root / "compacted" / DB)
+    shop.check(history)
+    assert any(gone.last and gone.last.origin == "freed-page" for gone in history.deletions())
+
+
+def test_files_of_another_cluster_are_not_used(shop, mixed):
+    assert read(shop, backups=[mixed.root / "early.db"]).notes
+    assert read(shop, "middle", mixed.root / "full" / WAL).notes
+
+
+@pytest.mark.parametrize("bump", [0, pytest.param(10**9, marks=pytest.mark.versions)])
+def test_a_wal_that_begins_with_a_restore(etcd_dir, tmp_path, bump):
+    binaries = etcds.directory_for(etcds.STABLE) if bump else etcd_dir
+    recording = record(tmp_path, binaries, 4, "kubernetes", restored=True, bump=bump)
+    assert read(recording).undecided < 10
+    history = read(recording, backups=[tmp_path / "early.db"])
+    assert (history.undecided, history.notes, len(history.changes())) == (0, (), len(recording.events))
+
+
+def test_denied_writes_are_found_after_authentication_is_disabled(etcd_dir, tmp_path):
+    assert read(record(tmp_path, etcd_dir, 2, "kubernetes", guarded="for a while")).undecided < 10
+
+
+def test_uncommitted_entries_are_only_counted(shop, tmp_path):
+    facts = dbfile.read_facts(str(shop.root / "middle" / DB))
+    wal = rewrite_wal(shop.root / "full" / WAL, tmp_path / "wal", bool, commit=facts.consistent_index)
+    history = read(shop, "middle", wal)
+    assert history.revision == facts.revision
+    assert history.uncommitted > 100
+    assert read(shop, "middle", wal, committed=10**6, past=False).revision == shop.events[-1][1].mod_revision
+
+
+def test_overwritten_entries_are_ignored(shop, mixed, tmp_path):
+    ours, theirs = (list(waldir.read_log(str(one.root / "full" / WAL)).entries.values()) for one in (shop, mixed))
+    entries = ours[:50] + theirs[50:90] + [replace(entry, term=9) for entry in ours[50:]]
+    state = HardState(9, 0, ours[-1].index)
+    writing.write_wal(str(tmp_path / "wal"), member_id=1, cluster_id=1, marks=(), entries=entries, state=state)
+    assert read(shop, wal=tmp_path / "wal").complete_from == 1
+
+
+def test_the_wal_corrects_a_silently_damaged_value(mixed, tmp_path):
+    value = next(kv.value.encode() for _, kv in mixed.events[200:] if len(kv.value) > 99)
+    (tmp_path / "db").write_bytes((mixed.root / "full" / DB).read_bytes().replace(value, value[::-1]))
+    history = read(mixed, tmp_path / "db")
+    assert history.notes
+    assert history.complete_from == 1
+
+
+def test_a_value_is_not_read_from_a_changed_file(shop, tmp_path):
+    db = shutil.copy(shop.root / "full" / DB, tmp_path / "db")
+    version = reading.read(db).versions[OLD][0]
+    db.write_bytes(bytes(db.stat().st_size))
+    with pytest.raises(EtcdFileError):
+        version.record()
+
+
+def check_random_losses(recording, root, count):
+    for case in range(count):
+        rng = random.Random(f"{SEED} {case}")
+        hole = rng.randrange(600)
+        lost = {*range(rng.randrange(300)), *range(hole, hole + rng.choice((0, 1, 30)))}
+        wal = rewrite_wal(
+            recording.root / "defragmented" / WAL, root / f"wal{case}", lambda i, lost=lost: i not in lost
+        )
+        data = bytearray(
+            (recording.root / rng.choice(("middle", "full", "compacted", "defragmented")) / DB).read_bytes()
+        )
+        for page in rng.choice(((), (), (0, 1), rng.sample(range(len(data) // 4096), 4))):
+            data[page * 4096 : (page + 1) * 4096] = bytes(4096)
+        (root / "db").write_bytes(data)
+        read(recording, root / "db", wal, backups=[recording.root / "early.db"] * (rng.random() < 0.3))
+
+
+def test_damage_invents_nothing(mixed, tmp_path):
+    check_random_losses(mixed, tmp_path, 20)
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize("style", ["kubernetes", "mixed"])
+@pytest.mark.parametrize("version", ["3.4.23", etcds.STABLE, "3.6.16", "3.7.3"])
+def test_random_workloads_invent_nothing(tmp_path, version, style):
+    recording = record(tmp_path, etcds.directory_for(version), f"{SEED} {version}", style, guarded=True)
+    check_random_losses(recording, tmp_path, 20)
