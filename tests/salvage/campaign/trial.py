@@ -92,7 +92,13 @@ class Trial:
         output, truth = work / "salvaged.db", contents.buckets(scene.original)["key"]
         report.records["original"] = len(truth)
         salvage = functools.partial(
-            combine, [scene.db, *scene.others], scene.wals, output, primary=scene.db, with_tail=scene.with_tail
+            combine,
+            [scene.db, *scene.others],
+            scene.wals,
+            output,
+            primary=scene.db,
+            with_tail=scene.with_tail,
+            compact_gaps=scene.with_tail,
         )
         try:
             combined = salvage()
