@@ -109,7 +109,7 @@ def test_bad_snapshot_is_reported_and_not_used(requorum: Requorum, one: Cluster,
         return
     assert "cannot be used" in " ".join(requorum(*given, code=0, seconds=15).out.split())
     wreck.lose_disk(one.first)
-    ended = requorum(*given, code=6, seconds=15)
+    ended = requorum(*given, code=4 if kind == "truncated" else 6, seconds=15)  # 4: a salvage is offered
     assert str(one.saved) in ended.err, "the error does not explain why the snapshot is unusable"
     assert ended.hint
 

@@ -314,7 +314,8 @@ def test_unreadable_disk_is_not_reported_as_empty(requorum: Requorum, one: Clust
     shutil.rmtree(one.data / "member" / "wal")
     raw = one.db.read_bytes()
     one.db.write_bytes(bytes(8192) + raw[8192:])
-    ended = requorum.fails("disks-not-read", "plan", "-i", one.inventory)
+    ended = requorum.fails("undecided", "plan", "-i", one.inventory)
+    assert "m1: salvaged db" in ended.hint
     assert "--snapshot" in ended.hint
 
 

@@ -27,11 +27,13 @@ from requorum.evidence.model import (
     MemberValue,
     MergedWal,
     ReplayResult,
+    SalvagedDb,
     Unknown,
     WalAlignment,
     WalSlice,
 )
 from requorum.evidence.packing import Packing
+from requorum.evidence.salvage import SalvageSummary
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.evidence.stores import MissedBackup, StoreEvidence, StoreProblem
 from requorum.verdict import codes
@@ -379,6 +381,18 @@ CASES = [
     ("snapshot-repaired", packed(repairs=("line endings",))),
     ("archive-several-backups", packed(others=(("/backup.db/old.db", "old.db"),))),
     ("archive-entry-skipped", packed(skipped=("new.db.gz is truncated",))),
+    ("rule:db-not-salvaged", replace(survey(member(1, db(90, faults=1), GONE)), verified=False)),
+    (
+        "rule:salvage-incomplete doubt:db-salvaged",
+        replace(
+            survey(member(1, db(90, faults=1), GONE)),
+            salvaged=(
+                SalvagedDb(
+                    name="m1", host="m1", db=db(90), summary=SalvageSummary(sha256="", size=1, records=1, live_keys=1)
+                ),
+            ),
+        ),
+    ),
     ("doubt:no-disk", survey(lost(1), snapshots=[saved(60)])),
     (
         "hazardous-setting refusal:hazardous-setting",

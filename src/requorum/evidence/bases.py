@@ -8,6 +8,10 @@ from requorum.evidence.packing import Packing
 
 SINCE_RESTORE = " + WAL since restore"
 """The suffix of a source ID with which the operator states that the cluster was restored from that snapshot."""
+SALVAGED = ": salvaged db"
+"""The suffix of the source ID of a salvaged db, with or without a replay."""
+
+Holder = MemberEvidence | SnapshotEvidence
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,3 +58,27 @@ def list_bases(members: Sequence[MemberEvidence], snapshots: Sequence[SnapshotEv
 def find_base(survey: Survey, name: str) -> Base | None:
     """Return the base with the given name, or None for the empty store."""
     return next((base for base in list_bases(survey.members, survey.snapshots) if base.name == name), None)
+
+
+def is_damaged(holder: Holder) -> bool:
+    """Return whether a db exists, but only a salvage can use it. A wrong checksum alone does not count."""
+    db = holder.db
+    if not isinstance(db, DbEvidence):
+        return db.code in ("invalid", "io-error")
+    return any(fault.kind != "trailer" for fault in db.faults) or bool(db.status and db.status.gaps)
+
+
+def list_damaged(survey: Survey) -> list[Holder]:
+    """Return the members and snapshots whose db is damaged."""
+    holders: list[Holder] = [*(member for member in survey.members if member.data_dir), *survey.snapshots]
+    return [*filter(is_damaged, holders)]
+
+
+def salvage_id(name: str) -> str:
+    """Return the source ID for the salvaged db of a member or snapshot."""
+    return name + SALVAGED
+
+
+def is_salvage_id(source_id: str) -> bool:
+    """Return whether a source ID names a salvaged db."""
+    return source_id.endswith(SALVAGED)

@@ -35,6 +35,7 @@ from requorum.evidence.host import ProcessEvidence as ProcessEvidence
 from requorum.evidence.host import Service as Service
 from requorum.evidence.leftovers import Leftovers as Leftovers
 from requorum.evidence.packing import Packing
+from requorum.evidence.salvage import SalvageSummary
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.evidence.stores import StoreEvidence
 from requorum.hosts.ssh.address import HERE as HERE
@@ -586,6 +587,28 @@ class SnapshotEvidence:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SalvagedDb:
+    """The salvage of the db of the member or snapshot ``name``.
+
+    - ``db``: the result, under the damaged file's path, or the reason why there is none.
+    - ``fit``: the confirmed match with a WAL, if any.
+    - ``merged``: the entries of that WAL that are safe to replay, if any.
+    """
+
+    name: str
+    host: str
+    db: DbEvidence | Unknown
+    summary: SalvageSummary | None = None
+    fit: BaseFit | None = None
+    merged: MergedWal | None = None
+
+    @property
+    def empty(self) -> bool:
+        """Whether the file was searched, and nothing survives in it."""
+        return isinstance(self.db, Unknown) and self.db.code == "empty"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Survey:
     """The evidence from all members, hosts and snapshots of a cluster.
 
@@ -619,6 +642,7 @@ class Survey:
     fits: tuple[BaseFit, ...] = ()
     snapshot_timelines: tuple[SnapshotTimeline, ...] = ()
     stores: StoreEvidence = field(default_factory=StoreEvidence)
+    salvaged: tuple[SalvagedDb, ...] = ()
 
     def fit_of(self, base: str, follows: str) -> BaseFit | None:
         """Return the comparison of a db with a WAL, or None if the survey did not make it."""

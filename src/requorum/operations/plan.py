@@ -54,7 +54,7 @@ def plan_recovery(
     Raises Refused if a recovery is unnecessary or unsafe, NoSource if no data is usable, Unreachable if no host
     responds, and UsageError for an unknown name.
     """
-    judged, excluded = survey_for_plan(world, snapshots, powered_off, without, seen_revision, source)
+    judged, excluded = survey_for_plan(world, snapshots, powered_off, without, seen_revision, source, salvage=True)
     survey, verdict = judged.survey, judged.verdict
     try:
         planned = plan_from_verdict(world, judged, powered_off=powered_off, without=excluded, source=source)
@@ -83,9 +83,13 @@ def survey_for_plan(
     seen_revision: int,
     source: str = "",
     stores: StoreSearch | bool = True,
+    *,
+    salvage: bool = False,
 ) -> tuple[SurveyAndVerdict, tuple[str, ...]]:
     """Survey the cluster in full. Return the survey with its verdict, and the members that ``without`` names."""
-    survey = surveys.survey_hosts(world, snapshots, powered_off, in_full=True, source=source, stores=stores)
+    survey = surveys.survey_hosts(
+        world, snapshots, powered_off, in_full=True, source=source, stores=stores, salvage=salvage
+    )
     excluded = _resolve_members(survey, without)
     return surveys.assess(resurvey.mark_read_only(survey, excluded), seen_revision), excluded
 

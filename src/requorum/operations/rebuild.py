@@ -22,10 +22,12 @@ from requorum.reports.rebuild import Rebuild, RebuildResult
 from requorum.run.steps.common.resurvey import reference_members
 from requorum.shellwords import quote
 from requorum.survey.compare import merge
+from requorum.survey.salvaging import results as salvaged_dbs
 from requorum.survey.snapshots import access
 from requorum.survey.unpacking import scope
 from requorum.verdict import codes, model
 from requorum.verdict.checks import leftovers
+from requorum.verdict.explain import salvage
 from requorum.verdict.model import Source, Verdict
 from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP
 from requorum.workbench import audit, build
@@ -92,7 +94,9 @@ def rebuild(
     directory = Path(tempfile.mkdtemp(prefix=".requorum-", dir=target.parent))
     try:
         recipe = recipe_of(chosen, _wal_parts(chosen, survey, directory))
-        if chosen.from_snapshot:
+        if chosen.salvage:
+            recipe = replace(recipe, db=salvaged_dbs.path_of(chosen.salvage))
+        elif chosen.from_snapshot:
             recipe = replace(recipe, db=access.local_path(chosen.db))
         built = build.build(recipe, directory / "snapshot.db", directory / "bench", binaries)
         audit_result = _audit_snapshot(survey, verdict, Path(built.path))
@@ -192,6 +196,7 @@ def _warnings(
     if not source.loss.known and not reason:
         reason = source.loss.why[0] if source.loss.why else "the number of lost writes cannot be determined"
     warnings += unproven_warning(reason)
+    warnings += salvage.warnings(source.salvage)
     if source.revision < survey.seen_revision:
         warnings.append(seen_revision_warning(survey.seen_revision, source.revision))
     if keys := leftovers.describe_v2_keys(survey):

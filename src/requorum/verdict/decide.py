@@ -31,6 +31,7 @@ from requorum.verdict.loss.cross_check import count_missed_writes, cross_check_s
 from requorum.verdict.loss.quorum_proof import build_quorum_proof, start_loss
 from requorum.verdict.loss.torn_tail import drop_torn_tails
 from requorum.verdict.model import Finding, QuorumProof, Source, StartAsIs, Verdict
+from requorum.verdict.recovery import salvages
 from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP, cover_earlier_bumps
 from requorum.verdict.recovery.start_as_is import start_as_is
 from requorum.verdict.rules import Clusters, Facts, ReadState, Rule, TimelineState, rule_for
@@ -51,7 +52,7 @@ _ONLY_UNCOUNTED_DISKS = (
 _TIMELINES_DIVERGE = (
     "the WALs have diverged, and each timeline has writes that the others lack; you must choose which to keep"
 )
-_WITHOUT_PROOF = ("snapshot", "stored backup", "moved", "no db")
+_WITHOUT_PROOF = ("snapshot", "stored backup", "moved", "no db", "salvage")
 """If ``Facts.histories`` has one of these values, the verdict omits the proof that the WALs contain every write."""
 
 
@@ -206,6 +207,17 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
         disagreement = cross_check_start(survey, start)
     else:
         disagreement = cross_check_source(survey, sources[0], cluster.cluster_id) if sources else ""
+    unread = (
+        _unread_dbs(survey)
+        or leftovers.unread_data_reason(survey)
+        or packing.unread_reason(survey)
+        or stores.unread_reason(survey)
+    )
+    unclear = bool(clusters or tie or len(cases) > 1 or stores.missed(survey, case.findings))
+    unclear = unclear or any(finding.code == "snapshot-unconfirmed" for finding in case.findings)
+    sources = salvages.add_sources(survey, cluster, None if unclear else case.baseline, sources)
+    if question is None and start is None and not disagreement:
+        question = salvages.question(survey, sources, text_of(unread))
     return _Observed(
         clusters=clusters,
         live=live,
@@ -215,10 +227,7 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
         no_start=no_start,
         sources=sources,
         disagreement=disagreement,
-        unread=_unread_dbs(survey)
-        or leftovers.unread_data_reason(survey)
-        or packing.unread_reason(survey)
-        or stores.unread_reason(survey),
+        unread=unread or salvages.unread_reason(survey),
     )
 
 
@@ -262,7 +271,8 @@ def _apply_cross_check(
 
     Each known loss is increased by the number of those writes and marked as unproven.
     """
-    extra_writes = count_missed_writes(survey, observed.sources[0], cluster.cluster_id) if observed.sources else 0
+    checked = next((source for source in observed.sources if not source.salvage), None)
+    extra_writes = count_missed_writes(survey, checked, cluster.cluster_id) if checked else 0
     adjusted = []
     for source in observed.sources:
         loss = source.loss

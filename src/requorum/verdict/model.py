@@ -4,6 +4,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from requorum.evidence.model import Comparison, IndexRange, WalSlice
+from requorum.evidence.salvage import SalvageSummary
 from requorum.verdict.codes import (
     Doubt,
     DoubtCode,
@@ -140,6 +141,7 @@ class Source:
     - ``revision``: the predicted revision of the result. It is an upper bound unless ``revision_exact`` is true.
     - ``bump``: the amount to add to the revision during the restore.
     - ``last_resort``: whether this source is untrusted because other evidence contradicts it.
+    - ``salvage``: what survives of ``db``, if that file is damaged and a salvaged copy takes its place.
     """
 
     id: str
@@ -161,6 +163,7 @@ class Source:
     pieces: tuple[WalSlice, ...] = ()
     last_resort: bool = False
     base: str = ""
+    salvage: SalvageSummary | None = None
 
     @property
     def from_snapshot(self) -> bool:

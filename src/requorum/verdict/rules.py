@@ -41,8 +41,9 @@ TimelineState = Literal[
     "unconfirmed replay",
     "no db",
     "open",
+    "salvage",
 ]
-ReadState = Literal["all", "not disks", "not set aside", "not leftovers"]
+ReadState = Literal["all", "not disks", "not set aside", "not leftovers", "not salvaged"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -374,6 +375,16 @@ RULES = (
         histories="open",
     ),
     Rule(
+        letter="H",
+        code="salvage-incomplete",
+        outcome=model.UNDECIDED,
+        why="a damaged db may have writes that no intact source has, but a salvage may not recover everything",
+        clusters="one",
+        alive="none",
+        data="same",
+        histories="salvage",
+    ),
+    Rule(
         letter="I",
         code="start-as-is",
         outcome=model.START_AS_IS,
@@ -452,6 +463,19 @@ RULES = (
         read="not leftovers",
     ),
     Rule(
+        letter="L",
+        code="db-not-salvaged",
+        outcome=model.UNDECIDED,
+        why="no intact data was found, but a damaged db has not been salvaged yet",
+        clusters="one",
+        alive="none",
+        data="same",
+        histories="one|decided",
+        start="cannot",
+        sources="none",
+        read="not salvaged",
+    ),
+    Rule(
         letter="M",
         code="start-cross-check-failed",
         outcome=model.UNDECIDED,
@@ -523,6 +547,7 @@ _FACT_DESCRIPTIONS = {
         "unconfirmed replay": "it is unclear whether the WAL continues a snapshot",
         "no db": "the most up-to-date timeline has no db to rebuild from",
         "open": "the WALs have diverged into several timelines",
+        "salvage": "a damaged db may have more writes than any intact source",
     },
     "start": {"can": "the cluster can start as is", "cannot": "the cluster cannot start as is"},
     "sources": {"some": "a rebuild source is available", "none": "nothing was found to rebuild from"},
@@ -535,6 +560,7 @@ _FACT_DESCRIPTIONS = {
         "not disks": "some files could not be read",
         "not set aside": "an unfinished run has set data aside",
         "not leftovers": "leftover files that may contain etcd data could not be read",
+        "not salvaged": "a damaged db has not been salvaged yet",
     },
 }
 

@@ -21,6 +21,8 @@ def describe_serving(names: Sequence[str]) -> str:
 
 def describe_source(source: Source) -> str:
     """Return a readable name for a recovery source, such as "m1's db and WAL"."""
+    if source.salvage:
+        return _describe_base(source) + (" and the WAL" if source.pieces else "")
     if not source.db:
         return f"the WAL entries of {', '.join(dict.fromkeys(wal_slice.member for wal_slice in source.pieces))}"
     return {
@@ -32,6 +34,8 @@ def describe_source(source: Source) -> str:
 
 
 def _describe_base(source: Source) -> str:
+    if source.salvage:
+        return f"the salvaged {source.base}" if source.from_snapshot else f"{source.member}'s salvaged db"
     return source.base if source.from_snapshot else f"{source.member}'s db"
 
 
@@ -138,8 +142,8 @@ def explain_source(source: Source, loss_caveat: str = "") -> tuple[str, ...]:
         + (
             f"onto {_describe_base(source)}" if source.db else "onto an empty store (the WAL starts at the first entry)"
         ),
-        model.BARE_DB: f"use {source.member}'s db without WAL replay",
-        model.SNAPSHOT: f"restore {source.db}",
+        model.BARE_DB: f"use {_describe_base(source)} without WAL replay",
+        model.SNAPSHOT: f"restore {_describe_base(source) if source.salvage else source.db}",
     }[source.kind]
     precision = "exactly" if source.revision_exact else "at most"
     lines = [f"{action}; the resulting revision is {precision} {source.revision}"]

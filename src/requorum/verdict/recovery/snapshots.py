@@ -222,7 +222,7 @@ def _usable_db(
                 code="snapshot-damaged",
                 level="danger",
                 subject=snapshot.path,
-                text=f"the snapshot is damaged and cannot be used: {damage}",
+                text=f"the snapshot is damaged and cannot be used as is: {damage}",
             )
         )
         return None

@@ -1,0 +1,181 @@
+"""Salvage the damaged dbs of a survey, and match each result with the WAL that continues it."""
+
+import contextlib
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from requorum.errors import RequorumError, Unreachable
+from requorum.etcdfiles import datadir, messages
+from requorum.etcdfiles.faults import EtcdFileError
+from requorum.evidence.bases import Base, Holder, is_damaged
+from requorum.evidence.model import BaseFit, MemberEvidence, MergedWal, SalvagedDb, SnapshotEvidence, Survey, Unknown
+from requorum.evidence.salvage import KeySample, SalvageSummary
+from requorum.evidence.wal_timeline import Disk, list_timelines
+from requorum.hosts import activity
+from requorum.hosts.connection import Connection, Connections, LocalConnection
+from requorum.hosts.system import files
+from requorum.kubernetes.storage import keys
+from requorum.salvage import combine
+from requorum.salvage.model import NothingToSalvage, SalvageResult
+from requorum.survey.compare import base_fit, merge
+from requorum.survey.member.copies import NO_SPACE_HINT, Unreadable
+from requorum.survey.readers import data_dir
+from requorum.survey.salvaging import results, safe_replay
+from requorum.survey.salvaging.inputs import Inputs
+from requorum.survey.snapshots.access import NotUnpacked
+from requorum.survey.unpacking import workspace
+from requorum.survey.unpacking.failures import CannotUnpack
+
+_MAX_NAMES = 500
+
+
+def salvage_all(survey: Survey, holders: Sequence[Holder], connections: Connections | None) -> tuple[SalvagedDb, ...]:
+    """Salvage the db of each holder. Raises Unreachable; any other failure is reported in the result."""
+    salvaged, inputs = [], None
+    with contextlib.ExitStack() as cleanup:
+        for holder in holders:
+            try:
+                inputs = inputs or Inputs(connections, cleanup)
+                salvaged.append(_salvage(holder, survey, inputs))
+            except Unreachable:
+                raise
+            except (NothingToSalvage, NotUnpacked) as err:
+                unread = isinstance(holder.db, Unknown) and holder.db.code == "io-error"
+                salvaged.append(_failed(holder, Unknown(code="io-error" if unread else "empty", unknown=str(err))))
+            except Unreadable as err:
+                text = (
+                    f"{err.message}; copy it to a healthy disk with ddrescue, and pass the copy with `--snapshot FILE`"
+                )
+                salvaged.append(_failed(holder, Unknown(code="io-error", unknown=text)))
+            except (RequorumError, OSError, EtcdFileError, CannotUnpack) as err:
+                text = "; ".join(filter(None, (err.message, err.hint))) if isinstance(err, RequorumError) else str(err)
+                salvaged.append(_failed(holder, Unknown(code="failed", unknown=text)))
+    return tuple(salvaged)
+
+
+def _failed(holder: Holder, reason: Unknown) -> SalvagedDb:
+    return SalvagedDb(name=holder.name, host=holder.host, db=reason)
+
+
+def _db_path(holder: Holder) -> str:
+    if isinstance(holder, SnapshotEvidence):
+        return holder.path
+    if holder.readable_db:
+        return holder.readable_db.path
+    return f"{holder.layout.snap_dir}/db" if holder.layout else datadir.layout_of(holder.data_dir).db
+
+
+def _salvage(holder: Holder, survey: Survey, inputs: Inputs) -> SalvagedDb:
+    if not inputs.fetch(holder.host, _db_path(holder), backup=isinstance(holder, SnapshotEvidence)).is_file():
+        return _failed(holder, Unknown(code="empty", unknown="it is not a regular file"))
+    combined, local = _write(holder, survey, inputs)
+    db = data_dir.read_snapshot(local, "", in_full=True).sound_db
+    if db is None:
+        raise RequorumError("the result fails verification", hint="try `requorum salvage DIR -o FILE` on a copy")
+    base = Base(name=holder.name, member="", host=holder.host, db=db, wal_dir=holder.wal_dir)
+    fit, merged, omitted = _plan_replay(base, combined.result, survey, inputs)
+    if not combined.result.records and not (merged and merged.tail.writes):
+        raise NothingToSalvage("no key survives in the file")
+    summary, last = _summarize(combined, merged, omitted), merged.tail.to_index if merged else db.consistent_index
+    if not summary.auth_enabled and any(member.wal and member.wal.auth_enabled_at > last for member in survey.members):
+        summary = replace(summary, auth_enabled=None)
+    return SalvagedDb(
+        name=holder.name,
+        host=holder.host,
+        db=replace(db, path=_db_path(holder), modified=holder.readable_db.modified if holder.readable_db else ""),
+        summary=summary,
+        fit=fit,
+        merged=merged,
+    )
+
+
+def _write(holder: Holder, survey: Survey, inputs: Inputs) -> tuple[combine.Combined, str]:
+    """Salvage a db with the help of every other file. Return the outcome and the path of the result."""
+
+    def fetch(other: Holder) -> Path:
+        return inputs.fetch(other.host, _db_path(other), backup=isinstance(other, SnapshotEvidence))
+
+    primary, dbs, wals = fetch(holder), [], []
+    others: list[Holder] = [*survey.members, *survey.snapshots]
+    for other in others:
+        with contextlib.suppress(Unreadable, NotUnpacked):
+            dbs += [fetch(other)] if other.readable_db or is_damaged(other) else []
+    disks: list[Disk] = [*survey.members, *survey.wal_copies]
+    for disk in disks:
+        with contextlib.suppress(Unreadable, NotUnpacked):
+            backup = not isinstance(disk, MemberEvidence)
+            wals += [inputs.fetch(disk.host, disk.wal.wal_dir, backup=backup, wal=True)] if disk.wal else []
+    size, target = primary.stat().st_size, inputs.root / "salvaged.db"
+    if files.measure_free_space(inputs.root) < (needed := 2 * size + workspace.RESERVE_BYTES):
+        raise RequorumError(f"{needed >> 20} MiB must be free in {workspace.directory()}", hint=NO_SPACE_HINT)
+    with activity.transferring(f"salvage {holder.name}", size) as advance:
+        combined = combine.combine(
+            dbs, wals, target, primary=primary, progress=advance, with_tail=not wals, compact_gaps=True
+        )
+    return combined, results.keep(target, combined.result.sha256)
+
+
+def _plan_replay(
+    base: Base, result: SalvageResult, survey: Survey, inputs: Inputs
+) -> tuple[BaseFit | None, MergedWal | None, int]:
+    """Return a salvaged db's fit with a WAL, the entries to replay, and the number of later entries left out."""
+    members = {(member.host, member.wal.wal_dir) for member in survey.members if member.wal}
+
+    def open_path(host: str, path: str) -> Connection:
+        if path == base.db.path:
+            return LocalConnection()
+        return inputs.reader(host, path, backup=(host, path) not in members, wal=True)
+
+    timelines = list_timelines(survey.members, survey.forks, survey.wal_copies)
+    timelines.sort(key=lambda line: (any(disk.name == base.name for disk in line.disks), line.wal.last), reverse=True)
+    for timeline in timelines if result.consistent_index else ():
+        fit = base_fit.check(
+            base, timeline=timeline, members=survey.members, compared=(), open_path=open_path, restored_from=""
+        )
+        if not fit.confirmed:
+            continue
+        slices, locate = timeline.slices_after(fit.index), merge.locator([*timeline.disks, *timeline.rivals], open_path)
+        raw = [entry for batch in merge.fetch_batches(slices, locate) for entry in batch]
+        safe = safe_replay.count_safe(base.db.path, result, [*map(messages.decode_entry, raw)])
+        if not safe:
+            return fit, None, len(raw)
+        tail = data_dir.replay(base.db.path, "", (), tuple(raw[:safe]), fit.index)
+        if isinstance(tail, Unknown):
+            raise RequorumError(tail.unknown)
+        pieces = tuple(replace(s, last=min(s.last, tail.to_index)) for s in slices if s.first <= tail.to_index)
+        return fit, MergedWal(follows=fit.follows, base=base.name, pieces=pieces, tail=tail), len(raw) - safe
+    later = timelines[0].slices_after(result.consistent_index) if timelines and result.consistent_index else []
+    return None, None, sum(wal_slice.last - wal_slice.first + 1 for wal_slice in later)
+
+
+def _summarize(combined: combine.Combined, merged: MergedWal | None, omitted: int) -> SalvageSummary:
+    result = combined.result
+    gaps: list[tuple[int, int]] = []
+    for gap in result.gaps:
+        first = gaps.pop()[0] if gaps and gap.first <= gaps[-1][1] + 1 else gap.first
+        gaps.append((first, max(gap.first, gap.last or result.newest_revision_seen)))
+    caught_up = merged is not None and not omitted and merged.tail.revision >= result.newest_revision_seen
+    return SalvageSummary(
+        sha256=result.sha256,
+        size=result.size,
+        records=sum(result.records.values()),
+        live_keys=result.live_keys,
+        gaps=tuple(gaps),
+        missing=_sample({*result.missing_keys, *combined.findings.withheld}),
+        stale=_sample({*result.stale_keys, *result.resurrected_keys}),
+        unverified=_sample(result.unverified_keys),
+        bad_checksum=result.checksum_mismatch,
+        end_unknown=result.revision_may_be_lower and not caught_up,
+        buckets=tuple(name for name, state in result.buckets.items() if name in ("lease", "meta") and not state.exact),
+        lost_leases=len(result.lost_leases),
+        auth_enabled=result.auth_enabled,
+        users_uncertain=not result.auth.exact or bool(result.auth_enabled and result.rolled_back and not caught_up),
+        root_user_lost=result.root_user_lost,
+        omitted_entries=omitted,
+    )
+
+
+def _sample(affected: Collection[bytes]) -> KeySample:
+    names = (name.title if (name := keys.parse(key)) else repr(key)[2:-1] for key in sorted(affected)[:_MAX_NAMES])
+    return KeySample(count=len(affected), names=tuple(name[:300] for name in names))

@@ -1,0 +1,174 @@
+"""Offer salvaged dbs as recovery sources. They are no evidence for or against any other source."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from requorum.evidence.bases import Holder, list_damaged, salvage_id
+from requorum.evidence.model import DbEvidence, SalvagedDb, Survey, Unknown, known
+from requorum.grammar import format_count
+from requorum.verdict.cluster.origin import find_origin
+from requorum.verdict.cluster.view import ClusterView
+from requorum.verdict.codes import Reason
+from requorum.verdict.explain.salvage import warnings
+from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_loss
+from requorum.verdict.loss.cross_check import cross_check_source
+from requorum.verdict.loss.incarnations import other_incarnation_dbs
+from requorum.verdict.loss.proof_gaps import server_log_high_water
+from requorum.verdict.model import Loss, Source, Verdict
+from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP, cover_earlier_bumps
+from requorum.verdict.recovery.snapshots import TEMPORARY_MEMBER_NAME, known_peer_urls
+from requorum.verdict.rules import ReadState, TimelineState
+
+_UNPROVEN = "the db was salvaged from a damaged file, and no checksum covers its values"
+_NO_BOUND = "the db was salvaged, and nothing shows how many writes followed it"
+
+
+def worth_salvaging(survey: Survey, verdict: Verdict, source_id: str) -> list[Holder]:
+    """Return the damaged dbs that may improve on ``verdict``, and the one that ``source_id`` names."""
+    if any(member.status and member.status.leader for member in survey.members):
+        return []
+    lossless = verdict.start or any(source.loss.at_most == 0 for source in verdict.sources)
+    wanted = [] if lossless else [holder for holder in list_damaged(survey) if not _is_covered(holder, verdict.source)]
+    holders: list[Holder] = [*survey.members, *survey.snapshots]
+    return [holder for holder in holders if holder in wanted or salvage_id(holder.name) == source_id]
+
+
+def _is_covered(holder: Holder, best: Source | None) -> bool:
+    db = holder.readable_db
+    if db is None or best is None or best.last_resort:
+        return False
+    return 0 < db.consistent_index <= best.to_index and db.revision <= best.revision
+
+
+def add_sources(
+    survey: Survey, cluster: ClusterView, baseline: LossBaseline | None, intact: Sequence[Source]
+) -> tuple[Source, ...]:
+    """Rank the salvaged dbs among the ``intact`` sources. ``baseline`` is None if no loss can be counted."""
+    if not survey.salvaged:
+        return tuple(intact)
+    served = max(survey.seen_revision, server_log_high_water(cluster, "revision")[0])
+    reached = max([served, *(source.revision for source in intact)])
+    offered = []
+    for salvaged in survey.salvaged:
+        if (db := known(salvaged.db)) and not _is_foreign(salvaged, db, survey, cluster):
+            source = _source(salvaged, db, survey)
+            if baseline and not source.last_resort and source.revision >= reached:
+                source = _with_bound(source, salvaged, db, survey, cluster, baseline)
+            offered.append(source)
+    highest = max([reached, survey.stores.highest_revision, *(source.revision for source in offered)])
+    offered = [cover_earlier_bumps(source, highest) for source in offered]
+    offered.sort(key=lambda source: (source.loss.at_most != 0, -_kept(source), source.last_resort, source.id))
+    ahead = [source for source in offered if not intact or _outranks(source, intact[0])]
+    return (*ahead, *intact, *(source for source in offered if source not in ahead))
+
+
+def _kept(source: Source) -> int:
+    """Return the number of revisions that a source is expected to have in full."""
+    return source.revision - (source.salvage.lost_revisions if source.salvage else 0)
+
+
+def _outranks(source: Source, best: Source) -> bool:
+    return _may_add_writes(source, best) and _kept(source) > best.revision
+
+
+def _may_add_writes(source: Source, best: Source) -> bool:
+    if best.loss.at_most == 0:
+        return False
+    unrelated = best.last_resort or best.loss.unknown_code == "snapshot-other-incarnation"
+    later = not best.revision_exact and source.to_index > best.to_index
+    return source.revision > best.revision or later or bool(source.member and unrelated)
+
+
+def _is_foreign(salvaged: SalvagedDb, db: DbEvidence, survey: Survey, cluster: ClusterView) -> bool:
+    ours = known_peer_urls(survey, cluster)
+    theirs = {url for peer in db.peers if peer.name != TEMPORARY_MEMBER_NAME for url in peer.peer_urls}
+    return bool(ours and theirs and not ours & theirs) and all(salvaged.name != m.name for m in survey.members)
+
+
+def _source(salvaged: SalvagedDb, db: DbEvidence, survey: Survey) -> Source:
+    member = next((member.name for member in survey.members if member.name == salvaged.name), "")
+    merged, problem = salvaged.merged, next(warnings(salvaged.summary), None)
+    index = salvaged.fit.index if salvaged.fit else db.consistent_index
+    return Source(
+        id=salvage_id(salvaged.name),
+        kind="merged log" if merged else "bare db" if member else "snapshot",
+        base=salvaged.name,
+        member=member,
+        host=salvaged.host,
+        db=db.path,
+        modified=db.modified,
+        wal_dir="",
+        from_index=index,
+        to_index=merged.tail.to_index if merged else index,
+        to_term=merged.tail.to_term if merged else db.term,
+        revision=merged.tail.revision if merged else db.revision,
+        revision_exact=not (merged and merged.tail.doubts),
+        saved_snapshot=True,
+        loss=Loss.unknown(Reason("db-salvaged", problem.text if problem else _NO_BOUND)),
+        bump=FALLBACK_BUMP,
+        alarms=db.alarms,
+        pieces=merged.pieces if merged else (),
+        last_resort=problem is not None,
+        salvage=salvaged.summary,
+    )
+
+
+def _with_bound(
+    source: Source, salvaged: SalvagedDb, db: DbEvidence, survey: Survey, cluster: ClusterView, baseline: LossBaseline
+) -> Source:
+    """Count the loss of a complete salvage, provided that it fits the cluster's WAL and the cross-check agrees."""
+    fit = salvaged.fit
+    if fit is None or all(member.name != fit.follows for member in cluster.counted):
+        return source
+    if baseline.unbounded or baseline.ahead_of_repair[1] or other_incarnation_dbs(cluster, baseline):
+        return source
+    if any(other.revision > source.revision for item in survey.salvaged if (other := known(item.db))):
+        return source
+    doubts = salvaged.merged.tail.doubts if salvaged.merged else ()
+    end = StoreState(index=source.to_index, revision=source.revision, doubts=doubts, min_revision=db.revision)
+    loss = compute_loss(end, source.to_index, baseline).doubted(Reason("db-salvaged", _UNPROVEN))
+    bounded = replace(source, loss=replace(loss, since=find_origin(cluster)))
+    return source if cross_check_source(replace(survey, fits=(fit,)), bounded, cluster.cluster_id) else bounded
+
+
+def question(survey: Survey, sources: Sequence[Source], unread: str) -> Reason[TimelineState] | None:
+    """Return why the operator must decide for or against a salvage. ``unread`` describes other data that may exist."""
+    if not sources or sources[0].loss.at_most == 0:
+        return None
+    best = next((source for source in sources if not source.salvage), None)
+    for source in sources:
+        if source.salvage and (best is None or _may_add_writes(source, best)):
+            lacks = f"it loses at most {format_count(source.loss.at_most, 'write')}"
+            other = f"apart from it, {unread}" if unread else "no intact source was found"
+            other = f"the best alternative ({best.id}) ends at revision {best.revision}" if best else other
+            return Reason(
+                "salvage",
+                f"a salvage of {_label(source.base, survey)} finds {format_count(source.salvage.live_keys, 'key')} and "
+                f"reaches revision {source.revision}, but {lacks if source.loss.known else source.loss.why[0]}; "
+                f"{other}; you must choose which data to keep",
+            )
+    if best and (failures := _describe_failures(survey)):
+        return Reason("salvage", f"a damaged db may have writes that {best.id} lacks: {failures}")
+    return None
+
+
+def unread_reason(survey: Survey) -> Reason[ReadState] | None:
+    """Report the damaged dbs whose salvage failed or was not tried, and that may therefore still have data."""
+    if failures := _describe_failures(survey):
+        return Reason("not salvaged", f"no intact data was found, and {failures}")
+    if not survey.verified and (damaged := list_damaged(survey)):
+        names = ", ".join(_label(holder.name, survey) for holder in damaged)
+        return Reason("not salvaged", f"no intact data was found, but a survey with --verify tries to salvage {names}")
+    return None
+
+
+def _describe_failures(survey: Survey) -> str:
+    return "; ".join(
+        f"the salvage of {_label(salvaged.name, survey)} failed: {salvaged.db.unknown}"
+        for salvaged in survey.salvaged
+        if isinstance(salvaged.db, Unknown) and not salvaged.empty
+    )
+
+
+def _label(name: str, survey: Survey) -> str:
+    return f"{name}'s db" if any(member.name == name for member in survey.members) else name

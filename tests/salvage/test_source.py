@@ -1,0 +1,127 @@
+"""A salvaged db as a recovery source, checked against the writes that a real etcd acknowledged."""
+
+import shutil
+from contextlib import closing
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from requorum.errors import Refused
+from requorum.operations import rebuild
+from requorum.rehearsal import damage
+from requorum.rehearsal.gateway import Gateway
+from tests.cli.process import Requorum
+from tests.damage import cli_claims, rawdisk
+from tests.replay.recording import record
+from tests.replay.scene import Scene, purge
+
+DB = "member/snap/db"
+LOST = "/old/100"
+
+
+@pytest.fixture(scope="module")
+def moments(tmp_path_factory, etcd_dir):
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        for name, count in (("early", 10), ("old", 200), ("middle", 60), ("late", 10)):
+            etcd.puts(name, count)
+            etcd.save(name)
+        etcd.update(LOST, "never written", conflict=True)
+        etcd.kubernetes("end", 2)
+        etcd.save("end")
+    return etcd.moments
+
+
+@pytest.fixture
+def scene(tmp_path, etcd_dir, moments):
+    """One member whose db lags its WAL, and whose WAL has lost its start."""
+    scene = Scene(tmp_path, etcd_dir)
+    data = scene.disk(moments["end"])
+    shutil.copy(moments["middle"].root / "m1" / DB, data / DB)
+    purge(data, moments["old"].index)
+    return scene
+
+
+def lose_page(db, key=LOST):
+    """Zero every page that has ``key``, and return their contents."""
+    raw, lost = bytearray(db.read_bytes()), b""
+    while (offset := raw.find(key.encode())) >= 0:
+        page = slice(offset // 4096 * 4096, offset // 4096 * 4096 + 4096)
+        lost, raw[page] = lost + raw[page], bytes(4096)
+    db.write_bytes(raw)
+    return lost
+
+
+@pytest.mark.parametrize("harm", [damage.both_metas_flipped, damage.key_root_zeroed, damage.root_zeroed])
+def test_complete_salvage_needs_no_choice(scene, moments, harm):
+    harm(scene.dirs[0], Random(1))
+    assert scene.assess(in_full=False).verdict.rule_code == "db-not-salvaged"
+    source = scene.rebuilds(moments["end"])
+    assert source.salvage
+    assert (source.loss.at_most, source.loss.proven_none) == (0, False)
+
+
+@pytest.mark.parametrize("from_backup", [False, True])
+def test_replay_ends_before_a_condition_on_a_lost_key(scene, moments, from_backup):
+    db, target = scene.dirs[0] / DB, scene.root / "out.db"
+    if from_backup:
+        db.unlink()
+        db = Path(scene.backup(moments["middle"]).removeprefix("snapshot "))
+    lost = lose_page(db)
+    with pytest.raises(Refused):
+        scene.rebuilds(moments["end"])
+    source = scene.assess().verdict.source
+    report = rebuild.rebuild(scene.dirs, target, scene.etcd_dir, snapshots=scene.snapshots, source=source.id).report
+    keys = {item.key: (item.value, item.revision, item.lease) for item in rawdisk.read_keys(target)}
+    truth = moments["late"].states[moments["late"].revision]
+    assert keys.items() <= truth.items()
+    for key in truth.keys() - keys.keys():
+        assert key.encode() in lost
+        assert any(first <= truth[key][1] <= last for first, last in source.salvage.gaps)
+    assert {"salvage-records-lost", "salvage-entries-omitted"} <= {reason.code for reason in report.warning_reasons}
+
+
+def test_older_backup_keeps_its_claim_but_is_not_chosen_silently(scene, moments):
+    lose_page(scene.dirs[0] / DB)
+    backup = scene.backup(moments["early"])
+    verdict = scene.assess().verdict
+    assert verdict.rule_code == "salvage-incomplete"
+    assert [source.id for source in verdict.sources] == ["data: salvaged db", backup]
+    scene.rebuilds(moments["end"], moments["early"].revision, backup)
+
+
+def test_nothing_is_salvaged_next_to_a_lossless_source(scene, moments):
+    lose_page(scene.dirs[0] / DB)
+    scene.backup(moments["late"])
+    assert not scene.assess().survey.salvaged
+
+
+def test_nothing_is_usable_only_if_the_salvage_ran(scene, monkeypatch):
+    (scene.dirs[0] / DB).write_bytes(Random(1).randbytes(1 << 16))
+    assert scene.assess().verdict.rule_code == "nothing-usable"
+    monkeypatch.setenv("REQUORUM_STATE_DIR", str(scene.dirs[0] / DB / "state"))
+    assert scene.assess().verdict.rule_code == "db-not-salvaged"
+
+
+@pytest.mark.slow
+def test_saved_plan_is_resumed_and_rolled_back(tmp_path_factory, etcd_dir):
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        etcd.puts("old", 200)
+        etcd.save("old")
+        etcd.stop()
+        data, saved, state = etcd.members[0].data_dir, etcd.root / "plan.json", etcd.root / "state"
+        purge(data, 180)
+        lost, before = lose_page(data / DB), (data / DB).read_bytes()
+        options = ("-i", etcd.root / "live/inventory.yaml", "--source", "m1: salvaged db")
+        plan = Requorum(etcd.root).json("plan", *options, "--save", saved)
+
+        def run(*words, killed_at=""):
+            return cli_claims.run([*words, "--yes", "--confirm", plan["cluster"]], state, state / "log", killed_at).code
+
+        assert run("recover", "--plan", saved, killed_at="build-source") == -9
+        assert run("resume", plan["run"]) == 3
+        with closing(Gateway(etcd.members[0].client_url)) as gateway:
+            assert all(key.encode() in lost for key in etcd.keys.keys() - {kv.key for kv in gateway.read_all()})
+        assert run("rollback", plan["run"]) in (0, 3)
+        assert (data / DB).read_bytes() == before
+        assert not [*state.glob("unpacked/backup-*")]
