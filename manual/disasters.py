@@ -60,8 +60,8 @@ def torn_db(scene: Scene) -> None:
     scene.record(SURVEY)
     scene.explain(
         "This cluster's WAL still has every entry, so no db is needed. Once etcd has purged old WAL files, you need"
-        " an intact db or a backup.",
-        "这个集群的 WAL 仍保留着全部条目，因此不需要 db。如果 etcd 已清理过旧的 WAL 文件，则需要一个完好的 db 或一份备份。",
+        " a db, which requorum salvages if it is damaged, or a backup.",
+        "这个集群的 WAL 仍保留着全部条目，因此不需要 db。如果 etcd 已清理过旧的 WAL 文件，则需要一个 db（损坏时 requorum 会抢救）或一份备份。",
     )
     scene.record("recover")
 

@@ -35,6 +35,8 @@ def on_hosts(survey: Survey, verdict: Verdict, where: Sequence[str], more: Seque
         return format_command("recover", *where, *more)
     if verdict.kind == model.NOTHING:
         return f"{format_command('recover', *where, *more)} --snapshot FILE   # your latest backup"
+    if verdict.rule_code == "db-not-salvaged" and not survey.verified:
+        return format_command("survey", "--verify", *where, *more)
     if can_choose_source(survey, verdict):
         return f"{format_command('recover', *where, *more)} --source ID   # after you have chosen a source"
     if verdict.rule_code == "snapshot-ahead-of-live" and survey.stores.missed:

@@ -22,6 +22,7 @@ from requorum.survey.snapshots import selection
 from requorum.survey.unpacking import scope
 from requorum.verdict.checks import leftovers
 from requorum.verdict.decide import decide
+from requorum.workbench.salvaged import with_salvaged_dbs
 
 
 def assess(survey: Survey, seen_revision: int = 0) -> SurveyAndVerdict:
@@ -114,7 +115,8 @@ def survey_dirs(
             binaries=programs,
             source=source,
         )
-    _require_matches(survey, [str(path) for path in paths])
+        _require_matches(survey, [str(path) for path in paths])
+        survey = with_salvaged_dbs(survey, None, resolve_source(survey, source))
     marked = (replace(item, found=True) if Path(item.path) in found else item for item in survey.snapshots)
     return replace(survey, snapshots=tuple(marked))
 
@@ -127,6 +129,7 @@ def survey_hosts(
     in_full: bool,
     source: str = "",
     stores: StoreSearch | bool | None = None,
+    salvage: bool = True,
 ) -> Survey:
     """Survey a cluster's hosts. Raises Unreachable if none of them responds.
 
@@ -135,6 +138,7 @@ def survey_hosts(
     - ``in_full``: read and verify every file completely
     - ``source``: a source ID; if it names a backup, that file is always read
     - ``stores``: whether to search the backup stores, or which ones; by default, only a full survey does
+    - ``salvage``: whether a full survey salvages damaged dbs on this machine if the intact sources lose writes
     """
     if not isinstance(stores, StoreSearch):
         wanted = in_full if stores is None else stores
@@ -158,7 +162,8 @@ def survey_hosts(
             hint=client.error_hint(address, unreachable[0].unreachable),
         )
     _require_matches(survey, paths)
-    return without_powered_off(world, recovery_stores.note_skipped(survey, world.inventory), powered_off)
+    survey = without_powered_off(world, recovery_stores.note_skipped(survey, world.inventory), powered_off)
+    return with_salvaged_dbs(survey, world.connections, resolve_source(survey, source)) if salvage else survey
 
 
 def without_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> Survey:

@@ -51,6 +51,7 @@ def user_store(survey: Survey, source: Source | None = None) -> UserStore:
     merged = source is not None and source.kind == "merged log"
     enabled = (
         (db is not None and db.auth_enabled)
+        or bool(source and source.salvage and source.salvage.auth_enabled)
         or any(wal.auth_enabled_at > index for wal in wals)
         or (merged and any(other.readable_db and other.readable_db.auth_enabled for other in survey.members))
         or (source is None and any(other.status and other.status.denied for other in survey.members))

@@ -3,8 +3,9 @@
 from collections.abc import Sequence
 
 from requorum.errors import NoSource, Refused, Unreachable, UsageError
+from requorum.evidence.bases import salvage_id
 from requorum.evidence.codes import NO_DATA_CODES
-from requorum.evidence.model import DbEvidence, MemberEvidence, Survey, Unknown
+from requorum.evidence.model import DbEvidence, MemberEvidence, Survey, Unknown, known
 from requorum.evidence.stores import is_stored
 from requorum.procedures import names
 from requorum.reasons import Reason
@@ -69,6 +70,8 @@ def check_restore(
 
 def bare_snapshot(survey: Survey, source: Source) -> DbEvidence | None:
     """Return the db of ``source`` if it is a snapshot that takes nothing from the members' disks, or else None."""
+    if source.salvage and source.kind == model.SNAPSHOT:
+        return next((known(item.db) for item in survey.salvaged if item.name == source.base), None)
     snapshots = survey.snapshots if source.kind == model.SNAPSHOT else ()
     return next((file.readable_db for file in snapshots if (file.host, file.path) == (source.host, source.db)), None)
 
@@ -111,6 +114,10 @@ def _unread_files_hint(survey: Survey) -> str:
 
 def undecided_hint(verdict: Verdict) -> str:
     """Return advice on how to choose a recovery source when the verdict is undecided."""
+    if verdict.rule_code == "db-not-salvaged":
+        return (
+            "keep the damaged files; fix the problem and rerun the command, or supply a backup with `--snapshot FILE`"
+        )
     if not verdict.sources:
         return (
             "restore a snapshot with `--snapshot FILE --source 'snapshot FILE'`; writes that are only on the disks "
@@ -300,6 +307,10 @@ def choose_source(survey: Survey, verdict: Verdict, source_id: str, powered_off:
 
     Raises UsageError for an unknown ID. Calls :func:`raise_no_source` if there is nothing to rebuild from.
     """
+    for salvaged in survey.salvaged:
+        if source_id == salvage_id(salvaged.name) and isinstance(salvaged.db, Unknown) and not salvaged.empty:
+            text = f"the salvage for {source_id!r} failed: {salvaged.db.unknown}"
+            raise Refused(text, code="disks-not-read", hint="fix the problem, then rerun the command")
     if not verdict.sources:
         raise_no_source(survey, verdict, powered_off)
     if not source_id:
@@ -380,8 +391,11 @@ def unread_files(survey: Survey) -> tuple[str, ...]:
     Files that were supplied as snapshots but turned out not to be etcd snapshots are omitted.
     """
     unread = []
+    searched = {(salvaged.name, "db") for salvaged in survey.salvaged if salvaged.empty}
     for member in survey.members:
         for part, evidence in (("db", member.db), ("WAL", member.log)):
+            if (member.name, part) in searched:
+                continue
             if isinstance(evidence, Unknown):
                 if evidence.code not in NO_DATA_CODES:
                     unread.append(f"{member.name}'s {part} ({evidence.unknown})")

@@ -18,7 +18,7 @@ from requorum.shellwords import operand
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers, versions
 from requorum.verdict.cluster.identity import identify_members
-from requorum.verdict.explain import rolled_back
+from requorum.verdict.explain import rolled_back, salvage
 from requorum.verdict.loss.quorum_proof import start_loss
 from requorum.verdict.model import Source, Verdict
 
@@ -231,7 +231,7 @@ def unproven_warning(unproven: str) -> tuple[Reason, ...]:
 
 def _min_revision(survey: Survey, source: Source, bump: int) -> int:
     """Return the minimum revision that the rebuilt cluster is guaranteed to reach."""
-    if not source.revision_exact:
+    if not source.revision_exact or (bump and source.salvage):
         return bump
     if not bump:
         return source.revision
@@ -280,6 +280,7 @@ def _rebuild_plan(
     if not source.loss.known and not unproven:
         unproven = source.loss.why[0] if source.loss.why else "the loss is unknown"
     warnings += stored_backups.warnings(survey, source)
+    warnings += salvage.warnings(source.salvage)
     warnings += unproven_warning(unproven)
     if source.loss.known and source.loss.at_most:
         warnings += _divergence_warnings(verdict)

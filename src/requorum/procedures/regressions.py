@@ -82,6 +82,8 @@ def _compare_source(approved: Plan, current: Plan) -> tuple[str, ...]:
     if after.db != before.db:
         return (f"recovery source {after.id} now uses the file {after.db} instead of {before.db}",)
     changes = []
+    if before.salvage and after.salvage and after.salvage.records < before.salvage.records:
+        changes.append(f"the salvage now finds {after.salvage.records} records instead of {before.salvage.records}")
     if after.to_index < before.to_index:
         changes.append(f"recovery source {after.id} now ends at entry {after.to_index} instead of {before.to_index}")
     if before.revision_exact and after.revision < before.revision:  # an inexact revision is only a bound

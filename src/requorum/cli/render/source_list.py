@@ -54,6 +54,7 @@ def print_sources(
             footnotes.setdefault(rolled_back.full_loss_text(survey, source), []).append(rank)
         label = _KIND_LABELS[source.kind] if source.db else "WAL only"
         label = "snapshot + WAL" if source.from_snapshot and source.pieces else label
+        label = f"salvage{' + WAL' if source.pieces else ''}" if source.salvage else label
         revision = f"{'' if source.revision_exact else '<= '}{source.revision}"
         lines.append((rank, label, revision, "see below" if complex_loss else _format_loss(source), source.id))
     # A rich table would break a long ID in the middle of a path, so the columns are aligned here.

@@ -30,6 +30,7 @@ SENT = (
     "evidence/leftovers.py",
     "evidence/model.py",
     "evidence/packing.py",
+    "evidence/salvage.py",
     "evidence/shutdown_record.py",
     "evidence/stores.py",
     "hosts/__init__.py",

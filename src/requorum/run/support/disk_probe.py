@@ -51,10 +51,12 @@ def space_needed(context: Context, member: PlanMember) -> int:
         return member.place.used + START_BYTES
     if plan.source is None or not plan.source.db:
         return START_BYTES
-    source_left_out = plan.source.host in context.journal.left_out
-    db_size = (
-        member.place.used if source_left_out else mirrors.source_reader(context).call(files.read_size, plan.source.db)
-    )
+    if plan.source.salvage:
+        db_size = plan.source.salvage.size
+    elif plan.source.host in context.journal.left_out:
+        db_size = member.place.used
+    else:
+        db_size = mirrors.source_reader(context).call(files.read_size, plan.source.db)
     return space_to_build(db_size) if member.name == plan.source_on else db_size + WAL_FILE_BYTES + START_BYTES
 
 

@@ -19,8 +19,10 @@ from requorum.run.support.context import Context
 from requorum.shellwords import quote
 from requorum.state import state_directory
 from requorum.survey.member.copies import Mirror, MirroredConnections, Unreadable
+from requorum.survey.salvaging import results as salvaged_dbs
 from requorum.survey.snapshots import access
 from requorum.survey.unpacking import workspace
+from requorum.survey.unpacking.connection import UnpackedConnection
 from requorum.verdict.model import Verdict
 
 
@@ -47,7 +49,16 @@ def builds_locally(plan: Plan) -> bool:
 
 def note(plan: Plan) -> str:
     """Return a notice that dbs and WALs will be copied to this machine, or an empty string if none will be."""
-    return f"{_copies_note(plan)} {_unpacking_note(plan)}".strip()
+    return " ".join(filter(None, (_copies_note(plan), _unpacking_note(plan), _salvage_note(plan))))
+
+
+def _salvage_note(plan: Plan) -> str:
+    if not (plan.source and plan.source.salvage):
+        return ""
+    return (
+        f"requorum salvages the db in {workspace.directory()} (mode 0700) on this machine, from copies of the dbs and "
+        "WALs. They contain every Secret, and are deleted when the command ends. A resume salvages the db again."
+    )
 
 
 def _unpacking_note(plan: Plan) -> str:
@@ -136,6 +147,8 @@ def source_is_packed(plan: Plan) -> bool:
 def source_reader(context: Context) -> Connection:
     """Return a connection from which the recovery source's db can be read or copied, unpacking it if necessary."""
     source = context.source
+    if source.salvage:
+        return UnpackedConnection(LocalConnection(), {source.db: salvaged_dbs.path_of(source.salvage)})
     if source.member or not source.db:
         return _connection(context, source.host)
     _unpack(context, Location(source.host, source.db))

@@ -14,8 +14,8 @@ def require_space(plan: Plan, survey: Survey) -> None:
     db_size = _source_size(plan, survey)
     for member in plan.started if plan.source else ():
         needed = disk_probe.min_free_space(db_size, builds=member.name == plan.source_on)
-        if member.name == plan.source_on and mirrors.source_is_packed(plan):
-            needed += db_size  # the unpacked db is sent to the build host
+        if member.name == plan.source_on and (mirrors.source_is_packed(plan) or (plan.source and plan.source.salvage)):
+            needed += db_size  # the unpacked or salvaged db is sent to the build host
         if member.place.free < needed:
             skip_hint = (
                 f"; or add `--without {quote(member.name)}` to continue without this member"
@@ -63,6 +63,8 @@ def space_for_copies(survey: Survey, hosts: tuple[str, ...], *, built: int) -> i
 def _source_size(plan: Plan, survey: Survey) -> int:
     """Return the size in bytes of all pages in the recovery source's db, or 0 if it has no db."""
     source = plan.source
+    if source and source.salvage:
+        return source.salvage.size
     dbs = [(member.host, member.readable_db) for member in survey.members]
     dbs += [(snapshot.host, snapshot.readable_db) for snapshot in survey.snapshots]
     for host, db in dbs:

@@ -32,6 +32,7 @@ from requorum.survey.compare import shared_history
 from requorum.verdict import model
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Source, Verdict
+from requorum.workbench.salvaged import with_salvaged_dbs
 
 
 def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
@@ -226,7 +227,7 @@ def reference_members(verdict: Verdict) -> tuple[str, ...]:
         dict.fromkeys(
             source.member
             for source in verdict.sources
-            if source.kind in (model.OWN_LOG, model.BARE_DB) and not source.last_resort
+            if source.kind in (model.OWN_LOG, model.BARE_DB) and not (source.last_resort or source.salvage)
         )
     )
 
@@ -260,7 +261,10 @@ def survey_again(
     members = tuple(_without_own_files(member, plan.run) for member in survey.members)
     # A store that has become unreachable must not make the disks look complete.
     stores = replace(survey.stores, missed=survey.stores.missed or plan.missed_backup)
-    survey = replace(survey, members=members, stores=stores, seen_revision=plan.seen_revision)
+    survey = replace(survey, members=members, stores=stores)
+    if not (plan.restore or plan.switches or (plan.named and plan.source and not plan.source.salvage)):
+        survey = with_salvaged_dbs(survey, readers or connections, plan.source.id if plan.source else "")
+    survey = replace(survey, seen_revision=plan.seen_revision)
     return mark_read_only(survey, [member.name for member in plan.only_read])
 
 

@@ -45,7 +45,7 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     source = plan.source
     assert source is not None
     work, peer = work_dir_of(member, plan.run), "http://127.0.0.1:PORT"
-    db = f"{work}/brought.db" if is_stored(source.db) else source.db or "empty.db"
+    db = f"{work}/brought.db" if is_stored(source.db) or source.salvage else source.db or "empty.db"
     restore = ["etcdutl", "snapshot", "restore", db, "--data-dir", f"{work}/bench/data"]
     restore += [
         "--name",
@@ -71,9 +71,13 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
         )
     if plan.restore and plan.restore.at and plan.restore.at.cuts:
         notes.append(f"remove the records after revision {source.revision} from the db; etcd has no tool for this step")
+    preparation = [*_unpacking_lines(plan, source.db, db)] if mirrors.source_is_packed(plan) else []
+    if source.salvage:
+        text = "in a manual recovery, run `requorum rebuild DIR -o FILE --source ID` on copies instead of this step"
+        preparation = [comment(f"{db} is the salvage of {source.db}; {text}")]
     return (
         *([comment(mirrors.builder_note(plan))] if mirrors.builds_locally(plan) else []),
-        *(_unpacking_lines(plan, source.db, db) if mirrors.source_is_packed(plan) else []),
+        *preparation,
         line(*restore),
         *map(comment, notes),
         line("etcd", "--data-dir", f"{work}/bench/data", "...", note=f"revision must be {source.revision}"),
