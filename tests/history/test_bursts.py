@@ -25,7 +25,8 @@ def test_a_namespaces_burst_begins_before_it_is_marked(stored, tmp_path, purged)
 
 
 def test_a_backup_alone_shows_deletions_without_their_revisions(stored):
-    (burst,) = bursts.find(reading.read(stored.compacted / DB, backups=[stored.snapshot]))
+    history = reading.read(stored.compacted / DB, backups=[stored.snapshot])
+    (burst,) = (burst for burst in bursts.find(history) if not burst.routine)
     assert not burst.exact
     assert all(gone.stale for gone in burst.deletions)
 

@@ -21,8 +21,12 @@ def find(steps: Sequence[Step], states: Mapping[int, Stored], db: Stored) -> Lis
     """Return each step's gates. ``states`` has the known dbs by the position of the last step that they applied."""
     shared: Dict[Gates, Gates] = {}
     pairs = zip(_alarm_gates(steps, states), _auth_gates(steps, states, db))
-    gates = (None if alarm is None or auth is None else alarm + auth for alarm, auth in pairs)
-    return [shared.setdefault(gate, gate) for gate in gates]
+    result = []
+    for position, ((alarm, unchecked), verdict) in enumerate(pairs):
+        auth = (position,) if unchecked and verdict != () else verdict
+        gate = None if alarm is None or auth is None else alarm + auth
+        result.append(shared.setdefault(gate, gate))
+    return result
 
 
 def _by_period(starts: List[int], steps: Sequence[Step], states: Mapping[int, Stored]) -> Dict[int, Stored]:
@@ -37,7 +41,11 @@ def _by_period(starts: List[int], steps: Sequence[Step], states: Mapping[int, St
     return result
 
 
-def _alarm_gates(steps: Sequence[Step], states: Mapping[int, Stored]) -> Iterator[Gates]:
+def _alarm_gates(steps: Sequence[Step], states: Mapping[int, Stored]) -> Iterator[Tuple[Gates, bool]]:
+    """Yield each step's gates, and whether it may have skipped the permission checks.
+
+    Under a NOSPACE alarm, some releases (such as 3.5.16) apply deletions without checking permissions.
+    """
     starts = [position for position, step in enumerate(steps) if isinstance(step.action, (Hole, AlarmChange))]
     shown = _by_period(starts, steps, states)
     active: Set[Alarm] = set()
@@ -55,17 +63,17 @@ def _alarm_gates(steps: Sequence[Step], states: Mapping[int, Stored]) -> Iterato
             # Disarming one of two kinds lifts both until etcd restarts.
             mixed = bool(active) and (mixed or len({alarm.kind for alarm in active}) > 1)
         if (certain and not active) or not isinstance(action, (Txn, Grant, Revoke)):
-            yield ()
+            yield (), False
             continue
         outer = action.success + action.failure if isinstance(action, Txn) else ()
         grows = isinstance(action, Grant) or any(isinstance(op, Put) for op in outer)
         kinds = ("CORRUPT", "NOSPACE") if grows else ("CORRUPT",)
         if mixed or (not grows and any(isinstance(op, Put) for op in writes_in(outer))):
-            yield (position,)
+            yield (position,), True
         elif any(alarm.kind in kinds for alarm in active):
-            yield None
+            yield None, False
         else:
-            yield () if certain else tuple((kind, period) for kind in kinds)
+            yield (() if certain else tuple((kind, period) for kind in kinds)), not grows
 
 
 def _auth_gates(steps: Sequence[Step], states: Mapping[int, Stored], db: Stored) -> Iterator[Gates]:
