@@ -1,0 +1,1 @@
+"""Select, compare and extract the Kubernetes objects and plain keys of a history."""

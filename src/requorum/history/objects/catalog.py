@@ -1,0 +1,119 @@
+"""Name and decode the keys of a history."""
+
+import base64
+import contextlib
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from requorum.abridge import abridged
+from requorum.history.model import History, Version
+from requorum.kubernetes.storage import decoding, encryption, keys, kinds, secrets
+from requorum.kubernetes.storage.fields import Object
+from requorum.kubernetes.storage.problems import Undecodable
+from requorum.reasons import Reason
+from requorum.warning_codes import WarningCode
+
+PLAIN = "key"
+"""The kind that a plain key is counted as."""
+NAMESPACES, DEFINITIONS = ("", "namespaces"), ("apiextensions.k8s.io", "customresourcedefinitions")
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """A key and its object. For a plain key, ``kind`` is ``key``, and ``name`` is empty."""
+
+    key: str
+    title: str
+    kind: str = PLAIN
+    group: str = ""
+    namespace: str = ""
+    name: str = ""
+
+
+class Warnings:
+    """Warnings about objects. Objects with the same problem share one warning."""
+
+    def __init__(self) -> None:
+        self._titles: dict[tuple[WarningCode, str], dict[str, None]] = {}
+
+    def add(self, code: WarningCode, text: str, title: str = "") -> None:
+        """Record a problem with the object ``title``, or with the whole result."""
+        self._titles.setdefault((code, text), {}).update({title: None} if title else {})
+
+    def reasons(self) -> tuple[Reason, ...]:
+        """Return the warnings. The text may abridge the objects, but the subject lists them all."""
+        return tuple(
+            Reason(code=code, subject=", ".join(titles), text=f"{abridged([*titles])}: {text}" if titles else text)
+            for (code, text), titles in self._titles.items()
+        )
+
+
+class Catalog:
+    """A history, with the name of the object at each key. A plain key has None."""
+
+    def __init__(self, history: History, keyring: encryption.Keyring | None) -> None:
+        self.history, self._keyring = history, keyring
+        self.names = {key: self._name(key) for key in history.versions}
+
+    def _name(self, key: bytes) -> keys.ObjectName | None:
+        name = keys.parse(key)
+        if (name and (name.group, name.kind) in kinds.BUILT_IN) or not (version := self.newest_put(key)):
+            return name
+        return keys.parse(key, self.plaintext(version))
+
+    def newest_put(self, key: bytes) -> Version | None:
+        """Return the last value of a key that survives."""
+        return next((version for version in reversed(self.history.versions[key]) if not version.deleted), None)
+
+    def exists(self, key: bytes) -> bool:
+        """Return whether a key's last known change is a put."""
+        return not self.history.versions[key][-1].deleted
+
+    def of_type(self, resource: tuple[str, str]) -> dict[str, bytes]:
+        """Return the keys of a cluster-scoped group and resource, by name."""
+        return {name.name: key for key, name in self.names.items() if name and (name.group, name.resource) == resource}
+
+    def identity(self, key: bytes) -> Identity:
+        """Describe a key for a report."""
+        text, name = key.decode(errors="backslashreplace"), self.names[key]
+        if not name:
+            return Identity(text, f"{PLAIN} {text}")
+        return Identity(text, name.title, name.kind, name.group, name.namespace, name.name)
+
+    def plaintext(self, version: Version) -> bytes:
+        """Return a value, decrypted if possible."""
+        value = version.value
+        if value.startswith(keys.ENCRYPTED):
+            with contextlib.suppress(Undecodable):
+                return encryption.decrypt(version.key, value, self._keyring)
+        return value
+
+    def document(self, version: Version, warnings: Warnings | None = None) -> Object | None:
+        """Return an object with its secrets, or a plain key and its value. Return None if it is unreadable."""
+        if not (name := self.names[version.key]):
+            return _field("key", version.key) | _field("value", version.value)
+        decoded = decoding.decode(version.key, version.value, self._keyring)
+        obj, problems = decoded.object, [problem.text for problem in decoded.problems]
+        if obj and (name.group, name.kind) == ("", "Secret") and not secrets.is_secret(obj):
+            obj, problems = None, ["the value is not a Secret"]
+        for problem in problems:
+            if warnings:
+                warnings.add("object-unreadable", problem if obj else f"not shown: {problem}", name.title)
+        return obj
+
+    def is_stray_secret(self, version: Version) -> bool:
+        """Return whether a plain key holds a Secret, as it does after being copied with etcdctl."""
+        return not self.names[version.key] and keys.type_of(version.value) == ("v1", "Secret")
+
+
+def count_kinds(objects: Iterable[Identity]) -> dict[str, int]:
+    """Count objects by kind, in alphabetical order."""
+    return dict(sorted(Counter(item.kind for item in objects).items()))
+
+
+def _field(name: str, data: bytes) -> Object:
+    try:
+        return {name: data.decode()}
+    except UnicodeDecodeError:
+        return {f"{name}Base64": base64.b64encode(data).decode()}

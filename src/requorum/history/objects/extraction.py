@@ -1,0 +1,62 @@
+"""Turn chosen versions into documents that can be applied."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from requorum.history.model import Version
+from requorum.history.objects.catalog import Catalog, Warnings
+from requorum.kubernetes.storage import applicable, secrets
+from requorum.kubernetes.storage.fields import Object, entries, text
+
+_HIDDEN = "left out: add `--show-secrets` to include Secrets"
+
+
+@dataclass(frozen=True)
+class Documents:
+    """The documents to apply, in order, and the Secrets whose values are hidden."""
+
+    items: tuple[Object, ...]
+    hidden: tuple[Object, ...]
+    notes: tuple[str, ...]
+
+
+def documents(
+    catalog: Catalog, versions: Sequence[Version], warnings: Warnings, *, named: bool, live: bool, show_secrets: bool
+) -> Documents:
+    """Decode, strip and order objects. Plain keys are included only on their own, because kubectl rejects them."""
+    has_objects = any(catalog.names[version.key] for version in versions)
+    decoded = []
+    for version in versions:
+        title = catalog.identity(version.key).title
+        if has_objects and not catalog.names[version.key]:
+            warnings.add("object-left-out", "left out: extract plain keys separately, by key or with `--prefix`", title)
+        elif not show_secrets and catalog.is_stray_secret(version):
+            warnings.add("secret-hidden", _HIDDEN, title)
+        elif document := catalog.document(version, warnings):
+            decoded.append(document)
+    if not has_objects:
+        return Documents(tuple(decoded), (), ("these are plain keys, which kubectl cannot apply",) if decoded else ())
+    prepared = applicable.prepare(decoded, live_uids=_owner_uids(catalog, decoded) if live else (), keep_all=named)
+    for note in prepared.left_out:
+        warnings.add("object-left-out", f"left out: {note.text}", note.title)
+    items, hidden = [], []
+    for obj in prepared.objects:
+        if show_secrets or not secrets.is_secret(obj):
+            items.append(obj)
+        else:
+            hidden.append(secrets.hide(obj))
+            title = f"Secret {text(obj, 'metadata', 'namespace')}/{text(obj, 'metadata', 'name')}"
+            warnings.add("secret-hidden", _HIDDEN, title)
+    return Documents(tuple(items), tuple(hidden), tuple(f"{note.title}: {note.text}" for note in prepared.notes))
+
+
+def _owner_uids(catalog: Catalog, objects: Sequence[Object]) -> set[str]:
+    """Return the UIDs of the possible owners of ``objects`` that exist and are not being deleted."""
+    wanted = {text(owner, "name") for obj in objects for owner in entries(obj, "metadata", "ownerReferences")}
+    wanted |= {text(obj, "metadata", "annotations", "kubernetes.io/service-account.name") for obj in objects}
+    owners = (
+        catalog.document(version)
+        for key, version in catalog.history.state_at().versions.items()
+        if (name := catalog.names[key]) and name.name in wanted
+    )
+    return {text(obj, "metadata", "uid") for obj in owners if not text(obj, "metadata", "deletionTimestamp")} - {""}

@@ -1,0 +1,106 @@
+"""Find the keys that the operator names, and explain a name that matches nothing."""
+
+import difflib
+import os
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from requorum.abridge import abridged
+from requorum.errors import UsageError
+from requorum.history.objects.catalog import DEFINITIONS, NAMESPACES, Catalog
+from requorum.kubernetes.storage.fields import mapping
+from requorum.kubernetes.storage.keys import ObjectName
+
+OLDER = "if it was deleted before this history begins, use an older backup"
+
+
+@dataclass(frozen=True)
+class Selector:
+    """Filters that must all match. ``target`` is ``KIND``, ``KIND/NAME`` or an etcd key."""
+
+    target: str = ""
+    namespace: str = ""
+    prefix: str = ""
+
+
+@dataclass(frozen=True)
+class Selected:
+    """The matching keys, and whether they were asked for by name."""
+
+    keys: frozenset[bytes]
+    named: bool
+
+
+def select(selector: Selector, *catalogs: Catalog) -> Selected:
+    """Return the keys that match in any catalog. Raises UsageError if a filter matches nothing."""
+    names: dict[bytes, ObjectName | None] = {}
+    for catalog in catalogs:
+        names |= {key: name or names.get(key) for key, name in catalog.names.items()}
+    objects = {key: name for key, name in names.items() if name}
+    target, namespace = selector.target, selector.namespace
+    found, named = set(names), False
+    if os.fsencode(target) in names:
+        found, named = {os.fsencode(target)}, True
+    elif target.startswith("/") or (target and not objects):
+        if any(key.startswith(os.fsencode(target)) for key in names):
+            raise UsageError(f"found no key {target!r}", hint="to select the keys that start with it, use `--prefix`")
+        raise _not_found("key", target, map(os.fsdecode, names))
+    elif target:
+        found, named = _by_kind(target, objects, catalogs), "/" in target
+    if namespace:
+        homes = {key: home for key, name in objects.items() if (home := _home(name))}
+        if namespace not in homes.values():
+            raise _not_found("namespace", namespace, homes.values())
+        # As in kubectl, a namespace does not apply to a cluster-scoped kind.
+        if elsewhere := sorted({homes[key] for key in found if key in homes}):
+            found = {key for key in found if homes.get(key) == namespace}
+        if not found:
+            raise UsageError(f"found no {target} in namespace {namespace}", hint=f"it is in {abridged(elsewhere)}")
+    found = {key for key in found if key.startswith(os.fsencode(selector.prefix))}
+    if selector.prefix and not found:
+        starts = (os.fsdecode(key)[: len(selector.prefix)] for key in names)
+        raise _not_found("matching key with the prefix", selector.prefix, starts)
+    return Selected(frozenset(found), named)
+
+
+def _home(name: ObjectName) -> str:
+    return name.name if (name.group, name.resource) == NAMESPACES else name.namespace
+
+
+def _by_kind(target: str, objects: dict[bytes, ObjectName], catalogs: Sequence[Catalog]) -> set[bytes]:
+    kind, slash, wanted = target.partition("/")
+    if "/" in wanted:
+        raise UsageError(f"found no key {target!r}", hint="name an object as `KIND/NAME -n NAMESPACE`")
+    samples = {(name.group, name.resource, name.kind): name for name in objects.values()}.values()
+    types = {(name.group, name.resource) for name in samples if name.matches(kind)}
+    if not types:
+        aliases = _aliases(catalogs)
+        types = {(n.group, n.resource) for n in samples if n.matches(kind, aliases.get(f"{n.resource}.{n.group}", ()))}
+    if not types:
+        raise _not_found("object of the kind", kind.lower(), (name.kind.lower() for name in samples))
+    of_kind = {key: name for key, name in objects.items() if (name.group, name.resource) in types}
+    if not (found := {key for key, name in of_kind.items() if not slash or name.name == wanted}):
+        raise _not_found(f"{kind} named", wanted, (name.name for name in of_kind.values()))
+    return found
+
+
+def _aliases(catalogs: Sequence[Catalog]) -> dict[str, list[str]]:
+    """Return the names that each CRD gives its kind."""
+    result = {}
+    for catalog in catalogs:
+        for name, key in catalog.of_type(DEFINITIONS).items():
+            if version := catalog.newest_put(key):
+                names = mapping(catalog.document(version), "spec", "names")
+                short = names.get("shortNames")
+                words = [names.get("kind"), names.get("singular"), *(short if isinstance(short, list) else ())]
+                result[name] = [word.lower() for word in words if isinstance(word, str)]
+    return result
+
+
+def _not_found(what: str, wanted: str, existing: Iterable[str]) -> UsageError:
+    known = sorted({*existing} - {wanted})
+    if close := difflib.get_close_matches(wanted, known, n=3):
+        hint = f"did you mean {' or '.join(close)}?"
+    else:
+        hint = f"the data has {abridged(known) or 'none'}; {OLDER}"
+    return UsageError(f"found no {what} {wanted!r}", hint=hint)

@@ -1,0 +1,128 @@
+"""Compare two sources, list the history of one, or extract its objects."""
+
+from requorum.abridge import abridged
+from requorum.errors import UsageError
+from requorum.history import bursts
+from requorum.history.model import Version
+from requorum.history.objects import comparison, extraction
+from requorum.history.objects.catalog import NAMESPACES, Catalog, Warnings, count_kinds
+from requorum.history.objects.choosing import Chooser
+from requorum.history.objects.selection import Selector, select
+from requorum.kubernetes.storage import encryption
+from requorum.operations.objects.opening import Inputs, Opened, opener
+from requorum.reasons import with_warnings
+from requorum.reports import objects as reports
+
+
+def diff(
+    a: str, b: str, selector: Selector, inputs: Inputs, *, unified: bool = False, show_secrets: bool = False
+) -> reports.Diff:
+    """List the objects and plain keys that are created, changed and deleted from source ``a`` to source ``b``."""
+    keyring, warnings = _keyring(inputs), Warnings()
+    with opener(inputs) as sources:
+        first, second = sources.open(a, past=False), sources.open(b, past=False)
+        old, new = Catalog(first.history, keyring), Catalog(second.history, keyring)
+        keys = select(selector, old, new).keys
+        changes = tuple(comparison.compare(old, new, keys, warnings, unified=unified, show_secrets=show_secrets))
+    counts = {kind: {"created": 0, "changed": 0, "deleted": 0} for kind in count_kinds(item.object for item in changes)}
+    for item in changes:
+        counts[item.object.kind][item.change] += 1
+    report = reports.Diff(a=_describe(first), b=_describe(second), counts=counts, changes=changes)
+    return with_warnings(report, (*first.warnings, *second.warnings, *warnings.reasons()))
+
+
+def history(source: str, selector: Selector, inputs: Inputs, *, deleted: bool = False) -> reports.ObjectHistory:
+    """List the surviving versions of the selected keys or, with ``deleted``, their bursts of deletions."""
+    keyring = _keyring(inputs)
+    with opener(inputs) as sources:
+        opened = sources.open(source)
+        past, catalog = opened.history, Catalog(opened.history, keyring)
+        keys = select(selector, catalog).keys
+        found = bursts.find(past, [item for item in past.deletions() if item.key in keys]) if deleted else []
+    report = reports.ObjectHistory(
+        source=_describe(opened),
+        compact_revision=past.compact_revision,
+        complete_from=past.complete_from,
+        partial_from=past.partial_from,
+        undecided_entries=past.undecided,
+        versions=() if deleted else tuple(_version(catalog, item) for item in past.changes() if item.key in keys),
+        bursts=tuple(_burst(catalog, burst) for burst in found),
+    )
+    return with_warnings(report, opened.warnings)
+
+
+def extract(
+    source: str,
+    selector: Selector,
+    inputs: Inputs,
+    *,
+    at: int | None = None,
+    deleted: bool = False,
+    show_secrets: bool = False,
+) -> reports.Extraction:
+    """Return the selected objects as they were at revision ``at``, ready to apply.
+
+    With ``deleted``, return only those deleted after ``at``, or else those of the newest burst of deletions.
+    """
+    if selector == Selector() and not deleted:
+        raise UsageError("nothing was selected", hint="add KIND/NAME, a key, `-n NAMESPACE`, `--prefix` or `--deleted`")
+    keyring, warnings = _keyring(inputs), Warnings()
+    with opener(inputs) as sources:
+        opened = sources.open(source)
+        catalog, newest = Catalog(opened.history, keyring), opened.history.revision
+        if at and at > newest:
+            raise UsageError(f"{opened.label} ends at revision {newest}, before {at}", hint="use a newer source")
+        selected = select(selector, catalog)
+        if selected.named and len(selected.keys) > 1:
+            keys = abridged(sorted(catalog.identity(key).key for key in selected.keys))
+            raise UsageError(f"{selector.target} is ambiguous: {keys}", hint="add `-n NAMESPACE`, or name the key")
+        chooser = Chooser(catalog, selected, warnings)
+        if deleted:
+            versions = chooser.deleted_since(at) if at else chooser.last_deleted()
+            versions += chooser.prerequisites(versions)
+        else:
+            versions = chooser.existing(at or newest)
+        result = extraction.documents(
+            catalog, versions, warnings, named=selected.named, live=opened.live, show_secrets=show_secrets
+        )
+    notes = [*chooser.notes, *result.notes]
+    if selected.named and not selected.keys.isdisjoint(catalog.of_type(NAMESPACES).values()):
+        notes.append("this is only the Namespace; for its contents too, select it with `-n` instead")
+    if deleted and result.items and not opened.live:
+        notes.append(f"this source ends at revision {newest}; anything created again since would be overwritten")
+    report = reports.Extraction(source=_describe(opened), items=result.items, hidden=result.hidden, notes=tuple(notes))
+    routine_first = sorted(warnings.reasons(), key=lambda reason: reason.code != "object-left-out")
+    return with_warnings(report, (*routine_first, *opened.warnings))
+
+
+def _keyring(inputs: Inputs) -> encryption.Keyring | None:
+    return encryption.load(inputs.encryption_config) if inputs.encryption_config else None
+
+
+def _describe(opened: Opened) -> reports.DataSource:
+    return reports.DataSource(opened.label, opened.history.revision)
+
+
+def _version(catalog: Catalog, item: Version) -> reports.ObjectVersion:
+    created, changed = item.previous == 0 or item.version == 1, item.previous or item.version
+    return reports.ObjectVersion(
+        catalog.identity(item.key),
+        item.revision,
+        "deleted" if item.deleted else "created" if created else "changed" if changed else "written",
+        item.origin,
+    )
+
+
+def _burst(catalog: Catalog, burst: bursts.Burst) -> reports.DeletionBurst:
+    deletions = tuple(
+        reports.DeletedObject(
+            catalog.identity(item.key),
+            item.revision,
+            item.last.revision if item.last else None,
+            item.stale,
+            catalog.exists(item.key),
+        )
+        for item in burst.deletions
+    )
+    counts = count_kinds(item.object for item in deletions)
+    return reports.DeletionBurst(burst.before, burst.first, burst.last, burst.exact, burst.routine, counts, deletions)

@@ -1,0 +1,101 @@
+"""The reports of ``requorum diff``, ``history`` and ``extract``."""
+
+from dataclasses import dataclass
+from typing import Any, Literal
+
+from requorum.history.objects.catalog import Identity
+from requorum.history.objects.comparison import Difference
+from requorum.reasons import Reason
+
+
+@dataclass(frozen=True, slots=True)
+class DataSource:
+    """What was read, and its newest revision."""
+
+    name: str
+    revision: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Diff:
+    """What changes from ``a`` to ``b``. ``counts`` is keyed by kind, and then by change."""
+
+    schema: str = "requorum/Diff/v1"
+    a: DataSource
+    b: DataSource
+    counts: dict[str, dict[str, int]]
+    changes: tuple[Difference, ...]
+    warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectVersion:
+    """A put or a deletion. ``written`` is a put that may have created the key.
+
+    If ``origin`` is ``inferred``, the key was deleted at or before ``revision``.
+    """
+
+    object: Identity
+    revision: int
+    change: Literal["created", "changed", "written", "deleted"]
+    origin: str
+
+
+@dataclass(frozen=True, slots=True)
+class DeletedObject:
+    """A deletion. ``value_revision`` is that of the last surviving value, which may be ``stale``, or null."""
+
+    object: Identity
+    revision: int
+    value_revision: int | None
+    stale: bool
+    recreated: bool
+
+
+@dataclass(frozen=True, slots=True)
+class DeletionBurst:
+    """Deletions from revision ``first`` to ``last``, which began after ``before``.
+
+    Unless ``exact``, their revisions are unknown. A ``routine`` burst has only Events, Leases and expired keys.
+    """
+
+    before: int
+    first: int
+    last: int
+    exact: bool
+    routine: bool
+    counts: dict[str, int]
+    deletions: tuple[DeletedObject, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ObjectHistory:
+    """The surviving ``versions`` or, with ``--deleted``, the ``bursts``, oldest first.
+
+    Nothing is missing from revision ``complete_from`` on. Some changes are known from ``partial_from`` on.
+    """
+
+    schema: str = "requorum/ObjectHistory/v1"
+    source: DataSource
+    compact_revision: int
+    complete_from: int | None
+    partial_from: int
+    undecided_entries: int
+    versions: tuple[ObjectVersion, ...]
+    bursts: tuple[DeletionBurst, ...]
+    warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Extraction:
+    """The objects to apply, in order, or else plain keys. ``hidden`` has the Secrets whose values are not shown."""
+
+    schema: str = "requorum/Extraction/v1"
+    source: DataSource
+    items: tuple[dict[str, Any], ...]
+    hidden: tuple[dict[str, Any], ...]
+    notes: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()
