@@ -23,6 +23,7 @@ from requorum.reports.backup_prune import BackupPrune
 from requorum.reports.backup_schedule import BackupSchedule
 from requorum.reports.backup_verify import BackupVerify
 from requorum.reports.hooks import Hooks
+from requorum.reports.objects import Diff, Extraction, ObjectHistory
 from requorum.reports.ready import Ready
 from requorum.reports.rebuild import Rebuild
 from requorum.reports.salvage import Salvage
@@ -54,6 +55,9 @@ def current_shapes() -> Shapes:
         Ready,
         Rebuild,
         Salvage,
+        Diff,
+        Extraction,
+        ObjectHistory,
         Result,
         runs.Recovery,
         runs.Rollback,

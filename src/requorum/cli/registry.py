@@ -45,6 +45,11 @@ COMMANDS = {
     "Undo (CHANGES the hosts)": {
         "rollback": ("rollback", "Restore the data and configuration from before a run."),
     },
+    "Find objects (read-only)": {
+        "diff": ("objects", "List the objects that differ between two copies of the data."),
+        "history": ("objects", "List the surviving versions and deletions of objects."),
+        "extract": ("objects", "Print objects, even deleted ones, as YAML for kubectl."),
+    },
     "Prepare (does not change the hosts)": {
         "init": ("init", "Write an inventory file so that later commands can omit -i."),
         "rehearse": ("rehearse", "Break and recover a temporary etcd cluster on this machine."),
@@ -69,6 +74,7 @@ _SYNONYMS = {
     "stop": "shutdown",
     "defrag": "maintain",
     "undo": "rollback",
+    "undelete": "extract",
     "snapshot": "backup create",
     "snapshots": "backup list",
     "prune": "backup prune",
