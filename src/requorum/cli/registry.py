@@ -46,7 +46,7 @@ COMMANDS = {
         "rollback": ("rollback", "Restore the data and configuration from before a run."),
     },
     "Find objects (read-only)": {
-        "diff": ("objects", "List the objects that differ between two copies of the data."),
+        "diff": ("objects", "List the objects that differ between two sources."),
         "history": ("objects", "List the surviving versions and deletions of objects."),
         "extract": ("objects", "Print objects, even deleted ones, as YAML for kubectl."),
     },
