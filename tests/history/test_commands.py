@@ -1,0 +1,148 @@
+"""``diff``, ``history`` and ``extract`` on the files that a real API server wrote."""
+
+import base64
+import json
+import random
+import shutil
+
+import pytest
+from ruamel.yaml import YAML
+
+from lab import packers
+from requorum.kubernetes.storage import manifests
+from requorum.rehearsal import wreck
+from tests.cli.process import Requorum
+from tests.fixtures import kubernetes
+
+ENCODED = base64.b64encode(kubernetes.PASSWORD.encode()).decode()
+DECRYPT = ("--encryption-config", kubernetes.ENCRYPTION)
+AWKWARD = ["on", "y", "No", "1e3", "0o7", "0x1F", "1_0", "1:30", "2026-01-01", "~", "null", ".inf", "<<", "=", "", "a"]
+AWKWARD += [" ", "\n", "\n", "\t", "\r", "---", "#", ": ", "- ", '"', "\\", "\x1b", "\x85", "\u2028", "\ufeff", "中😀"]
+
+
+def awkward_strings(count):
+    rng = random.Random(1)
+    return [*AWKWARD, *("".join(rng.choices(AWKWARD, k=rng.randint(2, 5))) for _ in range(count))]
+
+
+def codes(report):
+    return {reason["code"] for reason in report["warning_reasons"]}
+
+
+def titles(items):
+    return [f"{item['kind']}/{item['metadata']['name']}" for item in items]
+
+
+@pytest.fixture(scope="module")
+def stored(tmp_path_factory):
+    root = tmp_path_factory.mktemp("stored")
+    files, before = kubernetes.unpack(root), wreck.fingerprint(root)
+    yield files
+    assert wreck.fingerprint(root) == before
+
+
+@pytest.fixture
+def requorum(tmp_path):
+    yield Requorum(tmp_path, in_process=True)
+    assert not [*tmp_path.glob("unpacked/backup-*")]
+
+
+@pytest.mark.parametrize("version", ["1.1", "1.2"])
+def test_yaml_reads_back_exactly(version):
+    value = {text: [text, {"k": text}, [text]] for text in awkward_strings(200)}
+    value["k" * 2000] = [0, 1e20, 1.5e-9, 2**63 - 1, False, None, {}, [], [[]]]
+    lines = [*manifests.lines(value)]
+    assert all(map(str.isprintable, lines))
+    assert YAML(typ="safe", pure=True).load("\n".join([f"%YAML {version}", "---", *lines, ""])) == value
+
+
+def test_diff_matches_what_etcd_served(stored, requorum, tmp_path):
+    old, new = stored.values["created"], stored.values["encrypted"]
+    report = requorum.json("diff", stored.snapshot, shutil.make_archive(tmp_path / "m1", "gztar", stored.compacted))
+    assert {item["object"]["key"].encode(): item["change"] for item in report["changes"]} == {
+        key: "created" if key not in old else "changed" if key in new else "deleted"
+        for key in old | new
+        if old.get(key) != new.get(key)
+    }
+    assert report["counts"]["Deployment"] == {"created": 0, "changed": 0, "deleted": 2}
+    assert "no differences" in requorum("diff", stored.data_dir, stored.compacted / "member", code=0).out
+
+
+def test_secrets_appear_only_on_request(stored, requorum):
+    for words, code in (
+        (("diff", stored.snapshot, stored.compacted, "--unified"), 0),
+        (("extract", stored.compacted, "--deleted"), 3),
+        (("extract", stored.compacted, "secret/vault", "-o", "json"), 3),
+    ):
+        result = requorum(*words, *DECRYPT, code=code)
+        assert not any(secret in result.out + result.err for secret in (ENCODED, kubernetes.PASSWORD))
+        assert ENCODED in requorum(*words, *DECRYPT, "--show-secrets", code=(0, 3)).out
+    assert YAML().load(requorum("extract", stored.snapshot, "secret/tls", code=3).out) is None
+    assert codes(requorum.json("extract", stored.compacted, "cm/vault", code=3)) == {"object-unreadable"}
+
+
+def test_deleted_namespace_is_found_after_compaction(stored, requorum):
+    words = stored.compacted, "--deleted", "-n", "shop"
+    (burst,) = requorum.json("history", *words)["bursts"]
+    assert stored.revisions["changed"] <= burst["before"] < burst["first"]
+    assert "Widget shop/gear" in requorum("history", *words, code=0).out
+    for more in ((), ("--at", burst["before"])):
+        items = [*YAML().load_all(requorum("extract", *words, *more, "--show-secrets", code=3).out)]
+        assert " ".join(titles(items)) == (
+            "Namespace/shop Secret/tls ConfigMap/settings Service/web Deployment/idle Deployment/web Widget/gear"
+        )
+        assert (items[2]["data"]["color"], items[4]["spec"]["replicas"]) == ("blue", 0)
+    named = requorum.json("extract", stored.compacted, "wd/gear", "--deleted")
+    assert titles(named["items"]) == ["Namespace/shop", "Widget/gear"]
+
+
+def test_old_version_comes_from_the_wal_or_a_backup(stored, requorum):
+    db, wal = stored.compacted / "member/snap/db", stored.compacted / "member/wal"
+    versions = requorum.json("history", db, "cm/settings", "--wal-dir", wal)["versions"]
+    assert [item["change"] for item in versions] == ["created", "changed", "deleted"]
+    assert "color: red" in requorum("extract", wal, "cm/settings", "--at", versions[0]["revision"], code=0).out
+    words = db, "cm/settings", "--snapshot", stored.snapshot
+    assert "<=" in requorum("history", *words, code=3).out
+    assert "unknown revisions" in requorum("history", *words, "--deleted", code=3).out
+    for more in (["--deleted"], ["--at", stored.revisions["changed"]]):
+        assert "object-uncertain" in codes(requorum.json("extract", *words, *more, code=3))
+
+
+@pytest.mark.parametrize(
+    ("words", "hint"),
+    [
+        ("deploymnet/web", "deployment"),
+        ("deploy/wbe", "web"),
+        ("-n shpo", "shop"),
+        ("deploy/web -n default", "shop"),
+        ("deploy/shop/web", "-n"),
+        ("deploy/web", "--deleted"),
+        ("svc/kubernetes --deleted", "omit"),
+        ("sa/default", "-n"),
+        ("/registry/secrets", "--prefix"),
+        ("--prefix /regsitry", "/registry"),
+        ("-n shop --at 99999", "newer"),
+        ("--deleted --namespace=", "omit"),
+        ("", "KIND/NAME"),
+    ],
+)
+def test_mistake_gets_a_hint(stored, requorum, words, hint):
+    result = requorum("extract", stored.data_dir, *words.split(), code=2)
+    assert hint in result.hint
+    assert not result.out
+
+
+def test_unusable_source_is_an_error(requorum, tmp_path):
+    (tmp_path / "text").write_text(json.dumps(AWKWARD))
+    (tmp_path / "empty").mkdir()
+    for source in ("live", "lvie", "latest", "m1:/data", "m1: bare db", "", tmp_path, "text", "empty"):
+        assert not requorum("history", source, code=(1, 2)).out
+
+
+@pytest.mark.slow
+def test_encrypted_snapshot_needs_its_identity(stored, requorum, tmp_path):
+    key = packers.prepare(tmp_path)
+    packers.shell(tmp_path, f"zstd -c {stored.snapshot} | age -e -i key > backup.age")
+    words = "diff", stored.snapshot, tmp_path / "backup.age"
+    assert "--identity" in requorum(*words, code=1).err
+    assert requorum.json(*words, "--identity", key)["changes"] == []
