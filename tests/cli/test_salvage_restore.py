@@ -8,6 +8,7 @@ from . import clusters
 
 
 @pytest.mark.etcd
+@pytest.mark.slow
 def test_lossy_salvage_can_be_restored(one, requorum, tmp_path):
     db, out = one.first.data_dir / "member/snap/db", tmp_path / "salvaged.db"
     destroy(db, sorted(items(db))[-20])
