@@ -77,7 +77,7 @@ class _Handler(BaseHTTPRequestHandler):
         if fault.stall:
             proxy.closed.wait()
 
-    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = relay  # noqa: N815
+    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = relay  # noqa: N815 - http.server's names
 
     def respond(self, status: int, headers: list, body: bytes, fault: Fault) -> None:
         self.send_response_only(status)

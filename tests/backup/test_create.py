@@ -227,7 +227,7 @@ def test_a_kill_at_any_step_leaves_only_intact_backups(live, step):
         else:
             calls.write_text("")
             child = live.start(live.wrap(f"echo >> {calls}; [ $(wc -l < {calls}) -lt {number} ] || exec sleep 2"))
-            wait_until(lambda: child.poll() is not None or calls.stat().st_size >= number, 120, 0.01)  # noqa: B023
+            wait_until(lambda: child.poll() is not None or calls.stat().st_size >= number, 120, 0.01)  # noqa: B023 - used within this iteration
             child.kill()
         finish(child, 0, KILLED)
         assert_intact(live.backups())
@@ -246,7 +246,7 @@ def test_a_kill_at_any_s3_request_leaves_only_intact_backups(live, minio, proxy,
         settings = minio.store()
         proxy.requests.clear()
         child = live.start("--no-verify", ENCRYPT, "--store", settings.url)
-        proxy.rule = lambda request: child.kill() if request.number == number else None  # noqa: B023
+        proxy.rule = lambda request: child.kill() if request.number == number else None  # noqa: B023 - used within this iteration
         finish(child, 0, KILLED)
         with open_stores([settings]) as (store,):
             assert_intact(catalog.load(entry) for entry in catalog.list_entries(store) if entry.complete)

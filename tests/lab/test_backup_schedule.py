@@ -45,7 +45,9 @@ def column(report, field):
 
 def problems(report):
     """Return the warning codes, except those caused by unencrypted backups and slow runs."""
-    return [one["code"] for one in report["warning_reasons"] if one["code"] not in ("run-warned", "run-unfinished")]
+    return [
+        reason["code"] for reason in report["warning_reasons"] if reason["code"] not in ("run-warned", "run-unfinished")
+    ]
 
 
 def verified(store):

@@ -33,7 +33,7 @@ class StoreFreshness:
     """A cluster's newest backups in one store. If the store cannot be read, only ``error`` is known.
 
     - ``failed``: the problem of each damaged backup that was found before reaching ``verified``, by ID.
-    - ``foreign``, ``future``: how many backups were passed over for being of another cluster or dated in the future.
+    - ``foreign``, ``future``: how many backups were skipped for being of another cluster or dated in the future.
     """
 
     store: str

@@ -30,7 +30,7 @@ class PackedFile:
         self.name = f"{name}.zst{'.age' if recipients else ''}"
         self._role, self._directory = role, directory
         self._keys = parse_recipients(recipients)
-        self._file = tempfile.TemporaryFile(dir=directory, buffering=0)  # noqa: SIM115
+        self._file = tempfile.TemporaryFile(dir=directory, buffering=0)  # noqa: SIM115 - outlives this call
         self._changed = threading.Condition()
         self._digest, self._plain_digest = hashlib.sha256(), hashlib.sha256()
         self._size = self._plain_size = 0

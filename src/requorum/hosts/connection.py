@@ -368,7 +368,7 @@ def socket_directory() -> tempfile.TemporaryDirectory[str]:
     """
     parent = tempfile.gettempdir()
     usable = len(os.fsencode(parent)) <= _MAX_TMPDIR_BYTES and "%" not in parent
-    return tempfile.TemporaryDirectory(prefix="rq-", dir=parent if usable else "/tmp")  # noqa: S108
+    return tempfile.TemporaryDirectory(prefix="rq-", dir=parent if usable else "/tmp")  # noqa: S108 - mode 0700
 
 
 class Connections:

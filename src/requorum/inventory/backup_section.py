@@ -81,7 +81,9 @@ def to_entry(settings: BackupSettings) -> dict[str, object]:
     keep = {key: value for key, value in asdict(settings.keep or Retention()).items() if value}
     if within := keep.get("within"):
         keep["within"] = f"{within:.12g}s" if within % 3600 else backups.format_period(within)
-    stores = [{key: value for key, value in asdict(one).items() if value not in ("", None)} for one in settings.stores]
+    stores = [
+        {key: value for key, value in asdict(store).items() if value not in ("", None)} for store in settings.stores
+    ]
     entry = {
         "name": settings.name,
         "stores": [store if len(store) > 1 else store["url"] for store in stores],

@@ -23,7 +23,7 @@ def read_best(
 ) -> list[SnapshotEvidence]:
     """Read the best usable backup by each criterion. Return those, followed by the damaged ones that ranked higher.
 
-    Backups of other clusters are passed over, and freed with ``release``. ``spares`` is the number of usable backups
+    Backups of other clusters are skipped, and freed with ``release``. ``spares`` is the number of usable backups
     to add after the newest.
     """
     ours = [candidate for candidate in candidates if not candidate.header or disks.owns(candidate, candidate.header)]
