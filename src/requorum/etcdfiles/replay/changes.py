@@ -69,7 +69,9 @@ def reconstruct(
     try:
         job.db = job.reader.read(db, DB, freed=past) if db else Stored()
         if db and not job.db.intact:
-            job.notes.append("the db is damaged, so keys and versions may be missing")
+            job.notes.append("the db is damaged, so keys and versions may be missing, and values may be altered")
+        elif job.db.facts and job.db.facts.damage and not wal_dir:
+            job.notes.append("one of the db's meta pages is damaged, so its last writes may be missing")
     except EtcdFileError as err:
         errors.append(err)
     try:
@@ -115,7 +117,11 @@ class _Job:
     def read_wal(self, log: waldir.Log, after: int) -> None:
         self.wal = steps.read(log, self.db, self.reader, after=after, committed=self.committed)
         holes = [(step.entry, step.action.entries) for step in self.wal.steps if isinstance(step.action, steps.Hole)]
-        missing = sum(size for _, size in holes if size < spans.ENDLESS)
+        # A snapshot from the leader leaves a hole in a healthy WAL. That only limits how far back the history reaches.
+        skipped = self.wal.skipped_to if self.db.intact else ()
+        missing = sum(
+            size for end, size in holes if size < spans.ENDLESS and not (end in skipped and end <= self.db.index)
+        )
         if missing:
             self.notes.append(f"the WAL lacks {missing:,} of its entries")
         elif log.damage:

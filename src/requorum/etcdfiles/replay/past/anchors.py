@@ -75,14 +75,30 @@ def pin_agreeing(timeline: Timeline, bounds: Bounds, *, quorum: int, restored: b
     for number, (left, right) in enumerate(zip(runs, runs[1:])):
         if not 0 < right[0].revision - left[-1].revision <= counts[right[0].position] - counts[left[-1].position]:
             refuted.update((number, number + 1))
+    signs = _signs_of_success(timeline, bounds, clues)
     for number, run in enumerate(runs):
         for at, clue in enumerate(() if number in refuted else run):
             hole = timeline.holes[bisect_right(timeline.holes, clue.position) - 1]
-            is_clear = (restored and not hole) or counts[clue.position] - counts[hole] > MARGIN
+            follows_success = bisect_right(signs, hole) < bisect_right(signs, clue.position)
+            is_clear = (restored and not hole) or (follows_success and counts[clue.position] - counts[hole] > MARGIN)
             if not clue.position:
                 bounds.limit(0, clue.revision, clue.revision)
             elif clue.firm or (is_clear and _is_enclosed(run, at)):
                 bounds.pin(clue.position, clue.revision, clue.revision)
+
+
+def _signs_of_success(timeline: Timeline, bounds: Bounds, clues: Sequence[_Clue]) -> List[int]:
+    """Return the steps that are known to have written, or that have a key's second clue since a hole.
+
+    Before the first of these, a whole batch may have lost to the same batch in the hole. Its clues would all agree.
+    """
+    signs, seen = {position for position, wrote in enumerate(bounds.least) if wrote}, set()
+    for clue in clues:
+        subject = bisect_right(timeline.holes, clue.position), clue.key
+        if subject in seen:
+            signs.add(clue.position)
+        seen.add(subject)
+    return sorted(signs)
 
 
 def _is_enclosed(run: Sequence[_Clue], at: int) -> bool:
@@ -129,7 +145,7 @@ def _cited(timeline: Timeline, bounds: Bounds, counts: Sequence[int], key: bytes
 
 
 def _author(puts: List[Tuple[int, Optional[int]]], revision: int, counts: Sequence[int]) -> Optional[int]:
-    """Return the last of ``puts`` whose own condition fits between the put before it and ``revision``."""
+    """Return the last of ``puts`` that can have written ``revision``, if its condition fits the put before it."""
     while puts:
         position, cited = puts.pop()
         if cited is None or (cited < revision and not puts):
@@ -139,6 +155,6 @@ def _author(puts: List[Tuple[int, Optional[int]]], revision: int, counts: Sequen
         earlier, earlier_cited = puts[-1]
         if cited <= (-1 if earlier_cited is None and cited else earlier_cited or 0):
             return None
-        if revision - cited <= counts[position] - counts[earlier]:
-            return position
+        # If the two do not fit, either of them may be the one that failed.
+        return position if revision - cited <= counts[position] - counts[earlier] else None
     return None

@@ -89,11 +89,15 @@ class Step(NamedTuple):
 
 @dataclass
 class Steps:
-    """A WAL's steps. The first is a hole for everything before the WAL. See ``waldir.restored_at``."""
+    """A WAL's steps. The first is a hole for everything before the WAL. See ``waldir.restored_at``.
+
+    ``skipped_to`` has the indexes of the snapshots that came from a leader.
+    """
 
     steps: List[Step] = field(default_factory=list)
     restored_at: Optional[int] = None
     uncommitted: int = 0
+    skipped_to: List[int] = field(default_factory=list)
 
 
 def writes_in(operations: Sequence[Op]) -> Iterator[Union[Put, DeleteRange]]:
@@ -128,6 +132,7 @@ def read(log: waldir.Log, db: Stored, reader: Reader, *, after: int, committed: 
                 if log.term_at(mark.index) == mark.term:
                     commit = max(commit, mark.index)
                 else:  # a snapshot from the leader does not vouch for the entries that this member had
+                    result.skipped_to.append(mark.index)
                     found = {index: step for index, step in found.items() if not commit < index <= mark.index}
         except protowire.WireError:
             continue  # an entry becomes a hole

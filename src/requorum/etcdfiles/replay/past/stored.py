@@ -8,7 +8,7 @@ from requorum.etcdfiles import messages
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.tree import Tree
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import dbfile, remnants
+from requorum.etcdfiles.mvcc import dbfile, remnants, verify
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import permissions
 from requorum.etcdfiles.replay.past import spans
@@ -86,6 +86,7 @@ class Reader:
                     items = bolt.items(bucket) if bucket else ()
                     stored.leases = {int.from_bytes(item.key, "big", signed=True) for item in items}
                 _collect(stored, self._walk(tree, origin))
+                stored.intact = stored.intact and not _fails_checksum(bolt)
                 bolt.reload()
                 if bolt.meta.txid < facts.txid + (2 if stored.intact else 1):
                     return stored, bytes(tree.visited)
@@ -150,6 +151,13 @@ class Reader:
         for record in stored.records if found else ():
             found.pop((record.revision, record.sub), None)
         stored.freed = [record for record in found.values() if record]
+
+
+def _fails_checksum(bolt: bbolt.Bolt) -> bool:
+    """Return whether a snapshot's checksum is wrong. Nothing else in a db reveals an altered value."""
+    walk = verify.Walk(bolt, verify.NO_KEYS, trailer=True, processes=1)
+    walk.verify_trailer()
+    return bool(walk.tree.damage)
 
 
 def _collect(stored: Stored, records: Iterator[Optional[Change]]) -> None:
