@@ -1,5 +1,6 @@
 """Each kind of source gives ``diff``, ``history`` and ``extract`` the data that clients wrote."""
 
+import base64
 import json
 import threading
 from contextlib import closing
@@ -96,6 +97,33 @@ def test_earlier_deletions_and_recreated_objects_are_left_out(live, requorum):
         "object-exists": "Widget shop/again",
     }
     assert "Widget/old" in titles(requorum.json(*words, "--at", 6, code=3)["items"])
+
+
+@pytest.mark.etcd
+def test_binary_keys_are_selected_as_they_are_shown(live, requorum):
+    key = base64.b64encode(b"/bin/\0\xff\n").decode()
+    live.call("/v3/kv/put", key=key, value=key)
+    live.kill()
+    shown = requorum.json("history", live.data)["versions"][0]["object"]["key"]
+    assert shown in requorum("history", live.data, code=0).out
+    for words in ([shown], ["--prefix", shown[:9]]):
+        assert requorum.json("extract", live.data, *words)["items"] == [{"keyBase64": key, "valueBase64": key}]
+    assert shown in requorum("extract", live.data, "/bin/\udcff", code=2).hint
+
+
+@pytest.mark.etcd
+def test_custom_prefix_names_unreadable_objects_and_routine_deletions(live, requorum):
+    put(live, "/a/b/namespaces/shop", json.dumps({"apiVersion": "v1", "kind": "Namespace", "metadata": {}}))
+    for key in ("/a/b/secrets/shop/tls", "/a/b/events/shop/e", "/app/events/1"):
+        put(live, key, "damaged hunter22")
+        live.call("/v3/kv/deleterange", key=b64(key))
+    live.kill()
+    bursts = requorum.json("history", live.data, "--deleted")["bursts"]
+    assert {burst["routine"]: burst["counts"] for burst in bursts} == {
+        True: {"Event": 1},
+        False: {"Secret": 1, "key": 1},
+    }
+    assert not requorum("extract", live.data, "/a/b/secrets/shop/tls", "--deleted", code=3).out
 
 
 @pytest.mark.etcd

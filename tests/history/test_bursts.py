@@ -4,6 +4,7 @@ import pytest
 
 from requorum.history import bursts, reading
 from requorum.history.model import History, Version
+from requorum.history.objects.catalog import Catalog
 from tests.fixtures import kubernetes
 from tests.history.workload import DB, WAL, rewrite_wal
 
@@ -17,7 +18,7 @@ def stored(tmp_path_factory):
 def test_a_namespaces_burst_begins_before_it_is_marked(stored, tmp_path, purged):
     wal = rewrite_wal(stored.compacted / WAL, tmp_path / "wal", lambda index: index > purged)
     history = reading.read(stored.compacted / DB, wal)
-    (burst,) = bursts.find(history)
+    (burst,) = bursts.find(Catalog(history))
     assert (burst.before, burst.exact, burst.routine) == (stored.revisions["changed"], True, False)
     before = stored.values["changed"]
     assert {gone.key for gone in burst.deletions} >= before.keys() - stored.values["deleted"].keys()
@@ -26,7 +27,7 @@ def test_a_namespaces_burst_begins_before_it_is_marked(stored, tmp_path, purged)
 
 def test_a_backup_alone_shows_deletions_without_their_revisions(stored):
     history = reading.read(stored.compacted / DB, backups=[stored.snapshot])
-    (burst,) = (burst for burst in bursts.find(history) if not burst.routine)
+    (burst,) = (burst for burst in bursts.find(Catalog(history)) if not burst.routine)
     assert not burst.exact
     assert all(gone.stale for gone in burst.deletions)
 
@@ -39,5 +40,5 @@ def test_renewals_and_events_neither_split_nor_join_bursts():
         key = f"/registry/{write[1:]}".encode()
         versions.setdefault(key, []).append(Version(key, revision, 0, write[0] == "-", "db"))
     history = History(versions, revision, 0, (), ((2, revision),), {}, frozenset(), 0, 0, ())
-    found = [(burst.before, len(burst.deletions)) for burst in bursts.find(history) if not burst.routine]
+    found = [(burst.before, len(burst.deletions)) for burst in bursts.find(Catalog(history)) if not burst.routine]
     assert found == [(1, 2), (revision - 1, 1)]

@@ -87,13 +87,45 @@ def test_deleted_namespace_is_found_after_compaction(stored, requorum):
     assert stored.revisions["changed"] <= burst["before"] < burst["first"]
     assert "Widget shop/gear" in requorum("history", *words, code=0).out
     for more in ((), ("--at", burst["before"])):
-        items = [*YAML().load_all(requorum("extract", *words, *more, "--show-secrets", code=3).out)]
+        items = [*YAML().load_all(requorum("extract", *words, *more, "--show-secrets", code=0).out)]
         assert " ".join(titles(items)) == (
             "Namespace/shop Secret/tls ConfigMap/settings Service/web Deployment/idle Deployment/web Widget/gear"
         )
         assert (items[2]["data"]["color"], items[4]["spec"]["replicas"]) == ("blue", 0)
     named = requorum.json("extract", stored.compacted, "wd/gear", "--deleted")
     assert titles(named["items"]) == ["Namespace/shop", "Widget/gear"]
+
+
+def test_generated_objects_are_a_warning_only_if_nothing_replaces_them(stored, requorum):
+    report = requorum.json("extract", stored.compacted, "--deleted", code=3)
+    assert codes(report) == {"secret-hidden"}
+    assert "ConfigMap shop/kube-root-ca.crt" in report["generated"]
+    for words in ((stored.snapshot, "pods"), (stored.compacted, "pods", "--deleted")):
+        assert codes(requorum.json("extract", *words, code=3)) == {"object-left-out"}
+    assert requorum.json("extract", stored.snapshot, "crd/widgets.example.com")["notes"]
+
+
+def test_compacted_db_points_to_its_wal(stored, requorum):
+    assert "no WAL was read" in requorum("history", stored.compacted / "member/snap/db", "--deleted", code=0).out
+
+
+def test_damaged_db_gives_a_warning_or_the_same_objects(stored, requorum, tmp_path):
+    intact, rng = stored.snapshot.read_bytes()[:-32], random.Random(1)
+    expected = requorum.json("extract", stored.snapshot, "--prefix", "/registry/deployments")["items"]
+    for page in rng.sample(range(2, len(intact) // 4096), 6):
+        for rest in (b"", rng.randbytes(4096) + intact[(page + 1) * 4096 :]):
+            (tmp_path / "db").write_bytes(intact[: page * 4096] + rest)
+            result = requorum("extract", tmp_path / "db", "deploy", code=(0, 1, 2, 3))
+            assert result.code or [*YAML().load_all(result.out)] == expected
+            assert result.code != 2 or "damaged" in result.err
+            assert ENCODED not in requorum("diff", stored.snapshot, tmp_path / "db", "-p", code=(0, 1, 3)).out
+
+
+def test_wrong_checksum_and_lost_meta_page_are_reported(stored, requorum, tmp_path):
+    intact = stored.snapshot.read_bytes()
+    for damaged in (intact.replace(b"web:1", b"web:2"), bytes(4096) + intact[4096:-32]):
+        (tmp_path / "db").write_bytes(damaged)
+        assert "history-incomplete" in codes(requorum.json("extract", tmp_path / "db", "deploy/web", code=3))
 
 
 def test_old_version_comes_from_the_wal_or_a_backup(stored, requorum):
@@ -122,6 +154,7 @@ def test_old_version_comes_from_the_wal_or_a_backup(stored, requorum):
         ("/registry/secrets", "--prefix"),
         ("--prefix /regsitry", "/registry"),
         ("-n shop --at 99999", "newer"),
+        ("-n shop --deleted --at 132", "--at 1"),
         ("--deleted --namespace=", "omit"),
         ("", "KIND/NAME"),
     ],
@@ -135,7 +168,7 @@ def test_mistake_gets_a_hint(stored, requorum, words, hint):
 def test_unusable_source_is_an_error(requorum, tmp_path):
     (tmp_path / "text").write_text(json.dumps(AWKWARD))
     (tmp_path / "empty").mkdir()
-    for source in ("live", "lvie", "latest", "m1:/data", "m1: bare db", "", tmp_path, "text", "empty"):
+    for source in ("live", "lvie", "81", "latest", "m1:/data", "m1: bare db", "", tmp_path, "text", "empty"):
         assert not requorum("history", source, code=(1, 2)).out
 
 

@@ -48,9 +48,9 @@ def test_deleted_namespace_comes_back_and_its_pods_run(up, etcd_dir):
     world.requorum("history", "node1:/var/lib/etcd/member/snap/db", "-n", "shop", codes=(2,))
 
     words = "--deleted", "-n", "shop", "--show-secrets"
-    manifest = world.requorum("extract", "live", *words, codes=(3,)).out
+    manifest = world.requorum("extract", "live", *words, codes=(0,)).out
     for source in ("node1", "node1:/var/lib/etcd"):
-        assert world.requorum("extract", source, *words, codes=(3,)).out == manifest
+        assert world.requorum("extract", source, *words, codes=(0,)).out == manifest
     applied = lab.operator(lab.kubectl_argv("apply", "-f", "-"), input=manifest, capture_output=True, text=True)
     assert applied.returncode == 0, applied.stderr
     assert contents() == before
@@ -70,4 +70,16 @@ def test_host_without_python_and_with_a_separate_wal(up):
     for source in (["live"], [world.member("node1")], ["node1:/var/lib/etcd", "--wal-dir", "node1:/var/lib/etcd-wal"]):
         assert world.requorum("extract", *source, "/gone", "--deleted").out == "---\nkey: /gone\nvalue: value\n"
     world.requorum("history", "node1:/var/lib/etcd", codes=(3,))
-    world.requorum("history", "node1:/absent", codes=(1,))
+    world.requorum("history", "node1:/absent", codes=(2,))
+
+
+def test_survey_sources_are_read_over_ssh(up):
+    world = up(hosts=1)
+    world.lab.etcdctl("put", "/gone", "value")
+    world.lab.etcdctl("del", "/gone")
+    world.lab.ssh("node1", "systemctl stop etcd")
+    sources = json.loads(world.requorum("survey", "--verify", "-o", "json", codes=(0, 3)).out)["verdict"]["sources"]
+    assert sources
+    for source in sources:
+        assert world.requorum("extract", source["id"], "/gone", "--deleted").out == "---\nkey: /gone\nvalue: value\n"
+    world.requorum("history", "node1:/absent", codes=(2,))

@@ -6,15 +6,15 @@ from dataclasses import dataclass
 
 from requorum import decoding
 from requorum.etcdfiles import messages, protowire
-from requorum.history.model import Deletion, History, Version
+from requorum.history.model import Deletion
+from requorum.history.objects.catalog import NAMESPACES, Catalog
 from requorum.kubernetes.storage import keys
 
 MAX_OTHER_WRITES = 20
 """A burst ends after this many revisions with other puts, not counting Leases and Events."""
 MAX_RENEWALS = 15
 """A burst also ends once one Lease has been renewed this often, which takes a leader about 30 seconds."""
-_ROUTINE = frozenset((b"events", b"leases", b"masterleases", b"peerserverleases"))
-_PROTOBUF = b"k8s\0"
+_ROUTINE = (("", "events"), ("coordination.k8s.io", "leases"))
 _DELETION_TIMESTAMP = (2, 1, 9)
 """The field numbers of runtime.Unknown.raw, the object's metadata, and ObjectMeta.deletionTimestamp."""
 
@@ -37,23 +37,25 @@ class Burst:
     routine: bool
 
 
-def find(history: History, deletions: Sequence[Deletion] | None = None) -> list[Burst]:
+def find(catalog: Catalog, deletions: Sequence[Deletion] | None = None) -> list[Burst]:
     """Group ``deletions``, or all of the history's, into bursts, oldest first."""
-    ordered = sorted(history.deletions() if deletions is None else deletions, key=lambda deletion: deletion.revision)
-    pauses, namespaces = _Pauses(history), _namespace_deletions(history)
+    ordered = sorted(
+        catalog.history.deletions() if deletions is None else deletions, key=lambda deletion: deletion.revision
+    )
+    pauses, namespaces = _Pauses(catalog), _namespace_deletions(catalog)
     deliberate, routine = [], []
     inferred: dict[tuple[int, bool], list[Deletion]] = {}
     for deletion in ordered:
-        name = keys.parse(deletion.key) if namespaces else None
+        name = catalog.names[deletion.key]
         periods = namespaces.get(name.namespace, ()) if name else ()
         began = next((first for first, last in periods if first <= deletion.revision <= last), None)
-        is_routine = deletion.expired or (began is None and _is_routine(deletion.key))
+        is_routine = deletion.expired or (began is None and _is_routine(catalog, deletion.key))
         if not deletion.exact:
             inferred.setdefault((deletion.revision, is_routine), []).append(deletion)
         elif is_routine:
             routine.append((deletion.revision, deletion))
         else:
-            deliberate.append((began or marked_at(history, deletion.key, deletion.revision), deletion))
+            deliberate.append((began or marked_at(catalog, deletion.key, deletion.revision), deletion))
     bursts = _group(deliberate, pauses, routine=False) + _group(routine, pauses, routine=True)
     for (last, is_routine), group in inferred.items():
         seen = [deletion.last.revision for deletion in group if deletion.last]
@@ -61,21 +63,20 @@ def find(history: History, deletions: Sequence[Deletion] | None = None) -> list[
     return sorted(bursts, key=lambda burst: (burst.last, burst.first))
 
 
-def marked_at(history: History, key: bytes, revision: int) -> int:
+def marked_at(catalog: Catalog, key: bytes, revision: int) -> int:
     """Return the revision at which an object that was deleted at ``revision`` got its deletionTimestamp, if earlier."""
-    versions = history.versions[key]
+    versions = catalog.history.versions[key]
     for position in reversed(range(bisect_left(versions, revision, key=lambda version: version.revision))):
-        if not _is_terminating(versions[position]):
+        if not _is_terminating(catalog.plaintext(versions[position])):
             break
         revision = versions[position].revision
     return revision
 
 
-def _is_terminating(version: Version) -> bool:
-    value = version.value
+def _is_terminating(value: bytes) -> bool:
     try:
-        if value.startswith(_PROTOBUF):
-            value = value[len(_PROTOBUF) :]
+        if value.startswith(keys.PROTOBUF):
+            value = value[len(keys.PROTOBUF) :]
             for wanted in _DELETION_TIMESTAMP:
                 found = (field for number, _, field in protowire.fields(value) if number == wanted)
                 value = messages.as_bytes(next(found, b""))
@@ -86,17 +87,19 @@ def _is_terminating(version: Version) -> bool:
     return isinstance(metadata, dict) and bool(metadata.get("deletionTimestamp"))
 
 
-def _is_routine(key: bytes) -> bool:
-    return key == b"compact_rev_key" or not _ROUTINE.isdisjoint(key.split(b"/", 3)[2:3])
+def _is_routine(catalog: Catalog, key: bytes) -> bool:
+    name = catalog.names[key]
+    return (name.group, name.resource) in _ROUTINE if name else keys.is_heartbeat(key)
 
 
-def _namespace_deletions(history: History) -> dict[str, list[tuple[int, int]]]:
+def _namespace_deletions(catalog: Catalog) -> dict[str, list[tuple[int, int]]]:
     """Return the ranges of revisions in which each namespace was terminating, even if it still is."""
     result: dict[str, list[tuple[int, int]]] = {}
-    for key in history.versions:
-        if b"/namespaces/" in key and (name := keys.parse(key)) and (name.group, name.resource) == ("", "namespaces"):
+    history = catalog.history
+    for key, name in catalog.names.items():
+        if name and (name.group, name.resource) == NAMESPACES:
             for end in (*(deletion.revision for deletion in history.deletions_of(key)), history.revision + 1):
-                if (start := marked_at(history, key, end)) < end:
+                if (start := marked_at(catalog, key, end)) < end:
                     result.setdefault(name.name, []).append((start, end))
     return result
 
@@ -104,9 +107,9 @@ def _namespace_deletions(history: History) -> dict[str, list[tuple[int, int]]]:
 class _Pauses:
     """The writes that show time passing between two deletions."""
 
-    def __init__(self, history: History) -> None:
-        self.puts = [version for version in history.changes() if not version.deleted]
-        self.known = history.known
+    def __init__(self, catalog: Catalog) -> None:
+        self.puts = [version for version in catalog.history.changes() if not version.deleted]
+        self.catalog, self.known = catalog, catalog.history.known
 
     def separates(self, after: int, before: int) -> bool:
         """Return whether enough happened between two revisions to end a burst."""
@@ -119,7 +122,7 @@ class _Pauses:
             put = self.puts[position]
             if put.revision >= before:
                 break
-            if _is_routine(put.key):
+            if _is_routine(self.catalog, put.key):
                 renewals[put.key] = renewals.get(put.key, 0) + 1
             else:
                 others.add(put.revision)

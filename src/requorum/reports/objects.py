@@ -82,6 +82,7 @@ class ObjectHistory:
     complete_from: int | None
     partial_from: int
     undecided_entries: int
+    wal_read: bool
     versions: tuple[ObjectVersion, ...]
     bursts: tuple[DeletionBurst, ...]
     warnings: tuple[str, ...] = ()
@@ -90,12 +91,16 @@ class ObjectHistory:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Extraction:
-    """The objects to apply, in order, or else plain keys. ``hidden`` has the Secrets whose values are not shown."""
+    """The objects to apply, in order, or else plain keys. ``hidden`` has the Secrets whose values are not shown.
+
+    ``generated`` names the objects that are left out because Kubernetes creates them.
+    """
 
     schema: str = "requorum/Extraction/v1"
     source: DataSource
     items: tuple[dict[str, Any], ...]
     hidden: tuple[dict[str, Any], ...]
+    generated: tuple[str, ...]
     notes: tuple[str, ...]
     warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()

@@ -144,8 +144,8 @@ def extract(
 ) -> int:
     """Print objects from SOURCE as YAML that `kubectl apply` accepts. Nothing is written to a cluster.
 
-    Secrets are included only with --show-secrets. Anything that is left out or unreadable is reported on standard
-    error, and the exit code is then 3.
+    Secrets are included only with --show-secrets. What is left out or unreadable is reported on standard error. The
+    exit code is then 3, unless only generated objects, such as Events and a Deployment's Pods, are left out.
     """
     from requorum.cli.render import objects as render
     from requorum.operations.objects import queries

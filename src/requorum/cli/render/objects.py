@@ -56,6 +56,11 @@ def history_rows(report: ObjectHistory, *, deleted: bool, wide: bool) -> Iterato
     if report.complete_from is None or report.partial_from < report.complete_from:
         reach.append(f"partial from revision {report.partial_from}")
     yield f"{report.source.name} ends at revision {report.source.revision}; its history is {', and '.join(reach)}"
+    if report.compact_revision and not report.wal_read:
+        yield (
+            f"it was compacted at revision {report.compact_revision}, and no WAL was read; "
+            "to see further back, name a data dir, a member or `live`"
+        )
     if report.undecided_entries:
         count = format_count(report.undecided_entries, "WAL entry", "WAL entries")
         yield f"the effect of {count} is unknown; an older backup, added with `--snapshot`, may show it"

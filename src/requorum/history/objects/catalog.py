@@ -17,6 +17,7 @@ from requorum.warning_codes import WarningCode
 PLAIN = "key"
 """The kind that a plain key is counted as."""
 NAMESPACES, DEFINITIONS = ("", "namespaces"), ("apiextensions.k8s.io", "customresourcedefinitions")
+_ESCAPES = {code: f"\\x{code:02x}" for code in (*range(32), 127)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,9 +53,15 @@ class Warnings:
 class Catalog:
     """A history, with the name of the object at each key. A plain key has None."""
 
-    def __init__(self, history: History, keyring: encryption.Keyring | None) -> None:
+    def __init__(self, history: History, keyring: encryption.Keyring | None = None) -> None:
         self.history, self._keyring = history, keyring
         self.names = {key: self._name(key) for key in history.versions}
+        # Under a custom --etcd-prefix, only its neighbors identify an object whose value is gone or damaged.
+        homes = (
+            (key, name) for key, name in self.names.items() if name and (name.group, name.kind) == ("", "Namespace")
+        )
+        prefixes = sorted({keys.prefix_of(key, name) for key, name in homes})
+        self.names |= {key: keys.parse_under(key, prefixes) for key, name in self.names.items() if not name}
 
     def _name(self, key: bytes) -> keys.ObjectName | None:
         name = keys.parse(key)
@@ -76,7 +83,7 @@ class Catalog:
 
     def identity(self, key: bytes) -> Identity:
         """Describe a key for a report."""
-        text, name = key.decode(errors="backslashreplace"), self.names[key]
+        text, name = key_text(key), self.names[key]
         if not name:
             return Identity(text, f"{PLAIN} {text}")
         return Identity(text, name.title, name.kind, name.group, name.namespace, name.name)
@@ -105,6 +112,11 @@ class Catalog:
     def is_stray_secret(self, version: Version) -> bool:
         """Return whether a plain key holds a Secret, as it does after being copied with etcdctl."""
         return not self.names[version.key] and keys.type_of(version.value) == ("v1", "Secret")
+
+
+def key_text(key: bytes) -> str:
+    """Return a key as it is shown and can be typed, with escapes for control characters and invalid UTF-8."""
+    return key.decode(errors="backslashreplace").translate(_ESCAPES)
 
 
 def count_kinds(objects: Iterable[Identity]) -> dict[str, int]:

@@ -9,6 +9,7 @@ from requorum.history.model import Deletion, Version
 from requorum.history.objects.catalog import DEFINITIONS, NAMESPACES, Catalog, Warnings
 from requorum.history.objects.selection import OLDER, Selected
 from requorum.kubernetes.storage import applicable
+from requorum.kubernetes.storage.keys import is_heartbeat
 from requorum.warning_codes import WarningCode
 
 _GONE = "left out: the value does not survive; add an older backup with `--snapshot`"
@@ -50,7 +51,7 @@ class Chooser:
 
     def last_deleted(self) -> list[Version]:
         """Return what the newest burst deleted, passing over bursts of generated objects."""
-        found = bursts.find(self._history, self._deletions)
+        found = bursts.find(self._catalog, self._deletions)
         notable = [burst for burst in found if not burst.routine and any(map(self._matters, burst.deletions))]
         if not found:
             raise self._nothing_deleted(self._history.partial_from)
@@ -73,7 +74,8 @@ class Chooser:
         for deletion in self._deletions:
             key = deletion.key
             is_recent = deletion.revision > burst.before and not self._catalog.exists(key)
-            if is_recent and not self._catalog.names[key] and key not in taken and key not in others:
+            is_plain = not self._catalog.names[key] and not is_heartbeat(key)
+            if is_recent and is_plain and key not in taken and key not in others:
                 self._warn("other-deletions", "left out: expired or deleted separately; extract by key", key)
         return [*filter(None, map(self._value_before, self._still_gone(chosen).values()))]
 
@@ -89,7 +91,9 @@ class Chooser:
         return [*filter(None, map(self._value_before, gone))]
 
     def _warn(self, code: WarningCode, text: str, key: bytes) -> None:
-        self._warnings.add(code, text, self._catalog.identity(key).title)
+        identity = self._catalog.identity(key)
+        if self._selected.named or (identity.group, identity.kind) != ("", "Event"):  # it would be left out anyway
+            self._warnings.add(code, text, identity.title)
 
     def _at(self, revision: int, keys: Collection[bytes]) -> list[Version]:
         state = self._history.state_at(revision)
@@ -104,10 +108,10 @@ class Chooser:
         return [version for key in sorted(keys) if (version := state.versions.get(key) or state.stale.get(key))]
 
     def _nothing_deleted(self, first: int) -> UsageError:
-        return UsageError(
-            f"found no matching deletion from revision {first} on",
-            hint=f"omit `--deleted` for an object that this source still has; {OLDER}",
-        )
+        hint = f"omit `--deleted` for an object that this source still has; {OLDER}"
+        if earlier := [burst for burst in bursts.find(self._catalog, self._deletions) if burst.last < first]:
+            hint = f"`--at` takes a revision before the deletion: omit it, or use `--at {earlier[-1].before}`"
+        return UsageError(f"found no matching deletion from revision {first} on", hint=hint)
 
     def _check_deletions(self, deletions: list[Deletion], first: int) -> None:
         if not deletions:
@@ -120,7 +124,7 @@ class Chooser:
     def _check_terminating(self, keys: Iterable[bytes]) -> None:
         end = self._history.revision + 1
         for key in keys:
-            if self._catalog.exists(key) and bursts.marked_at(self._history, key, end) < end:
+            if self._catalog.exists(key) and bursts.marked_at(self._catalog, key, end) < end:
                 self._warn("object-exists", "left out: still being deleted; extract again once that has finished", key)
 
     def _still_gone(self, deletions: Iterable[Deletion]) -> dict[bytes, Deletion]:
@@ -128,7 +132,7 @@ class Chooser:
         for deletion in deletions:
             if not self._catalog.exists(deletion.key):
                 gone[deletion.key] = deletion
-            else:
+            elif self._selected.named or not self._catalog.names[deletion.key] or self._matters(deletion):
                 text = "left out: created again since; for the old version, use `--at REVISION` without `--deleted`"
                 self._warn("object-exists", text, deletion.key)
         return gone
@@ -146,7 +150,7 @@ class Chooser:
         began = {}
         for name, key in self._catalog.of_type(NAMESPACES).items():
             end = ends.get(key, last + 1)  # it may still be terminating
-            if (marked := bursts.marked_at(self._history, key, end)) < end:
+            if (marked := bursts.marked_at(self._catalog, key, end)) < end:
                 began[name] = marked
         return [item for item in deletions if item.revision >= began.get(self._catalog.identity(item.key).namespace, 0)]
 
@@ -159,6 +163,6 @@ class Chooser:
             self._warn("object-uncertain", "deleted at an unknown revision, possibly long ago", deletion.key)
         if deletion.stale:
             self._warn("object-uncertain", _STALE, deletion.key)
-        marked = bursts.marked_at(self._history, deletion.key, deletion.revision)
+        marked = bursts.marked_at(self._catalog, deletion.key, deletion.revision)
         versions = self._history.versions[deletion.key]
         return next((item for item in versions if item.revision == marked < deletion.revision), deletion.last)

@@ -3,21 +3,23 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from requorum.abridge import abridged
 from requorum.history.model import Version
 from requorum.history.objects.catalog import Catalog, Warnings
 from requorum.kubernetes.storage import applicable, secrets
 from requorum.kubernetes.storage.fields import Object, entries, text
 
-_HIDDEN = "left out: add `--show-secrets` to include Secrets"
+_HIDDEN = "left out: add `--show-secrets` to include Secrets; Pods that need a missing Secret do not start"
 
 
 @dataclass(frozen=True)
 class Documents:
-    """The documents to apply, in order, and the Secrets whose values are hidden."""
+    """The documents to apply, in order, the Secrets whose values are hidden, and the generated objects left out."""
 
     items: tuple[Object, ...]
     hidden: tuple[Object, ...]
     notes: tuple[str, ...]
+    generated: tuple[str, ...] = ()
 
 
 def documents(
@@ -36,9 +38,18 @@ def documents(
             decoded.append(document)
     if not has_objects:
         return Documents(tuple(decoded), (), ("these are plain keys, which kubectl cannot apply",) if decoded else ())
-    prepared = applicable.prepare(decoded, live_uids=_owner_uids(catalog, decoded) if live else (), keep_all=named)
+    owners = _owner_uids(catalog, decoded)
+    prepared = applicable.prepare(decoded, live_uids=owners if live else (), known_uids=owners, keep_all=named)
+    generated = []
     for note in prepared.left_out:
-        warnings.add("object-left-out", f"left out: {note.text}", note.title)
+        if note.code not in ("owned", "generated"):
+            warnings.add("object-left-out", f"left out: {note.text}", note.title)
+        elif prepared.objects:
+            generated.append(note.title)
+        else:
+            warnings.add("object-left-out", f"left out: {note.text}; to get one, name it as KIND/NAME", note.title)
+    notes = [f"left out what Kubernetes generates: {abridged(generated)}"] if generated else []
+    notes += [f"{note.title}: {note.text}" for note in prepared.notes]
     items, hidden = [], []
     for obj in prepared.objects:
         if show_secrets or not secrets.is_secret(obj):
@@ -47,7 +58,7 @@ def documents(
             hidden.append(secrets.hide(obj))
             title = f"Secret {text(obj, 'metadata', 'namespace')}/{text(obj, 'metadata', 'name')}"
             warnings.add("secret-hidden", _HIDDEN, title)
-    return Documents(tuple(items), tuple(hidden), tuple(f"{note.title}: {note.text}" for note in prepared.notes))
+    return Documents(tuple(items), tuple(hidden), tuple(notes), tuple(generated))
 
 
 def _owner_uids(catalog: Catalog, objects: Sequence[Object]) -> set[str]:

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 
 from requorum.abridge import abridged
 from requorum.errors import UsageError
-from requorum.history.objects.catalog import DEFINITIONS, NAMESPACES, Catalog
+from requorum.history.objects.catalog import DEFINITIONS, NAMESPACES, Catalog, key_text
 from requorum.kubernetes.storage.fields import mapping
 from requorum.kubernetes.storage.keys import ObjectName
 
-OLDER = "if it was deleted before this history begins, use an older backup"
+OLDER = "if it was deleted before this history begins, use a source with a WAL, such as `live`, or an older backup"
 
 
 @dataclass(frozen=True)
@@ -37,14 +37,17 @@ def select(selector: Selector, *catalogs: Catalog) -> Selected:
     for catalog in catalogs:
         names |= {key: name or names.get(key) for key, name in catalog.names.items()}
     objects = {key: name for key, name in names.items() if name}
-    target, namespace = selector.target, selector.namespace
+    target, prefix = (key_text(os.fsencode(text)) for text in (selector.target, selector.prefix))
+    namespace = selector.namespace
     found, named = set(names), False
-    if os.fsencode(target) in names:
-        found, named = {os.fsencode(target)}, True
+    if os.fsencode(selector.target) in names:
+        found, named = {os.fsencode(selector.target)}, True
+    elif "\\x" in target and (escaped := {key for key in names if key_text(key) == target}):
+        found, named = escaped, True
     elif target.startswith("/") or (target and not objects):
-        if any(key.startswith(os.fsencode(target)) for key in names):
+        if any(key_text(key).startswith(target) for key in names):
             raise UsageError(f"found no key {target!r}", hint="to select the keys that start with it, use `--prefix`")
-        raise _not_found("key", target, map(os.fsdecode, names))
+        raise _not_found("key", target, map(key_text, names))
     elif target:
         found, named = _by_kind(target, objects, catalogs), "/" in target
     if namespace:
@@ -56,10 +59,9 @@ def select(selector: Selector, *catalogs: Catalog) -> Selected:
             found = {key for key in found if homes.get(key) == namespace}
         if not found:
             raise UsageError(f"found no {target} in namespace {namespace}", hint=f"it is in {abridged(elsewhere)}")
-    found = {key for key in found if key.startswith(os.fsencode(selector.prefix))}
-    if selector.prefix and not found:
-        starts = (os.fsdecode(key)[: len(selector.prefix)] for key in names)
-        raise _not_found("matching key with the prefix", selector.prefix, starts)
+    if prefix and not (found := {key for key in found if key_text(key).startswith(prefix)}):
+        starts = (key_text(key)[: len(prefix)] for key in names)
+        raise _not_found("matching key with the prefix", prefix, starts)
     return Selected(frozenset(found), named)
 
 

@@ -9,6 +9,7 @@ from requorum.kubernetes.storage.fields import Object, built_in_kind, entries, g
 
 NoteCode = Literal[
     "owned",
+    "orphaned",
     "generated",
     "finished",
     "owner-removed",
@@ -59,16 +60,22 @@ class Prepared:
     notes: tuple[Note, ...] = ()
 
 
-def prepare(objects: Iterable[Object], *, live_uids: Collection[str] = (), keep_all: bool = False) -> Prepared:
+def prepare(
+    objects: Iterable[Object],
+    *,
+    live_uids: Collection[str] = (),
+    known_uids: Collection[str] = (),
+    keep_all: bool = False,
+) -> Prepared:
     """Strip and order decoded objects, without modifying them. With ``keep_all``, none is left out.
 
     References to the owners in ``live_uids`` stay. Pass only UIDs that exist in the running cluster, never those of a
-    backup: the garbage collector deletes an object whose owners are gone.
+    backup: the garbage collector deletes an object whose owners are gone. Those of a backup go in ``known_uids``.
     """
     ordered = sorted(objects, key=_rank)
     included = {text(obj, "metadata", "uid") for obj in ordered}
     live = set(live_uids) - included  # an owner that is applied too may get a new UID
-    available = included | live
+    available = included | live | set(known_uids)
     types = {(group_of(obj), text(obj, "kind")) for obj in ordered}
     kept, left_out, notes = [], [], []
     for original in ordered:
@@ -99,11 +106,10 @@ def _reason_to_leave_out(obj: Object, available_uids: Collection[str]) -> tuple[
     kind = built_in_kind(obj)
     for owner in entries(obj, "metadata", "ownerReferences"):
         if owner.get("controller") and kind in _DISPOSABLE:
-            absent = "" if text(owner, "uid") in available_uids else "; extract that controller too if it is gone"
-            return (
-                "owned",
-                f"its controller, {text(owner, 'kind')} {text(owner, 'name')}, creates such objects as needed{absent}",
-            )
+            if text(owner, "uid") in available_uids:
+                return "owned", "its controller creates it as needed"
+            controller = f"{text(owner, 'kind')} {text(owner, 'name')}"
+            return "orphaned", f"its controller, {controller}, is gone too; extract that, or this object by name"
     if kind == "Event":
         return "generated", "an Event only records the past"
     if _is_generated(obj):
@@ -175,5 +181,5 @@ def _caveats(original: Object, obj: Object, types: Collection[tuple[str, str]]) 
         case "CustomResourceDefinition" if (text(obj, "spec", "group"), text(obj, "spec", "names", "kind")) in types:
             yield (
                 "needs-definition",
-                "if the cluster lacks this CRD, apply twice: kubectl looks up all kinds before it creates any",
+                "if the cluster lacks this CRD, run `kubectl apply` twice; the first run fails with 'no matches for kind'",
             )

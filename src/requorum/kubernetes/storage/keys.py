@@ -107,6 +107,24 @@ def parse(key: bytes, value: bytes = b"") -> ObjectName | None:
     return None
 
 
+def prefix_of(key: bytes, name: ObjectName) -> bytes:
+    """Return the ``--etcd-prefix`` in the key of a built-in object, with a final slash."""
+    path = kinds.path_of(kinds.BUILT_IN[name.group, name.kind])
+    return key.removesuffix("/".join(filter(None, (path, name.namespace, name.name))).encode())
+
+
+def parse_under(key: bytes, prefixes: Iterable[bytes]) -> ObjectName | None:
+    """Name an object from its key alone, given the prefixes that other objects have."""
+    names = (parse(b"/registry/" + key.removeprefix(prefix)) for prefix in prefixes if key.startswith(prefix))
+    return next(filter(None, names), None)
+
+
+def is_heartbeat(key: bytes) -> bool:
+    """Return whether a plain key is one that the API server rewrites on a timer."""
+    parent = key.rpartition(b"/")[0].rpartition(b"/")[2]
+    return key == b"compact_rev_key" or parent in (b"masterleases", b"peerserverleases")
+
+
 def _built_in(parts: list[str]) -> ObjectName | None:
     for length in (1, 2):
         kind = kinds.BY_PATH.get("/".join(parts[:length]))

@@ -71,6 +71,11 @@ def plural(kind: str) -> str:
     return kind if kind.endswith("s") or "." in kind else f"{kind}s"
 
 
+def path_of(kind: Kind) -> str:
+    """Return the part of a key between the prefix and the namespace or name."""
+    return _IRREGULAR_PATHS.get(kind.kind, kind.resource)
+
+
 BUILT_IN = {
     (group, kind): Kind(group, plural(kind).lower(), kind, table is _NAMESPACED, tuple(short_names))
     for table in (_NAMESPACED, _CLUSTER_SCOPED)
@@ -78,5 +83,5 @@ BUILT_IN = {
     for kind, *short_names in (word.split(",") for word in words.split())
 }
 """The built-in kinds, by group and kind."""
-BY_PATH = {_IRREGULAR_PATHS.get(kind.kind, kind.resource): kind for kind in BUILT_IN.values()}
-"""The built-in kinds, by the part of a key between the prefix and the namespace or name."""
+BY_PATH = {path_of(kind): kind for kind in BUILT_IN.values()}
+"""The built-in kinds, by key path."""

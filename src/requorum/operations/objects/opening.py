@@ -57,7 +57,7 @@ class Opened:
     label: str
     history: History
     live: bool
-    warnings: tuple[Reason, ...]
+    has_wal: bool
 
 
 @contextlib.contextmanager
@@ -65,8 +65,12 @@ def opener(inputs: Inputs) -> Iterator["Opener"]:
     """Yield an opener, and remove its copies afterward. File errors in the block become RequorumErrors."""
     with scope.keeping_backups(inputs.where.identities), contextlib.ExitStack() as cleanup:
         fetcher = cleanup.enter_context(contextlib.closing(Fetcher()))
+        sources = Opener(inputs, fetcher, cleanup)
         try:
-            yield Opener(inputs, fetcher, cleanup)
+            yield sources
+        except UsageError as err:  # damage may be the reason that nothing matches
+            err.message = "; ".join([err.message, *(warning.text for warning in sources.warnings)])
+            raise
         except EtcdFileError as err:
             raise RequorumError(fetcher.as_given(str(err))) from err
 
@@ -76,6 +80,7 @@ class Opener:
 
     def __init__(self, inputs: Inputs, fetcher: Fetcher, cleanup: contextlib.ExitStack) -> None:
         self._inputs, self._fetcher, self._cleanup = inputs, fetcher, cleanup
+        self.warnings: list[Reason] = []
 
     def open(self, source: str, *, past: bool = True) -> Opened:
         """Read a source. Without ``past``, only its newest state is needed."""
@@ -101,11 +106,11 @@ class Opener:
             problems.append("the newest state is incomplete, so keys may be missing or out of date")
         if expected and expected != history.revision:
             problems.append(f"the data ends at revision {history.revision}, but the survey expects {expected}")
-        warnings = (
+        self.warnings += (
             Reason(code="history-incomplete", subject=source, text=f"{found.label}: {self._fetcher.as_given(problem)}")
             for problem in problems
         )
-        return Opened(found.label, history, source == LIVE, tuple(warnings))
+        return Opened(found.label, history, source == LIVE, bool(found.wal_dir))
 
     @cached_property
     def _cluster(self) -> ClusterAccess | None:
@@ -149,7 +154,11 @@ class Opener:
         if stored_sources.NAME.fullmatch(source):
             return stored_sources.fetch(source, self._inputs.where, self._cluster, self._fetcher)
         close = difflib.get_close_matches(source, [LIVE, "latest", *names], n=3)
-        hint = f"did you mean {' or '.join(close)}?" if close else f"name {_FORMS}; a member needs `-i INVENTORY`"
+        hint = (
+            f"did you mean {' or '.join(close)}?"
+            if close
+            else f"the source comes first: {_FORMS}; a member needs `-i INVENTORY`"
+        )
         raise UsageError(f"{source}: no such file on this machine, and no such source", hint=hint)
 
 
@@ -168,6 +177,8 @@ def _fetching(source: str) -> Iterator[None]:
         yield
     except CannotUnpack as err:
         raise RequorumError(f"cannot copy {source}: {err.problem}", hint=err.advice) from err
+    except FileNotFoundError as err:
+        raise UsageError(f"cannot read {source}: {err.filename or 'it'} does not exist", hint=f"name {_FORMS}") from err
     except (OSError, ProgramError) as err:
         raise RequorumError(f"cannot read {source}: {err}") from err
 

@@ -5,7 +5,7 @@ from requorum.errors import UsageError
 from requorum.history import bursts
 from requorum.history.model import Version
 from requorum.history.objects import comparison, extraction
-from requorum.history.objects.catalog import NAMESPACES, Catalog, Warnings, count_kinds
+from requorum.history.objects.catalog import DEFINITIONS, NAMESPACES, Catalog, Warnings, count_kinds
 from requorum.history.objects.choosing import Chooser
 from requorum.history.objects.selection import Selector, select
 from requorum.kubernetes.storage import encryption
@@ -28,7 +28,7 @@ def diff(
     for item in changes:
         counts[item.object.kind][item.change] += 1
     report = reports.Diff(a=_describe(first), b=_describe(second), counts=counts, changes=changes)
-    return with_warnings(report, (*first.warnings, *second.warnings, *warnings.reasons()))
+    return with_warnings(report, (*sources.warnings, *warnings.reasons()))
 
 
 def history(source: str, selector: Selector, inputs: Inputs, *, deleted: bool = False) -> reports.ObjectHistory:
@@ -38,17 +38,18 @@ def history(source: str, selector: Selector, inputs: Inputs, *, deleted: bool = 
         opened = sources.open(source)
         past, catalog = opened.history, Catalog(opened.history, keyring)
         keys = select(selector, catalog).keys
-        found = bursts.find(past, [item for item in past.deletions() if item.key in keys]) if deleted else []
+        found = bursts.find(catalog, [item for item in past.deletions() if item.key in keys]) if deleted else []
     report = reports.ObjectHistory(
         source=_describe(opened),
         compact_revision=past.compact_revision,
         complete_from=past.complete_from,
         partial_from=past.partial_from,
         undecided_entries=past.undecided,
+        wal_read=opened.has_wal,
         versions=() if deleted else tuple(_version(catalog, item) for item in past.changes() if item.key in keys),
         bursts=tuple(_burst(catalog, burst) for burst in found),
     )
-    return with_warnings(report, opened.warnings)
+    return with_warnings(report, sources.warnings)
 
 
 def extract(
@@ -88,11 +89,18 @@ def extract(
     notes = [*chooser.notes, *result.notes]
     if selected.named and not selected.keys.isdisjoint(catalog.of_type(NAMESPACES).values()):
         notes.append("this is only the Namespace; for its contents too, select it with `-n` instead")
+    if selected.named and not selected.keys.isdisjoint(catalog.of_type(DEFINITIONS).values()):
+        notes.append("this is only the CRD; for its custom resources, name their kind instead")
     if deleted and result.items and not opened.live:
         notes.append(f"this source ends at revision {newest}; anything created again since would be overwritten")
-    report = reports.Extraction(source=_describe(opened), items=result.items, hidden=result.hidden, notes=tuple(notes))
-    routine_first = sorted(warnings.reasons(), key=lambda reason: reason.code != "object-left-out")
-    return with_warnings(report, (*routine_first, *opened.warnings))
+    report = reports.Extraction(
+        source=_describe(opened),
+        items=result.items,
+        hidden=result.hidden,
+        generated=result.generated,
+        notes=tuple(notes),
+    )
+    return with_warnings(report, (*warnings.reasons(), *sources.warnings))
 
 
 def _keyring(inputs: Inputs) -> encryption.Keyring | None:

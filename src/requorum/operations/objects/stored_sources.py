@@ -40,8 +40,11 @@ def fetch(source: str, where: HostSelection, cluster: ClusterAccess | None, fetc
     if len(paths) > 1:
         raise UsageError(f"{source} matches {len(paths)} backups ({abridged(paths)})", hint="name one in full")
     if not paths:
+        hint = "run `requorum backup list` to see the backups, or add `--store URL` to look elsewhere"
+        if source.isdigit():
+            hint += "; a revision is not a source, but `requorum history live` lists the changes by revision"
         raise UsageError(
             "; ".join([f"{source}: no such file on this machine, and no such backup", *problems]),
-            hint="run `requorum backup list` to see the backups, or add `--store URL` to look elsewhere",
+            hint=hint,
         )
     return replace(fetcher.backup(LocalConnection(), paths[0]), label=f"backup {paths[0]}", problems=tuple(problems))
