@@ -163,7 +163,7 @@ WARNINGS: dict[WarningCode, str] = {
     "history-incomplete": "A source is damaged or incomplete, or may not be the intended one.",
     "object-unreadable": "An object's value is gone, or cannot be decoded in full.",
     "object-uncertain": "An object may be out of date, or may have been deleted at another time.",
-    "object-left-out": "An object is not extracted, because Kubernetes generates it or it should not be applied.",
+    "object-left-out": "An object is not extracted, because it should not be applied with the others.",
     "object-exists": "An object is not extracted, because it was created again or is still being deleted.",
     "other-deletions": "Objects that were deleted at another time are not extracted.",
     "secret-hidden": "A Secret is printed only as a comment, without its values.",
