@@ -240,6 +240,7 @@ CASES = [
         m1(db={"footing": REFUTED}),
     ),
     ("data-diverged left:data-diverged", with_sound_peers(sound(1), compared=compared(90, m1="a", m2="b", m3="b"))),
+    ("doubt:deletion-unchecked", m1(tail={"unchecked_deletion": 95})),
     ("doubt:data-diverged", replace(m1(db={"of_its_log": True}), compared=compared(90, m1="a", m2="b", m3="b"))),
     ("rule:data-tie doubt:ambiguous", with_sound_peers(sound(1), compared=compared(90, m1="a", m2="b"))),
     ("data-not-compared", lagging((replace(compared(0, m3="a", m1="a")[0], kind="not-compared"),))),

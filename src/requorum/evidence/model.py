@@ -332,6 +332,7 @@ class ReplayResult:
     - ``writes``: the entries that add a revision.
     - ``doubts``: the reasons why the result is not exact. If there are any, ``revision`` and ``writes`` are upper
       bounds.
+    - ``unchecked_deletion``: the first entry that etcd may have applied without a permission check, or 0.
     """
 
     from_index: int
@@ -340,6 +341,7 @@ class ReplayResult:
     revision: int
     writes: tuple[IndexRange, ...]
     doubts: tuple[str, ...]
+    unchecked_deletion: int = 0
 
 
 NO_COMPARABLE_RECORDS = "nothing"

@@ -375,6 +375,7 @@ DoubtCode = Literal[
     "revision-ahead",
     "forced-member",
     "quorum-rolled-back",
+    "deletion-unchecked",
     "data-diverged",
     "restored-alone",
     "restored-member-joined",
@@ -426,6 +427,7 @@ DOUBTS: Final[Mapping[DoubtCode, str]] = {
         "The cluster kept running after being reverted or restored to an older state. A member appears to be "
         "lagging, but it has writes that the others lost."
     ),
+    "deletion-unchecked": "etcd may have applied a deletion without a permission check, so a replay may differ.",
     "data-diverged": "Members applied the same WAL with different results.",
     "restored-alone": "One member was restored from a snapshot, and the other members lack that snapshot's data.",
     "restored-member-joined": (

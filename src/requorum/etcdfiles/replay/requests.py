@@ -98,6 +98,8 @@ class AlarmChange:
     """A request to raise or disarm an alarm. etcd rejects writes while a NOSPACE alarm is active."""
 
     raised: bool
+    member_id: int = 0
+    kind: str = ""
 
 
 @dataclass(frozen=True)
@@ -159,7 +161,8 @@ def _decode_request(number: int, body: bytes) -> Optional[Request]:
         return Revoke(_int_field(body, 1))
     if number == 10:
         action = _int_field(body, 1)
-        return AlarmChange(action == 1) if action else Other("alarm list", False)
+        kind = {1: "NOSPACE", 2: "CORRUPT"}.get(_int_field(body, 3), "")
+        return AlarmChange(action == 1, _int_field(body, 2) % (1 << 64), kind) if action else Other("alarm list", False)
     if number in _OTHERS:
         return Other(*_OTHERS[number])
     if number >= 1000:

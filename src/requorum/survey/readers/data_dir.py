@@ -18,7 +18,7 @@ from requorum.etcdfiles.mvcc.records import RevisionDigests
 from requorum.etcdfiles.mvcc.surviving_keys import SurvivorMatch
 from requorum.etcdfiles.mvcc.verify import DbScan
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import alignment, provenance, simulate
+from requorum.etcdfiles.replay import alignment, auth_bypass, provenance, simulate
 from requorum.etcdfiles.replay.provenance import Provenance
 from requorum.etcdfiles.replay.recreated_wal import is_recreated_wal
 from requorum.etcdfiles.wal import waldir
@@ -480,6 +480,7 @@ def replay(
                 revision=outcome.revision,
                 writes=wal_reader.index_ranges(outcome.writes),
                 doubts=outcome.doubts,
+                unchecked_deletion=auth_bypass.first_deletion(ordered) if outcome.doubts else 0,
             )
         verified = cache.read(db, simulate.required_keys(ordered))
         return _replay_entries(dbfile.read_facts(db), ordered, verified, after, last.index, last.term)
@@ -491,7 +492,11 @@ def _replay_entries(
     facts: DbFacts, entries: list[Entry], verified: DbScan | None, applied_to: int, last: int, term: int
 ) -> ReplayResult:
     doubts: tuple[str, ...] = ()
-    if verified is not None and verified.sound:
+    full = any(alarm.kind == "NOSPACE" for alarm in facts.alarms)
+    if full:  # etcd rejects puts and may skip permission checks, so a simulation could count too few writes
+        writes = simulate.possible_writes(entries)
+        revision = facts.revision + len(writes)
+    elif verified is not None and verified.sound:
         outcome = applied_index.store_of(facts, verified).apply(entries)
         revision, writes, doubts = outcome.revision, outcome.writes, outcome.doubts
     else:
@@ -503,7 +508,7 @@ def _replay_entries(
             doubts += (simulate.AUTH_DOUBT,)
     if facts.auth_enabled and not writes:
         doubts = ()
-    if any(alarm.kind == "NOSPACE" for alarm in facts.alarms):
+    if full:
         doubts += ("a NOSPACE alarm is active, so etcd may have rejected some of the writes in the WAL",)
     return ReplayResult(
         from_index=applied_to,
@@ -512,6 +517,7 @@ def _replay_entries(
         revision=revision,
         writes=wal_reader.index_ranges(writes),
         doubts=doubts,
+        unchecked_deletion=auth_bypass.first_deletion(entries, facts) if doubts else 0,
     )
 
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Literal
 
 from requorum.evidence.leftovers import CUT_OFF_LOG
-from requorum.evidence.model import Fork, MemberEvidence, VoterSet
+from requorum.evidence.model import Fork, MemberEvidence, ReplayResult, VoterSet
 from requorum.evidence.timelines import find_fork_point
 from requorum.grammar import join_names
 from requorum.verdict.cluster import force_new_cluster, shutdown_record
@@ -43,7 +43,23 @@ def find_proof_gap(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt | None:
                 f"{format_needed(read_quorum(len(voter_set.voters)))} to rule out additional writes on the "
                 "other voters",
             )
-    return _check_committed_entries(cluster, forks) or _check_applied_entries(cluster)
+    return (
+        _check_committed_entries(cluster, forks)
+        or _check_applied_entries(cluster)
+        or check_replays([member.replay for member in cluster.counted])
+    )
+
+
+def check_replays(replays: Sequence[ReplayResult | None]) -> Doubt | None:
+    """Report a deletion whose outcome in a replay may differ from the one that its client saw."""
+    for replay in replays:
+        if replay and replay.unchecked_deletion:
+            return Reason(
+                "deletion-unchecked",
+                f"a replay may change the outcome of the deletion in entry {replay.unchecked_deletion}: its sender "
+                "may lack permission, which etcd before 3.5.36 does not always check during a NOSPACE alarm",
+            )
+    return None
 
 
 def _check_applied_entries(cluster: ClusterView) -> Doubt | None:

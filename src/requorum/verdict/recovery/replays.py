@@ -12,6 +12,7 @@ from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import DoubtCode, Reason
 from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_loss
 from requorum.verdict.loss.divergent_writes import extending_copies, max_writes_through
+from requorum.verdict.loss.proof_gaps import check_replays
 from requorum.verdict.model import BARE_DB, SNAPSHOT, Loss, Source
 from requorum.verdict.recovery import base_loss
 from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP, bump_for
@@ -37,7 +38,7 @@ def merged_source(merged: MergedWal, survey: Survey, cluster: ClusterView, basel
         doubts=replay.doubts,
         min_revision=base.db.revision if base else 0,
     )
-    loss = compute_loss(end, replay.to_index, baseline)
+    loss = compute_loss(end, replay.to_index, baseline).doubted(check_replays([replay]))
     if unproven := next((wal_slice for wal_slice in merged.pieces if not wal_slice.proven), None):
         reason = f"{unproven.entries} came from {unproven.origin}: {unproven.why}"
         loss = replace(loss, exact=False).doubted(Reason("merge-unproven", reason))
