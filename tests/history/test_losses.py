@@ -10,6 +10,7 @@ from requorum.history.losses import reading, summary
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.rpc import codec, validation
 from requorum.survey.readers import lost_keys
+from requorum.survey.readers.custom_kinds import CustomKinds
 from requorum.survey.readers.lost_keys import Query, Touched
 from requorum.workbench import rewind
 from tests.fixtures import kubernetes
@@ -26,8 +27,8 @@ def test_large_kinds_are_counted_and_odd_keys_are_escaped():
     certain = Touched(writes=303, keys=(*pods, (b"/registry/secrets/shop/tls", "put", 2), (b"\x1b\n\xff`", "put", 1)))
     lost = summary.summarize(certain, Touched(writes=1), 310, exact=False)
     assert lost.text == (
-        r"300 Pods (shop/p000, shop/p001, ...), Secret shop/tls (2 writes), key \x1b\n\xff\x60, "
-        "1 request that may have failed, up to 6 that could not be read"
+        r"300 Pods (shop/p000, shop/p001, ...; 300 deletions), Secret shop/tls (2 writes), key \x1b\n\xff\x60, "
+        "1 request that may have failed, up to 6 not identified"
     )
     assert (len(lost.objects), lost.objects[0].name) == (summary.MAX_OBJECTS, "tls")
     assert summary.summarize(certain, Touched(), -1, exact=False).unreadable is None
@@ -42,6 +43,31 @@ def test_budget_limits_what_is_read(db):
     assert ("Secret", "shop") in {(item.kind, item.namespace) for item in every.objects}
     result = lost_keys.read(queries[0])
     assert validation.decode_result(lost_keys.read, codec.encode_result(result)) == result
+
+
+def test_custom_resources_are_named_by_kind(db):
+    lost = reading.describe(
+        [(LocalConnection(), Query(db=str(db), wal_dir="", revision=1, budget=9999))], -1, exact=False
+    )
+    assert "Widget" in {item.kind for item in lost.kinds}
+
+    kinds = CustomKinds()
+    definition = b"/registry/apiextensions.k8s.io/customresourcedefinitions/services.knative.dev"
+    kinds.learn(definition, b'{"kind": "CustomResourceDefinition", "spec": {"names": {"kind": "Service"}}}')
+    for value in (b"{", b"{}", b'{"kind": 1}', b'{"kind": "a b"}', b'{"a":' * 9999, b"{\xff", b"k8s:enc:"):
+        kinds.learn(b"/registry/a.io/odds/x", value)
+    keys = (b"/registry/knative.dev/services/shop/web", "put", 1), (b"/registry/a.io/odds/x", "put", 1)
+    assert list(kinds.found) == ["services.knative.dev"]
+    touched = Touched(writes=2, keys=keys, kinds=(*kinds.found.items(), ("odds.a.io", "\x1b")))
+    assert summary.summarize(touched, Touched(), 2, exact=True).text == "Service.knative.dev shop/web, odds.a.io x"
+
+
+def test_records_that_the_snapshot_has_are_not_named(db):
+    last = dbfile.read_facts(str(db)).revision - 3
+    for budget in (1, 10, 9999):
+        kept = lost_keys.read_kept(str(db), lost_keys.Kept(after=1, last=last, salt=b"salt"), budget)
+        assert validation.decode_result(lost_keys.read_kept, codec.encode_result(kept)) == kept
+        assert lost_keys.read(Query(db=str(db), wal_dir="", revision=kept.after, kept=kept, budget=9999))[0].writes == 3
 
 
 def test_damage_raises_nothing(db, tmp_path):

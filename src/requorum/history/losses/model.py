@@ -31,6 +31,7 @@ class LostWrites:
     - ``identified``: the number of writes that ``kinds`` covers. ``objects`` lists at most 200 of their objects.
     - ``undecided``: the number of WAL entries that may have failed or been denied.
     - ``unreadable``: the rest of the counted loss, or None if the loss has no useful bound.
+    - ``truncated``: whether an identified write changed so many objects that ``kinds`` counts only some.
     """
 
     text: str
@@ -39,6 +40,7 @@ class LostWrites:
     unreadable: int | None
     kinds: tuple[LostKind, ...]
     objects: tuple[LostObject, ...]
+    truncated: bool = False
 
 
 def suffix(lost: LostWrites | None) -> str:

@@ -2,11 +2,13 @@
 
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 
 from requorum.evidence.revision_bumps import may_include_bump
 from requorum.grammar import format_count
 from requorum.history.losses.model import LostKind, LostObject, LostWrites
 from requorum.kubernetes.storage import keys, kinds
+from requorum.survey.readers.custom_kinds import KIND
 from requorum.survey.readers.lost_keys import MAX_KEY_BYTES, Touched
 
 MAX_OBJECTS = 200
@@ -27,13 +29,14 @@ def summarize(certain: Touched, undecided: Touched, at_most: int, *, exact: bool
     if unreadable is None:
         phrases.append("possibly others")
     elif unreadable:
-        phrases.append(f"{'' if exact else 'up to '}{unreadable} that could not be read")
+        phrases.append(f"{'' if exact else 'up to '}{unreadable} not identified")
     groups = _by_kind(certain)
     return LostWrites(
         text=", ".join(phrases),
         identified=certain.writes,
         undecided=undecided.writes,
         unreadable=unreadable,
+        truncated=certain.truncated,
         kinds=tuple(LostKind(kind=kind, objects=len(group), writes=_writes(group)) for kind, group in groups.items()),
         objects=tuple([item for group in sorted(groups.values(), key=len) for item in group][:MAX_OBJECTS]),
     )
@@ -50,14 +53,23 @@ def _identify(key: bytes) -> tuple[str, str, str]:
     return (name.kind, name.namespace, name.name) if name else ("", "", text)
 
 
+def _custom_labels(touched: Touched) -> dict[str, str]:
+    """Return the kind to show for each ``PLURAL.GROUP``. It includes the group if another kind has the same name."""
+    custom = {resource: kind for resource, kind in touched.kinds if "." in resource and KIND.fullmatch(kind)}
+    uses = Counter([*custom.values(), *(kind for _, kind in kinds.BUILT_IN)])
+    return {name: kind if uses[kind] == 1 else f"{kind}.{name.partition('.')[2]}" for name, kind in custom.items()}
+
+
 def _by_kind(touched: Touched) -> dict[str, list[LostObject]]:
     writes, deletions = Counter[bytes](), Counter[bytes]()
     for key, action, count in touched.keys:
         writes[key] += count
         deletions[key] += count * (action == "delete")
     groups: dict[str, list[LostObject]] = {}
+    labels = _custom_labels(touched)
     for key in sorted(writes):
         kind, namespace, name = _identify(key)
+        kind = labels.get(kind, kind)
         item = LostObject(kind=kind, namespace=namespace, name=name, writes=writes[key], deletions=deletions[key])
         groups.setdefault(kind, []).append(item)
     return dict(sorted(groups.items(), key=lambda pair: (not pair[0], pair[0])))
@@ -70,8 +82,11 @@ def _writes(group: Sequence[LostObject]) -> int:
 def _phrases(touched: Touched) -> list[str]:
     """Count the routine writes, and name the other objects. The largest kinds are counted if there are too many."""
     renewals = {row for row in touched.keys if row[1] == "update" and _identify(row[0])[0] == "Lease"}
-    groups = _by_kind(Touched(keys=tuple(row for row in touched.keys if row not in renewals)))
-    routine = {"Lease renewal": sum(count for _, _, count in renewals), "Event": _writes(groups.pop("Event", []))}
+    groups = _by_kind(replace(touched, keys=tuple(row for row in touched.keys if row not in renewals)))
+    routine = {
+        "Lease renewal": sum(row[2] for row in touched.keys if row in renewals),
+        "Event": _writes(groups.pop("Event", [])),
+    }
     counted, length = set(), sum(map(len, groups.values()))
     for kind in sorted(groups, key=lambda kind: -len(groups[kind])):
         if length > MAX_PHRASES and len(groups[kind]) > 1:
@@ -82,7 +97,7 @@ def _phrases(touched: Touched) -> list[str]:
         phrases += [_count_objects(kind, group)] if kind in counted else map(_name_object, group)
     if len(groups) > 2 * MAX_PHRASES:
         phrases.append(format_count(len(groups) - 2 * MAX_PHRASES, "more kind"))
-    return phrases
+    return [*phrases, "more keys than can be listed"] if touched.truncated else phrases
 
 
 def _path(item: LostObject) -> str:
@@ -98,4 +113,6 @@ def _name_object(item: LostObject) -> str:
 
 def _count_objects(kind: str, group: Sequence[LostObject]) -> str:
     examples = [*map(_path, group[:EXAMPLES]), *(["..."] if len(group) > EXAMPLES else [])]
-    return f"{len(group)} {kinds.plural(kind or 'key')} ({', '.join(examples)})"
+    deletions = sum(item.deletions for item in group)
+    note = f"; {format_count(deletions, 'deletion')}" if deletions else ""
+    return f"{len(group)} {kinds.plural(kind or 'key')} ({', '.join(examples)}{note})"

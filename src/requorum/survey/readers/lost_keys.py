@@ -3,24 +3,30 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import itertools
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Dict, List, Literal, Tuple
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Dict, List, Literal, Tuple
 
 from requorum.etcdfiles import messages
-from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
+from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt, LeafItem
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import permissions, provenance, requests, simulate
+from requorum.etcdfiles.replay.past import spans
 from requorum.etcdfiles.wal import waldir
 from requorum.hosts.timeouts import time_limit
 from requorum.polling import attempts
 from requorum.survey.readers import applied_index, cache
+from requorum.survey.readers.custom_kinds import CustomKinds
+
+if TYPE_CHECKING:
+    from requorum.etcdfiles.replay.changes import Reconstruction
 
 MAX_KEY_BYTES = 600
 MAX_KEYS = 50_000
@@ -34,13 +40,24 @@ _Revisions = Dict[int, _Write]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Kept:
+    """Salted hashes of all records after revision ``after``, up to ``last``, in a snapshot from another timeline."""
+
+    after: int
+    last: int
+    salt: bytes = b""
+    hashes: tuple[bytes, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Query:
     """Where to look for lost writes. Either path may be empty.
 
-    - ``revision``, ``index``: the last revision and WAL entry that are kept. ``index`` is -1 if it is unknown.
+    - ``revision``, ``index``: the last revision and WAL entry that are kept. Either is -1 if it is unknown.
     - ``applied``: the db's last entry.
     - ``served``: for a running member, the revision at which to stop.
     - ``guarded``: whether authentication or an alarm may have rejected writes.
+    - ``kept``: later records that are kept too.
     - ``budget``: about how many records or entries to decode.
     """
 
@@ -51,85 +68,163 @@ class Query:
     applied: int = 0
     served: int = 0
     guarded: bool = False
+    kept: Kept | None = None
     budget: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Touched:
-    """A number of writes, and how often they did each action to each key."""
+    """A number of writes, and how often they did each action to each key.
+
+    - ``truncated``: whether one of the writes may have changed more keys than are listed.
+    - ``kinds``: the kinds of custom resources, by ``PLURAL.GROUP``.
+    """
 
     writes: int = 0
     keys: tuple[tuple[bytes, Action, int], ...] = ()
+    truncated: bool = False
+    kinds: tuple[tuple[str, str], ...] = ()
+
+
+@dataclass
+class _Found:
+    """What has been read so far. It is kept if a file turns out to be damaged."""
+
+    revisions: _Revisions = field(default_factory=dict)
+    certain: list[_Write] = field(default_factory=list)
+    undecided: list[_Write] = field(default_factory=list)
+    kinds: CustomKinds = field(default_factory=CustomKinds)
+    truncated: bool = False
 
 
 @time_limit(600.0)
 def read(query: Query) -> tuple[Touched, Touched]:
     """Return the writes that took effect, and the WAL entries that may have. Whatever is unreadable is left out."""
-    revisions: _Revisions = {}
-    certain: list[_Write] = []
-    undecided: list[_Write] = []
-    facts = None
+    found, facts, db = _Found(), None, query.db
+    if query.revision < 0:
+        query = _with_revision(query)
     with contextlib.suppress(*_ERRORS):
         for _ in attempts(_COMMIT_SECONDS, 0.05) if query.db else ():
             facts = dbfile.read_facts(query.db)
             if facts.revision >= query.served:
                 break
         if facts:
-            _read_db(query, revisions)
-            revisions.update(_compacted(query, facts))
+            _read_db(query, found)
+    if query.kept:  # only a db's records can be compared with the snapshot's
+        query = replace(query, revision=query.kept.last)
+    with contextlib.suppress(*_ERRORS):
+        if facts:
+            _read_compacted(query, facts, found)
     with contextlib.suppress(*_ERRORS):
         if query.wal_dir and not query.served:
-            _read_wal(query, facts, certain, undecided)
-    return _total([*revisions.values(), *certain]), _total(undecided)
+            _read_wal(query, facts, found)
+    certain, undecided = _total([*found.revisions.values(), *found.certain]), _total(found.undecided)
+    with contextlib.suppress(*_ERRORS):
+        if db:
+            found.kinds.search(db, (key for key, _, _ in certain.keys + undecided.keys), 4 * query.budget)
+    kinds = tuple(found.kinds.found.items())
+    certain = replace(certain, truncated=certain.truncated or found.truncated, kinds=kinds)
+    return certain, replace(undecided, kinds=kinds)
+
+
+@time_limit(600.0)
+def read_kept(db: str, wanted: Kept, budget: int) -> Kept:
+    """Fill in the hashes, newest first, as far back as the db's history and the budget allow."""
+    after, left, hashes = max(wanted.after, dbfile.read_facts(db).compact_revision), budget * BYTES_PER_RECORD, []
+    with Bolt(db) as bolt:
+        bucket = bolt.bucket(b"key")
+        for item in bolt.backwards(bucket) if bucket is not None else ():
+            main = dbfile.parse_revision(item.key)[0]
+            left -= max(len(item.value), BYTES_PER_RECORD)
+            if main <= after or left < 0:
+                after = max(after, main)
+                break
+            if main <= wanted.last:
+                hashes.append(_hash(item, wanted.salt))
+    return replace(wanted, after=min(after, wanted.last), hashes=tuple(hashes))
+
+
+def _hash(item: LeafItem, salt: bytes) -> bytes:
+    return hashlib.blake2b(bytes(item.key) + bytes(item.value), digest_size=8, key=salt).digest()
+
+
+def _with_revision(query: Query) -> Query:
+    """Deduce the last revision that is kept from the last entry. If that fails, return a query for the WAL alone."""
+    with contextlib.suppress(*_ERRORS):
+        facts = dbfile.read_facts(query.db)
+        if query.applied <= query.index:
+            return replace(query, revision=facts.revision)
+        past = _reconstruct(query, facts)
+        lost = [revision for revision, index in past.indexes.items() if index > query.index] if past else []
+        if lost:
+            return replace(query, revision=min(lost) - 1)
+    return replace(query, db="")
 
 
 def _total(writes: Sequence[_Write]) -> Touched:
+    """Add up writes, smallest first, so that one range delete cannot crowd out the others."""
     counts: Counter[tuple[bytes, Action]] = Counter()
-    total = 0
-    for write in writes:
-        if len(counts) + len(write) <= MAX_KEYS:
-            counts.update((key[:MAX_KEY_BYTES], action) for key, action in write)
-            total += 1
-    return Touched(writes=total, keys=tuple((key, action, count) for (key, action), count in counts.items()))
+    total, truncated = 0, False
+    for write in sorted(writes, key=len):
+        room = MAX_KEYS - len(counts)
+        if not room or truncated:
+            break
+        counts.update((key[:MAX_KEY_BYTES], action) for key, action in write[:room])
+        total, truncated = total + 1, len(write) > room
+    keys = tuple((key, action, count) for (key, action), count in counts.items())
+    return Touched(writes=total, keys=keys, truncated=truncated)
 
 
 def _action(version: int | None, *, deleted: bool) -> Action:
     return "delete" if deleted else "put" if not version else "create" if version == 1 else "update"
 
 
-def _read_db(query: Query, revisions: _Revisions) -> None:
+def _read_db(query: Query, found: _Found) -> None:
+    kept = set(query.kept.hashes if query.kept else ())
     with Bolt(query.db) as bolt:
         bucket, left = bolt.bucket(b"key"), query.budget * BYTES_PER_RECORD
         for item in bolt.backwards(bucket) if bucket is not None else ():
             main, _, tombstone = dbfile.parse_revision(item.key)
             left -= max(len(item.value), BYTES_PER_RECORD)
             if main <= query.revision or left < 0:
-                revisions.pop(main, None)  # it was read only in part
+                found.truncated = main in found.revisions
                 return
+            if query.kept and _hash(item, query.kept.salt) in kept:
+                continue
             if item.value and not 0 < query.served < main:  # an empty record marks a revision bump
                 record = messages.decode_key_value(item.value)
-                revisions.setdefault(main, []).append((record.key, _action(record.version, deleted=tombstone)))
+                found.kinds.learn(record.key, record.value)
+                found.revisions.setdefault(main, []).append((record.key, _action(record.version, deleted=tombstone)))
 
 
-def _compacted(query: Query, facts: DbFacts) -> _Revisions:
-    """Deduce the compacted revisions from the WAL, if both files are within the budget."""
-    segments = waldir.segments_of(query.wal_dir) if query.wal_dir and facts.compact_revision > query.revision else []
+def _reconstruct(query: Query, facts: DbFacts) -> Reconstruction | None:
+    """Deduce the member's history from its db and WAL, if both are within the budget."""
+    segments = waldir.segments_of(query.wal_dir) if query.wal_dir else []
     entries = facts.consistent_index - segments[0].first_index if segments else 0
     if not 0 < entries <= query.budget or facts.total_size > query.budget * BYTES_PER_RECORD:
-        return {}
+        return None
     from requorum.etcdfiles.replay import changes  # imported late, because few losses need it
-    from requorum.etcdfiles.replay.past import spans
 
-    past, last = changes.reconstruct(query.db, query.wal_dir), min(facts.compact_revision, query.served or 1 << 62)
+    return changes.reconstruct(query.db, query.wal_dir)
+
+
+def _read_compacted(query: Query, facts: DbFacts, found: _Found) -> None:
+    past = _reconstruct(query, facts) if facts.compact_revision > query.revision else None
+    if past is None:
+        return
+    last = min(facts.compact_revision, query.served or spans.ENDLESS)
     revisions: _Revisions = {}
     for change in itertools.chain.from_iterable(past.versions.values()):
         if query.revision < change.revision <= last and spans.covers(past.known, change.revision, change.revision):
             action = _action(change.version, deleted=change.deleted)
             revisions.setdefault(change.revision, []).append((change.key, action))
-    return revisions
+    found.revisions.update(revisions)
+    for key in {key for write in revisions.values() for key, _ in write}:
+        if found.kinds.lacks(key):
+            found.kinds.learn(key, next((change.value for change in past.versions[key] if change.size), b""))
 
 
-def _read_wal(query: Query, facts: DbFacts | None, certain: list[_Write], undecided: list[_Write]) -> None:
+def _read_wal(query: Query, facts: DbFacts | None, found: _Found) -> None:
     """Simulate the entries that continue the db. After a gap or a doubt, judge each entry on its own."""
     after = query.applied if query.db else query.index
     wal = waldir.read_log(query.wal_dir, from_index=after + 1, keep_after=after)
@@ -138,17 +233,19 @@ def _read_wal(query: Query, facts: DbFacts | None, certain: list[_Write], undeci
     revision = facts.revision if facts else 0  # a lower bound
     for expected, entry in enumerate(entries, after + 1):
         request = requests.request_of(entry)
+        for put, _ in provenance.puts_of(request):
+            found.kinds.learn(put.key, put.value)
         guarded = guarded or simulate.may_reject_writes(request) or permissions.sender(entry)[1] > 1
         is_lost = entry.index > query.index if query.index >= 0 else revision >= query.revision
         write = _apply(store, entry) if store and entry.index == expected else None
         if write is None and simulate.possible_writes([entry]):
             write = _requested(request)
             if guarded or not simulate.has_only_plain_puts([entry]):
-                undecided += [write] * is_lost
+                found.undecided += [write] * is_lost
                 continue
         if write:
             revision += 1
-            certain += [write] * is_lost
+            found.certain += [write] * is_lost
 
 
 def _store(query: Query, facts: DbFacts | None, entries: Sequence[Entry]) -> simulate.Store | None:
