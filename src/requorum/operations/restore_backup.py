@@ -84,7 +84,12 @@ def _by_id(listed: StoredBackups, name: str, *, anywhere: bool) -> str:
     if len(paths) > 1:
         raise UsageError(f"{name} matches {len(paths)} backups ({abridged(paths)})", changed=UNCHANGED, hint="name one")
     if not paths:
-        raise _not_found(listed, f"{name}: no such file on this machine, and no such backup", UsageError)
+        error = _not_found(listed, f"{name}: no such file on this machine, and no such backup", UsageError)
+        if name.isdigit():
+            error.hint += (
+                f"; if you meant a revision, run `{shellwords.requorum('restore', '--at', name, '--dry-run')}`"
+            )
+        raise error
     return paths[0]
 
 

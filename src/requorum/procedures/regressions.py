@@ -51,6 +51,8 @@ def find_regressions(approved: Plan, current: Plan) -> tuple[str, ...]:
 def _compare_users(approved: Plan, current: Plan) -> tuple[str, ...]:
     """Compare two routes to a revision. Both give the same keys, so only the users can differ."""
     before, after = (plan.restore and plan.restore.at and plan.restore.at.users for plan in (approved, current))
+    if after == "db" and approved.restore and approved.restore.serving:
+        after = "current"  # etcd saved its db when the fence stopped it
     if before == after or not (approved.auth_enabled or current.auth_enabled):
         return ()
     return ("etcd's users and roles would now come from a different point in the cluster's history",)

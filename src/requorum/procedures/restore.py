@@ -25,6 +25,7 @@ UNCHANGED = "nothing was changed"
 _NOT_FINAL = Loss(at_most=-1, exact=False, why=("clients can write until etcd is stopped",), unproven="")
 _USERS: dict[Users, str] = {
     "current": "stay as they are",
+    "db": "will be as etcd last saved them in its db, without any later change that is only in the WAL",
     "snapshot": "will be those in the snapshot",
     "revision": "go back to that revision too",
 }
@@ -51,7 +52,8 @@ def usable_snapshot(survey: Survey, verdict: Verdict, location: str) -> Snapshot
         raise (Unreachable if down else NoSource)(f"cannot read {location}: {db.unknown}", changed=UNCHANGED, hint=hint)
     if not db.sound:
         damage = db.faults[0].detail if db.faults else "revisions are missing"
-        raise NoSource(f"{location} is damaged: {damage}", changed=UNCHANGED, hint="name another snapshot")
+        hint = "name another snapshot, or run `requorum salvage PATH -o FILE` on a local copy and restore the result"
+        raise NoSource(f"{location} is damaged: {damage}", changed=UNCHANGED, hint=hint)
     for finding in () if is_stored(location) else verdict.findings:  # a stored backup may go to new addresses
         if (finding.code, finding.subject) == ("snapshot-other-cluster", snapshot.path):
             hint = "name a snapshot of this cluster"
@@ -216,13 +218,12 @@ def statement(plan: Plan) -> str:
         lines = [
             f"{plan.cluster} will go back to revision {source.revision}, using {origin}.",
             f"etcd's users and roles, and whether authentication is enabled, {_USERS[restore.at.users]}.",
+            "Keys whose lease has ended since will come back, and expire unless a client renews it.",
         ]
-        if restore.at.reaches > source.revision or restore.counted_to:
-            lines.append("Keys whose lease has ended since will come back, and expire unless a client renews it.")
     if restore.counted_to and plan.lost_writes:
         lines += [
-            f"Up to revision {restore.counted_to}, the restore discards {writes}{suffix(plan.lost_writes)}.",
-            f"The cluster is SERVING, so every later write is discarded too, until etcd is stopped{caveat}.",
+            f"Up to revision {restore.counted_to}, the restore discards {writes}{suffix(plan.lost_writes)}{caveat}.",
+            "The cluster is SERVING, so every later write is discarded too, until etcd is stopped.",
         ]
     elif restore.counted_to:
         lines.append(

@@ -14,11 +14,20 @@ if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
 
 
+def _parse_revision(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
+    try:
+        return None if text is None else int(text)
+    except ValueError:
+        raise click.BadParameter(
+            f"{text!r} is not a revision number; to find one, run `requorum history live --deleted`"
+        ) from None
+
+
 @click.command(context_settings={"allow_extra_args": True})  # to explain a pattern that the shell has expanded
 @click.argument("snapshot", type=click.Path(readable=False), required=False)
 @click.option(
     "--at",
-    type=int,
+    callback=_parse_revision,
     metavar="REVISION",
     help="Go back to this revision, using a db's own history, or a backup and the WAL. SNAPSHOT is then optional.",
 )

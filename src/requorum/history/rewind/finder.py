@@ -79,7 +79,7 @@ class Finder:
         for base in self.dbs:
             # A running etcd saves its db a moment after each write. The route is found again after the fence.
             if self._spans(base.db.compact_revision, max(base.db.revision, self._serving.get(base.name, 0))):
-                return self._route(base, (), max(base.db.revision, self.revision), "current")
+                return self._route(base, (), max(base.db.revision, self.revision), self._users_in(base.db))
         if not self.clear or not self.timeline:
             return None
         for base in () if self._serving else self.dbs:
@@ -114,6 +114,13 @@ class Finder:
                 if route:
                     return replace(route, lineage=lineage)
         return None
+
+    def _users_in(self, db: DbEvidence) -> Users:
+        """Return whether a member's db has the current users. After a crash, it can lack the latest changes."""
+        wals = [member.wal for member in self.survey.members if member.wal and not self._serving]
+        # The survey does not track changes of permissions, so with authentication any entry may be one.
+        changes = [wal.last_index if db.auth_enabled else wal.users_changed_at for wal in wals]
+        return "db" if max(changes, default=0) > db.applied_index else "current"
 
     def _spans(self, first: int, last: int) -> bool:
         """Record that the revisions ``first`` to ``last`` are in reach, and return whether the wanted one is."""
@@ -175,9 +182,11 @@ class Finder:
             self.obstacles.append("a replay of the WAL does not arrive at the revision of the members' dbs")
             return None
         beyond = None
-        if anchors and self._spans(start, anchors[0].revision):
-            beyond = self._route(base, _up_to(slices, anchors[0].applied_index), anchors[0].revision, "current")
-            if anchors[0].auth_enabled:  # stopping early could turn authentication off
+        repeatable = anchors and not 0 < whole.unchecked_deletion <= anchors[0].applied_index
+        if repeatable and self._spans(start, anchors[0].revision):
+            db = anchors[0]
+            beyond = self._route(base, _up_to(slices, db.applied_index), db.revision, self._users_in(db))
+            if db.auth_enabled:  # stopping early could turn authentication off
                 return beyond
         needed = _up_to(slices, _index_of_write(whole.writes, self.revision - start) or end)
         result = self._predict(base, needed) if whole.doubts and needed != slices else whole

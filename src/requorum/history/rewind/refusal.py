@@ -2,7 +2,7 @@
 
 from requorum.errors import Refused
 from requorum.evidence import revision_bumps
-from requorum.evidence.model import DbEvidence
+from requorum.evidence.model import DbEvidence, Unknown
 from requorum.grammar import join_names
 from requorum.history.rewind.finder import Finder
 from requorum.shellwords import requorum
@@ -20,6 +20,8 @@ def out_of_reach(finder: Finder, location: str = "", snapshot: DbEvidence | None
         reasons.append(f"the nearest reachable revision{'s are' if below and above else ' is'} {join_names(nearest)}")
         commands = (requorum("restore", *filter(None, [location]), "--at", number, "--dry-run") for number in nearest)
         hints.append(f"to preview the nearest, run {' or '.join(f'`{command}`' for command in commands)}")
+    if not finder.clear:
+        hints.append("run `requorum survey` to compare the members' data")
     if location:
         hints.append("omit the snapshot to search the members' files and the other backups")
     else:
@@ -35,8 +37,13 @@ def out_of_reach(finder: Finder, location: str = "", snapshot: DbEvidence | None
 def _cause(finder: Finder, snapshot: DbEvidence | None) -> str:
     revision = finder.revision
     dbs, subject = ([snapshot], "snapshot") if snapshot else ([base.db for base in finder.dbs], "cluster")
+    if not dbs and not finder.clear:
+        return "it is unclear which data is the cluster's latest"
     if not dbs:
-        return "no member has a usable db" if finder.clear else "it is unclear which data is the cluster's latest"
+        for member in finder.survey.members:
+            if isinstance(member.db, Unknown) and member.db.code != "absent":
+                return f"cannot read {member.name}'s db: {member.db.unknown}"
+        return "no member has an intact, trusted db"
     compacted = [db.compact_revision for db in dbs if revision < db.compact_revision]
     if not compacted:
         return "it is after the last write that can be restored"

@@ -6,7 +6,7 @@ from typing import Literal
 from requorum.evidence.lineage import Lineage
 from requorum.verdict.model import Source
 
-Users = Literal["current", "snapshot", "revision"]
+Users = Literal["current", "db", "snapshot", "revision"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -14,7 +14,8 @@ class Rewind:
     """How a restore gets to ``revision``.
 
     - ``reaches``: the revision of the source's db after any replay. The records after ``revision`` are then removed.
-    - ``users``: whether etcd's users and roles are the cluster's current ones, the snapshot's, or those at ``revision``.
+    - ``users``: whether etcd's users and roles are the cluster's current ones, those of a member's db that lags
+      behind the WAL, the snapshot's, or those at ``revision``.
     """
 
     revision: int
