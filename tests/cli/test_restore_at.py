@@ -11,9 +11,10 @@ from lab import etcds
 from requorum.etcdfiles.mvcc.rewind import LEASE_SECONDS
 from requorum.rehearsal import cluster as members
 from requorum.rehearsal.gateway import Gateway, b64
+from requorum.survey.readers import lost_keys
 
 from . import clusters, history, secured
-from .process import warning_codes
+from .process import wait_until, warning_codes
 from .test_restore import count, served_after_rollback
 
 pytestmark = pytest.mark.etcd
@@ -189,7 +190,7 @@ def test_deletion_at_the_compact_revision_is_reached(shop, requorum, version):
 
 
 @slow
-@pytest.mark.parametrize("step", ["lock", "look-again", "set-aside"])
+@pytest.mark.parametrize("step", ["lock", "look-again", "build-source", "set-aside"])
 def test_killed_restore_is_resumed(shop, requorum, step):
     live = shop()
     requorum.killed_at("done", step, 1, *at(live, 16), *live.yes)
@@ -215,3 +216,125 @@ def test_replay_keeps_the_current_users(requorum, tmp_path, etcd_dir):
         live.assert_intact()
     finally:
         live.end()
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize("version", ["3.4.23", "3.6.16"])
+def test_stopped_cluster_is_replayed_from_a_snapshot_and_rolled_back(shop, requorum, version):
+    live = shop(1, etcds.directory_for(version))
+    compact(live)
+    live.kill()
+    disks = live.disks()
+    report = requorum.json(*at(live, 16, live.saved), "--etcd-dir", live.etcd_dir, *live.yes, code=(0, 3))
+    assert (count(report), report["lost_writes"]["text"], state(live)) == ((7, True), LOST, live.seen[16])
+    live.call("/v3/lease/revoke", ID=7)
+    undone = requorum.json("rollback", report["run"], *live.yes, "--discard-writes", 1)
+    assert (undone["lost_writes"]["text"], live.disks()) == ("key /lock (deletion)", disks)
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize("version", ["3.4.23", "3.6.16"])
+def test_history_keeps_authentication_and_revives_a_lease(requorum, tmp_path, version):
+    live = secured.lay_out(tmp_path / "cluster", etcds.directory_for(version), 1)
+    try:
+        live.start()
+        lease = live.ctl("lease", "grant", "3000").stdout.split()[1]
+        live.ctl("put", "/app/lock", "v", "--lease", lease)
+        live.acknowledged["/app/lock"] = 2
+        live.enable()
+        live.denied_write()
+        live.ctl("lease", "revoke", lease)
+        report = requorum.json(*live.command("restore", "--at", 2), "--etcd-dir", live.etcd_dir, *live.login, code=3)
+        assert report["lost_writes"]["text"] == "key /app/lock (deletion)"
+        live.assert_intact()
+        assert "/app/lock" in live.ctl("lease", "timetolive", "--keys", lease).stdout
+    finally:
+        live.end()
+
+
+@slow
+def test_users_that_only_the_wal_has_are_not_said_to_stay(shop, requorum):
+    live = shop()
+    live.call("/v3/auth/user/add", name="late", password="password")
+    live.kill()
+    live.db.write_bytes(live.saved.read_bytes()[:-32])
+    assert requorum.json(*at(live, 8), "--dry-run")["restore"]["at"]["users"] == "db"
+
+
+def create(live, key, value="{}"):
+    """Write as an API server does, so that the WAL alone does not show the outcome."""
+    absent = {"key": b64(key), "target": "MOD", "mod_revision": 0}
+    live.call("/v3/kv/txn", compare=[absent], success=[{"request_put": {"key": b64(key), "value": b64(value)}}])
+
+
+@slow
+def test_discarded_side_of_a_fork_is_described(shop, requorum):
+    live = shop(3)
+    wait_until(lambda: all(clusters.db_revision(member) == 23 for member in live.members), "every db is saved")
+    live.kill()
+    live.set(live.first, force_new_cluster="true")
+    for name, group in (("alone", live.members[:1]), ("pair", live.members[1:])):
+        side = clusters.Cluster(live.root, live.etcd_dir, group)
+        side.start()
+        create(side, LEASE)  # fails
+        create(side, f"/registry/example.com/widgets/shop/{name}", '{"kind": "Widget"}')
+        wait_until(lambda group=group: all(clusters.db_revision(member) == 24 for member in group), "the dbs are saved")
+        side.kill()
+    live.replace_in_config(live.first, "force-new-cluster: true", "")
+    lost = requorum.json("plan", "-i", live.inventory, "--source", "m2: bare db")["lost_writes"]
+    assert [(item["kind"], item["name"]) for item in lost["objects"]] == [("Widget", "alone")]
+    assert not lost["undecided"]
+    lost = requorum.json(*at(live, 22), "--dry-run")["lost_writes"]
+    assert {item["name"]: item["writes"] for item in lost["objects"]} == {"tls": 1, "alone": 1, "pair": 1}
+
+
+@slow
+def test_fork_that_reuses_revisions_is_compared_with_the_snapshot(shop, requorum):
+    live = shop()
+    live.save_snapshot()
+    live.kill()
+    live.db.write_bytes(b"damaged" * 9999)
+    live.wal.unlink()
+    assert "cannot read m1's db" in refusal(requorum, live, 5000)
+    shutil.rmtree(live.data)
+    live.start()
+    for key in ("/plain/0", SECRET, "/plain/2"):
+        put(live, key)
+    lost = requorum.json("restore", live.saved, "-i", live.inventory, "--dry-run")["lost_writes"]
+    assert [item["name"] for item in lost["objects"]] == ["tls"]
+
+
+@slow
+def test_mistaken_revision_gets_a_hint(shop, requorum):
+    live = shop()
+    assert "history" in requorum(*at(live, "01:45"), code=2).err
+    assert "--at 16" in requorum("restore", 16, "-i", live.inventory, "--dry-run", code=2).err
+
+
+@slow
+def test_snapshot_of_an_abandoned_timeline_discards_the_writes_since_the_fork(shop, requorum):
+    live = shop()
+    live.save_snapshot()
+    requorum(*at(live, 13), *live.yes, code=0)
+    create(live, "/registry/example.com/widgets/shop/new", '{"kind": "Widget"}')
+    live.call("/v3/kv/deleterange", key=b64("/registry/example.com/widgets/shop/new"))
+    report = requorum.json(*at(live, 16, live.saved), *history.confirmation(requorum, live), code=(0, 3))
+    assert [(item["kind"], item["writes"]) for item in report["lost_writes"]["objects"]] == [("Widget", 2)]
+    assert state(live) == live.seen[16]
+
+
+@slow
+def test_range_delete_beyond_the_limit_is_described_in_part(shop, requorum):
+    live = shop()
+    for batch in range(400):
+        puts = [{"request_put": {"key": b64(f"/registry/pods/shop/{batch}-{number}")}} for number in range(128)]
+        live.call("/v3/kv/txn", success=puts)
+    revision = live.revision()
+    live.call("/v3/kv/deleterange", key=b64("/registry/pods/"), range_end=b64("/registry/pods0"))
+    create(live, SECRET)
+    lost = requorum.json(*at(live, revision), "--dry-run")["lost_writes"]
+    assert ([item["kind"] for item in lost["kinds"]], lost["truncated"]) == (["Pod", "Secret"], True)
+    live.call("/v3/kv/put", key=b64("/late"))
+    wait_until(lambda: clusters.db_revision(live.first) == revision + 3, "the db is saved")
+    certain, _ = lost_keys.read(lost_keys.Query(db=str(live.db), wal_dir="", revision=revision, budget=10))
+    assert (certain.writes, len(certain.keys), certain.truncated) == (3, 10, True)

@@ -27,3 +27,34 @@ def test_restore_under_load_is_rolled_back_from_another_machine(up):
     world.lab.wait_healthy()
     world.wait_running(*world.disks)
     world.audit_writes()
+
+
+@pytest.mark.parametrize("no_python", [(), ("node1", "node2", "node3")], ids=["python", "shell"])
+def test_restore_to_a_revision_is_resumed_and_rolled_back_elsewhere(up, no_python):
+    world = up(no_python=no_python)
+    etcdctl = world.lab.etcdctl
+
+    def state():
+        return etcdctl("get", "--prefix", "/registry/")["kvs"]
+
+    lease = f"{etcdctl('lease', 'grant', '3000')['ID']:x}"
+    etcdctl("put", "/registry/events/shop/web.1", "event", "--lease", lease)
+    revision = etcdctl("put", "/registry/example.com/widgets/shop/blue", '{"kind":"Widget"}')["header"]["revision"]
+    before = state()
+    etcdctl("lease", "revoke", lease)
+    etcdctl("del", "/registry/example.com/widgets/shop/blue")
+    last = etcdctl("put", "/registry/secrets/shop/tls", "secret")["header"]["revision"]
+    after, yes = state(), world.yes
+    world.fails("revision-out-of-reach", "restore", "--at", last + 1, *yes)
+
+    child = world.start("restore", "--at", revision, *yes)
+    child.wait_for_step("build source")
+    child.kill()
+    report = world.end(world.resume_elsewhere(world.run_name(), yes)).answer
+    assert report["lost_writes"]["text"] == "1 Event, Secret shop/tls, Widget shop/blue (deletion)"
+    assert (state(), world.left_over()) == (before, [])
+
+    world.another_machine()
+    world.requorum("rollback", report["run"], *yes)
+    world.lab.wait_healthy()
+    assert state() == after
