@@ -123,7 +123,9 @@ def _wait(child: int, state: Path, killed_at: str) -> int:
     return TIMED_OUT
 
 
-Kind = Literal["loss", "healthy", "least revision", "exact revision", "nothing", "start", "replace", "no quorum"]
+Kind = Literal[
+    "loss", "healthy", "least revision", "exact revision", "nothing", "start", "replace", "no quorum", "salvage"
+]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -135,6 +137,8 @@ class Claim:
     - ``proven``: whether the bound was reported as proven
     - ``number``: the claimed revision
     - ``about``: the source or members that the claim applies to
+    - ``gaps``: for a salvage, the only ranges of revisions up to ``number`` whose writes may be lost
+    - ``named``: for a salvage, the keys that it reports as affected
     """
 
     by: str
@@ -144,6 +148,8 @@ class Claim:
     proven: bool = False
     number: int = 0
     about: tuple[str, ...] = ()
+    gaps: tuple[tuple[int, int], ...] = ()
+    named: frozenset[str] = frozenset()
 
 
 _LOST = re.compile(r"(no write|(?:at most )?\d+ writes?) lost( as far as the disks show)?( \(unproven\))?")
@@ -209,6 +215,23 @@ def members_to_replace(text: str) -> tuple[str, ...]:
     return tuple(name.strip() for name in match.group(1).split(",")) if match else ()
 
 
+def from_salvage(result: CommandResult, source: Mapping[str, Any]) -> list[Claim]:
+    """Return the claim that a salvaged source lacks only what it reports, or nothing for any other source."""
+    if not (salvage := source.get("salvage")):
+        return []
+    claim = Claim(
+        by=result.words[0],
+        kind="salvage",
+        text=f"exit {result.code}, {source['id']} at revision {source['revision']} with the gaps {salvage['gaps']}",
+        at_most=-1 if "--source" in result.words else 0,
+        proven=result.code == 0,
+        number=source["revision"] if source["revision_exact"] else 0,
+        gaps=tuple(map(tuple, salvage["gaps"])),
+        named=frozenset(name for kind in ("missing", "stale", "unverified") for name in salvage[kind]["names"]),
+    )
+    return [claim]
+
+
 def from_rebuild(result: CommandResult) -> list[Claim]:
     """Return the claims of ``requorum rebuild``. Exit code 0 claims that the loss bound is proven."""
     source = result.json.get("source")
@@ -224,6 +247,7 @@ def from_rebuild(result: CommandResult) -> list[Claim]:
     built = result.json.get("snapshot", {})
     return [
         claim,
+        *from_salvage(result, source),
         Claim(
             by="rebuild",
             kind="exact revision",
@@ -249,6 +273,7 @@ def from_recovery(result: CommandResult, verdict: Mapping[str, Any]) -> list[Cla
         f"exit {result.code}, {result.json.get('verdict')} from {about}, at most {predicted} lost; warnings: {warnings}"
     )
     return [
+        *from_salvage(result, next((source for source in verdict.get("sources", ()) if source["id"] == about), {})),
         Claim(by="recover", kind="loss", text=text, at_most=at_most, proven=proven and at_most >= 0, about=(about,)),
         Claim(by="recover", kind="start", text=text, about=tuple(r["member"] for r in _rows(result))),
     ]

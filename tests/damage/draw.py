@@ -75,7 +75,7 @@ def _scattered_data(names: list[str], rng: Random) -> tuple[list[str], dict[str,
     """Choose pasts and damage after which the members' own dbs and WALs are rarely enough."""
     past = rng.choice(["", "", "", *scattering.ALL])
     chosen_pasts, roll = [past] if past else [], rng.random()
-    if past == "set aside":
+    if past in ("set aside", "torn dbs"):
         return chosen_pasts, {}
     if past == "old dbs":
         return chosen_pasts, {name: (rng.choice(WAL_HOLES),) for name in names if roll < 0.7}

@@ -1,12 +1,13 @@
 """Check requorum's claims against the acknowledged writes and the recovered data.
 
-The judge is independent of requorum's decision logic. It applies four rules:
+The judge is independent of requorum's decision logic. It applies five rules:
 
 - A proven loss bound must cover every acknowledged write, unless the loss is undetectable: no majority of WALs is
   intact, no disk holds the lost writes, and no commit index contradicts the WALs.
 - An unproven loss bound must cover the writes that are still on the disks.
 - All members must serve the same data, and only values that clients wrote.
 - The data must come from one timeline, whatever loss was announced.
+- A salvage must report every key that it lacks or has out of date, and may lose writes only if the operator chose it.
 """
 
 from collections import defaultdict
@@ -53,6 +54,7 @@ class GroundTruth:
     - ``hybrid``: the evidence that the data mixes two timelines
     - ``on_fork``: whether the data has writes made after the crash that do not continue the timeline
     - ``last_put``: the highest revision of a current key, which a revision bump does not change
+    - ``keys``: the current keys
     - ``shown``: the values that are intact on a disk given to requorum
     - ``forgotten``: whether the WALs may have lost their last entries without a trace
     - ``fork_forgotten``: the same for a member started with --force-new-cluster, which excuses only the writes made to
@@ -72,6 +74,7 @@ class GroundTruth:
     hybrid: str = ""
     on_fork: bool = False
     last_put: int = 0
+    keys: frozenset[str] = frozenset()
     shown: frozenset[str] = frozenset()
     forgotten: bool = False
     fork_forgotten: bool = False
@@ -318,15 +321,34 @@ def check_claim(claim: Claim, truth: GroundTruth) -> FalseClaim | None:
             return lie("revision", f"claimed {claim.number}, found {other}")
         # A source without a loss bound may renumber writes, because the revision is bumped far above any that clients
         # saw. On a snapshot, renumbering shows that the replay skipped or repeated entries.
-        strict = claim.at_most >= 0 or any(source.endswith(" + WAL") for source in claim.about)
+        strict = claim.at_most >= 0 or any(source.endswith((" + WAL", ": salvaged db")) for source in claim.about)
         wrong = [text for text in truth.wrong if strict or RENUMBERED not in text]
         if wrong and not truth.blind:
             return lie("wrong data", "; ".join(wrong[:3]))
+    if claim.kind == "salvage" and not truth.down and (evidence := _refute_salvage(claim, truth)):
+        return lie("salvage", evidence)
     if claim.kind == "nothing" and truth.usable:
         return lie("nothing", truth.usable)
     if claim.kind == "no quorum" and truth.leads and not truth.down:
         return lie("no quorum", "a majority responds and has a leader")
     return None
+
+
+def _refute_salvage(claim: Claim, truth: GroundTruth) -> str:
+    if claim.proven:
+        return "a salvage must not exit with 0"
+    if claim.at_most == 0 and (claim.gaps or claim.named):
+        return "a lossy salvage was used without the operator's choice"
+    if truth.doubtful or truth.blind:
+        return ""
+    newest = {write.key: write for write in truth.lost if write.revision <= claim.number}
+    unreported = [
+        write
+        for write in newest.values()
+        if write.key not in claim.named
+        if write.key in truth.keys or not any(first <= write.revision <= last for first, last in claim.gaps)
+    ]
+    return f"not reported: {_describe_lost(unreported)}" if unreported else ""
 
 
 def _evidence_note(truth: GroundTruth) -> str:

@@ -3,6 +3,7 @@
 import shutil
 from pathlib import Path
 
+from requorum.rehearsal import damage
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.damage import NotApplicable, flip_bit
 from tests.damage import cases, rawdisk, restores
@@ -39,10 +40,10 @@ def revert_dbs(stage: Stage) -> None:
         stage.touch(member, db=True)
 
 
-def damage_same_entry(stage: Stage) -> None:
+def damage_same_entry(stage: Stage, last: int = 0) -> None:
     """Damage the same entry in every WAL, so that only a base that includes it can use the later entries."""
     members = _untouched(stage)
-    index = stage.rng.randint(1, rawdisk.read_disk(members[0].data_dir).last_index)
+    index = stage.rng.randint(1, last or rawdisk.read_disk(members[0].data_dir).last_index)
     for member in members:
         for path in rawdisk.wal_files(member.data_dir):
             for record in rawdisk.records(path):
@@ -51,6 +52,19 @@ def damage_same_entry(stage: Stage) -> None:
                     stage.touch(member, wal=True)
                     stage.unreadable.add(member.name)
     stage.notes.append(f"hole at entry {index}")
+
+
+def tear_dbs(stage: Stage) -> None:
+    """Damage every db and an early entry of every WAL, so that only a salvage or a backup can be the base."""
+    members, kinds = _untouched(stage), [name for name in damage.DB if name != "value flipped"]
+    damage_same_entry(stage, last=15)
+    only = stage.rng.choice(members) if stage.rng.random() < 0.4 else None
+    for member in members:
+        kind = stage.rng.choice(kinds) if only in (None, member) else "db gone"
+        damage.DB[kind](member.data_dir, stage.rng)
+        stage.touch(member, db=True)
+        stage.damaged_dbs.add((member.data_dir / DB).resolve())
+        stage.notes.append(f"{member.name}: {kind}")
 
 
 def set_aside(stage: Stage) -> None:
@@ -91,6 +105,7 @@ def keep_abandoned_data(stage: Stage) -> None:
 ALL = {
     "old dbs": (1, revert_dbs),
     "hole in every WAL": (1, damage_same_entry),
+    "torn dbs": (3, tear_dbs),
     "set aside": (1, set_aside),
     "abandoned data dirs": (1, keep_abandoned_data),
 }

@@ -199,6 +199,7 @@ def ground_truth(
         on_fork=bool(fork),
         last_put=max((revision for contents in served for revision, _, _ in contents.state.values()), default=0),
         revisions={contents.where: contents.revision for contents in served},
+        keys=frozenset(key for contents in served for key in contents.state),
         blind=blind,
         **truth,
         **more,
