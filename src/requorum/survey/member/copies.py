@@ -196,7 +196,8 @@ class Mirror:
         This distinguishes a failing disk from a failed transfer.
         """
         try:
-            self.host.call(commands.run, ["cksum", "--", path], seconds=timeouts.timeout_for_size(size))
+            argv = ["sh", "-c", 'cat -- "$1" > /dev/null', "sh", path]  # cksum ignores read errors in coreutils 9.1
+            self.host.call(commands.run, argv, seconds=timeouts.timeout_for_size(size))
         except commands.ProgramError as err:
             raise Unreadable(f"{self.name}: {path} cannot be read: {err}") from err
 
