@@ -231,7 +231,7 @@ def unproven_warning(unproven: str) -> tuple[Reason, ...]:
 
 def _min_revision(survey: Survey, source: Source, bump: int) -> int:
     """Return the minimum revision that the rebuilt cluster is guaranteed to reach."""
-    if not source.revision_exact or (bump and source.salvage):
+    if not source.revision_exact or (bump and (source.salvage or source.revision == 1)):  # 1: there is no record
         return bump
     if not bump:
         return source.revision
