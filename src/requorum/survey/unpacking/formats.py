@@ -5,6 +5,8 @@ import re
 import struct
 from dataclasses import dataclass
 
+from requorum.etcdfiles.bolt import bbolt
+
 HEAD_BYTES = 64 << 10
 """The number of bytes that :func:`detect` needs. A banner before the data must fit in them."""
 DB, TAR, ZIP, AGE, ARMOR, BASE64 = "db", "tar", "zip", "age", "age armor", "base64"
@@ -56,7 +58,16 @@ def detect(head: bytes) -> Format | None:
         found = _find_signature(binascii.a2b_base64(text[: len(text) // 4 * 4]))
         if found and not found.offset:
             return Format(BASE64, line.start())
-    return None
+    return Format(DB) if _has_tree_pages(head) else None
+
+
+def _has_tree_pages(head: bytes) -> bool:
+    """Return whether a branch or leaf page has its own number, which identifies a db without meta pages."""
+    return any(
+        head.startswith(struct.pack("<QH", number, flags), number * _PAGE)
+        for number in range(2, HEAD_BYTES // _PAGE)
+        for flags in (bbolt.BRANCH, bbolt.LEAF)
+    )
 
 
 def _find_signature(head: bytes) -> Format | None:
