@@ -11,6 +11,7 @@ import random
 import struct
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -21,6 +22,12 @@ from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.mvcc import dbfile, verify
 from requorum.etcdfiles.wal import scan, waldir
 from requorum.etcdfiles.wal.scan import Record
+from requorum.hosts.connection import Connections
+from requorum.hosts.ssh.address import Address
+from requorum.operations.survey import survey_dirs
+from requorum.survey.salvaging import dbs
+from requorum.survey.unpacking import scope
+from tests.cli.slow_hosts import SlowHosts
 
 from .process import Requorum, finding_codes
 
@@ -262,3 +269,19 @@ def test_reader_skips_bad_blocks_up_to_a_count_and_time_limit(tmp_path: Path) ->
             faults.read_tolerant(unmapped, 1, start, slow)
     finally:
         os.close(unmapped)
+
+
+def test_salvage_of_a_remote_db_with_a_bad_sector_names_a_way_out(on_bad_disk, tmp_path, monkeypatch) -> None:
+    def hits(root: Path) -> list[BadSector]:
+        return [(root / "m1/data/member/snap/db", 0), middle(entries(root / "m1/data")[100])]
+
+    data = on_bad_disk(hits, ["m1"]) / "m1/data"
+    copy = tmp_path / "rescued.db"
+    run("dd", f"if={data}/member/snap/db", f"of={copy}", "bs=4k", "conv=noerror,sync")
+    monkeypatch.setenv("PATH", SlowHosts(tmp_path / "bin", python=True).path)
+    survey = survey_dirs([data], [str(copy)], in_full=True)
+    survey = replace(survey, members=(replace(survey.members[0], host="node1"),))
+    with Connections({"node1": Address(host="node1")}) as connections, scope.keeping_backups():
+        original, rescued = dbs.salvage_all(survey, [*survey.members, *survey.snapshots], connections)
+    assert "ddrescue" in original.failure
+    assert rescued.fit, rescued

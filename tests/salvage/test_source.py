@@ -1,5 +1,6 @@
 """A salvaged db as a recovery source, checked against the writes that a real etcd acknowledged."""
 
+import gzip
 import shutil
 from contextlib import closing
 from pathlib import Path
@@ -8,13 +9,13 @@ from random import Random
 import pytest
 
 from requorum.errors import Refused
-from requorum.operations import rebuild
+from requorum.operations import rebuild, survey
 from requorum.rehearsal import damage
-from requorum.rehearsal.gateway import Gateway
+from requorum.rehearsal.gateway import Gateway, RequestFailed
 from tests.cli.process import Requorum
 from tests.damage import cli_claims, rawdisk
 from tests.replay.recording import record
-from tests.replay.scene import Scene, purge
+from tests.replay.scene import Scene, codes, corrupt, purge
 
 DB = "member/snap/db"
 LOST = "/old/100"
@@ -59,6 +60,9 @@ def test_complete_salvage_needs_no_choice(scene, moments, harm):
     source = scene.rebuilds(moments["end"])
     assert source.salvage
     assert (source.loss.at_most, source.loss.proven_none) == (0, False)
+    evidence = scene.assess().survey
+    for ahead in (0, 1):
+        assert ("revision-ahead" in codes(survey.assess(evidence, source.revision + ahead).verdict)) == bool(ahead)
 
 
 @pytest.mark.parametrize("from_backup", [False, True])
@@ -99,12 +103,92 @@ def test_nothing_is_salvaged_next_to_a_lossless_source(scene, moments):
 def test_nothing_is_usable_only_if_the_salvage_ran(scene, monkeypatch):
     (scene.dirs[0] / DB).write_bytes(Random(1).randbytes(1 << 16))
     assert scene.assess().verdict.rule_code == "nothing-usable"
+    assert refusal(scene).code == "disks-not-read"
     monkeypatch.setenv("REQUORUM_STATE_DIR", str(scene.dirs[0] / DB / "state"))
     assert scene.assess().verdict.rule_code == "db-not-salvaged"
+    assert refusal(scene).code == "disks-not-read"
+
+
+def refusal(scene):
+    with pytest.raises(Refused) as caught:
+        rebuild.rebuild(scene.dirs, scene.root / "out.db", scene.etcd_dir)
+    return caught.value
+
+
+def test_packed_backup_without_meta_pages_is_salvaged(scene, moments):
+    (scene.dirs[0] / DB).unlink()
+    name = scene.backup(moments["end"])
+    backup = Path(scene.snapshots[0])
+    backup.write_bytes(gzip.compress(bytes(8192) + backup.read_bytes()[8192:]))
+    scene.rebuilds(moments["end"], source=f"{name}: salvaged db")
+
+
+def test_unreadable_db_that_is_ahead_refutes_an_unproven_loss(tmp_path_factory, tmp_path, etcd_dir, monkeypatch):
+    with record(tmp_path_factory, etcd_dir, members=3) as etcd:
+        for name in ("old", "end"):
+            etcd.puts(name, 30)
+            etcd.save(name)
+    behind, current = (Scene(tmp_path / name, etcd_dir) for name in etcd.moments)
+    for scene in (behind, current):
+        scene.disk(etcd.moments[scene.root.name], "m2")
+        data = scene.disk(etcd.moments["end"])
+        shutil.rmtree(data / "member/wal")
+        damage.both_metas_flipped(data, Random(1))
+    behind.predicts(etcd.moments["end"])
+    assert behind.rebuilds(etcd.moments["end"]).salvage
+    assert not current.predicts(etcd.moments["end"]).source.salvage
+    monkeypatch.setenv("REQUORUM_STATE_DIR", str(data / DB / "state"))  # the salvage fails
+    current.predicts(etcd.moments["end"])
 
 
 @pytest.mark.slow
-def test_saved_plan_is_resumed_and_rolled_back(tmp_path_factory, etcd_dir):
+def test_source_without_any_key_reaches_only_the_bump(tmp_path_factory, etcd_dir):
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        etcd.puts("old", 5)
+        etcd.save("end")
+        etcd.stop()
+        data, requorum = etcd.members[0].data_dir, Requorum(etcd.root)
+        (data / DB).unlink()
+        corrupt(data, etcd.moments["end"].index - 4)
+        options = ("-i", etcd.root / "live/inventory.yaml")
+        plan = requorum.json("plan", *options)
+        assert (plan["source"]["revision"], plan["least_revision"]) == (1, plan["bump"])
+
+
+@pytest.mark.slow
+def test_lost_root_user_has_a_source_without_authentication(tmp_path_factory, etcd_dir):
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        etcd.puts("old", 20)
+        for user in (*(f"user{number}" for number in range(30)), "root"):  # enough for a page of their own
+            etcd.call("auth/user/add", name=user, password=user)
+        etcd.call("auth/user/grant", user="root", role="root")
+        etcd.call("auth/enable")
+        etcd.log_in("root")
+        etcd.puts("late", 5)
+        etcd.save("end")
+        etcd.log_in("user1")
+        with pytest.raises(RequestFailed):
+            etcd.put("/denied", "never written")
+        etcd.stop()
+        data, requorum = etcd.members[0].data_dir, Requorum(etcd.root)
+        shutil.copy(etcd.moments["end"].root / "m1" / DB, data / DB)
+        purge(data, etcd.moments["end"].index - 3)
+        lose_page(data / DB, "user29")
+        options, source = ("-i", etcd.root / "live/inventory.yaml"), "m1: salvaged db without authentication"
+        assert source in requorum.fails("undecided", "plan", *options).hint
+        plan = requorum.json("plan", *options, "--source", "m1: salvaged db")
+        assert plan["auth_enabled"]
+        report = requorum.json("recover", *options, "--source", source, "--yes", "--confirm", plan["cluster"], code=3)
+        assert ("salvage-auth-uncertain", "disabled") in {
+            (reason["code"], reason["subject"]) for reason in report["warning_reasons"]
+        }
+        with closing(Gateway(etcd.members[0].client_url)) as gateway:
+            assert {kv.key for kv in gateway.read_all()} == etcd.keys.keys()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("step", ["build-source", "restore-beside"])
+def test_saved_plan_is_resumed_elsewhere_and_rolled_back(tmp_path_factory, etcd_dir, step):
     with record(tmp_path_factory, etcd_dir) as etcd:
         etcd.puts("old", 200)
         etcd.save("old")
@@ -115,11 +199,12 @@ def test_saved_plan_is_resumed_and_rolled_back(tmp_path_factory, etcd_dir):
         options = ("-i", etcd.root / "live/inventory.yaml", "--source", "m1: salvaged db")
         plan = Requorum(etcd.root).json("plan", *options, "--save", saved)
 
-        def run(*words, killed_at=""):
+        def run(*words, killed_at="", state=state):
             return cli_claims.run([*words, "--yes", "--confirm", plan["cluster"]], state, state / "log", killed_at).code
 
-        assert run("recover", "--plan", saved, killed_at="build-source") == -9
-        assert run("resume", plan["run"]) == 3
+        assert run("recover", "--plan", saved, killed_at=step) == -9
+        assert [*state.glob("unpacked/backup-*")]
+        assert run("resume", plan["run"], *options[:2], state=etcd.root / "elsewhere") == 3
         with closing(Gateway(etcd.members[0].client_url)) as gateway:
             assert all(key.encode() in lost for key in etcd.keys.keys() - {kv.key for kv in gateway.read_all()})
         assert run("rollback", plan["run"]) in (0, 3)

@@ -10,6 +10,8 @@ SINCE_RESTORE = " + WAL since restore"
 """The suffix of a source ID with which the operator states that the cluster was restored from that snapshot."""
 SALVAGED = ": salvaged db"
 """The suffix of the source ID of a salvaged db, with or without a replay."""
+WITHOUT_AUTH = " without authentication"
+"""The further suffix for the same salvage with authentication turned off."""
 
 Holder = MemberEvidence | SnapshotEvidence
 
@@ -74,11 +76,17 @@ def list_damaged(survey: Survey) -> list[Holder]:
     return [*filter(is_damaged, holders)]
 
 
-def salvage_id(name: str) -> str:
+def salvage_id(name: str, *, auth_disabled: bool = False) -> str:
     """Return the source ID for the salvaged db of a member or snapshot."""
-    return name + SALVAGED
+    return name + SALVAGED + (WITHOUT_AUTH if auth_disabled else "")
+
+
+def salvaged_name(source_id: str) -> str:
+    """Return the member or snapshot whose salvaged db a source ID names, or "" for any other source."""
+    name, _, suffix = source_id.rpartition(SALVAGED)
+    return name if suffix in ("", WITHOUT_AUTH) else ""
 
 
 def is_salvage_id(source_id: str) -> bool:
     """Return whether a source ID names a salvaged db."""
-    return source_id.endswith(SALVAGED)
+    return bool(salvaged_name(source_id))

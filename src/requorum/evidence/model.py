@@ -605,9 +605,9 @@ class SalvagedDb:
     merged: MergedWal | None = None
 
     @property
-    def empty(self) -> bool:
-        """Whether the file was searched, and nothing survives in it."""
-        return isinstance(self.db, Unknown) and self.db.code == "empty"
+    def failure(self) -> str:
+        """Why the salvage failed. Empty if it succeeded, or found that nothing survives."""
+        return self.db.unknown if isinstance(self.db, Unknown) and self.db.code != "empty" else ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -28,6 +28,7 @@ class SalvageSummary:
     - ``buckets``: the other buckets that may be incomplete, apart from those of authentication.
     - ``auth_enabled``: None if authentication is off in the result, but may have been on.
     - ``omitted_entries``: the number of readable WAL entries after the db that are not replayed.
+    - ``auth_disabled``: whether requorum turned authentication off, because the root user is lost.
     """
 
     sha256: str
@@ -46,6 +47,12 @@ class SalvageSummary:
     users_uncertain: bool = False
     root_user_lost: bool = False
     omitted_entries: int = 0
+    auth_disabled: bool = False
+
+    @property
+    def affected_keys(self) -> int:
+        """The number of keys that are named as missing, stale or unverified."""
+        return self.missing.count + self.stale.count + self.unverified.count
 
     @property
     def lost_revisions(self) -> int:

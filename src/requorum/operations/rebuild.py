@@ -228,6 +228,6 @@ def _wal_parts(source: Source, survey: Survey, directory: Path) -> tuple[WalPart
 def _choose_source(survey: Survey, verdict: Verdict, source_id: str) -> Source:
     """Return the recovery source to use. Raises Refused if the verdict is undecided and ``source_id`` is empty."""
     gates.require_backups_opened(survey, verdict, source_id)
-    if verdict.kind == model.UNDECIDED and not source_id:
+    if gates.needs_choice(verdict) and not source_id:
         raise Refused(verdict.summary, code="undecided", hint=gates.undecided_hint(verdict))
     return gates.choose_source(survey, verdict, source_id)

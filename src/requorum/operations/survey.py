@@ -18,6 +18,7 @@ from requorum.procedures import names
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.survey import gather
 from requorum.survey.readers import backups
+from requorum.survey.salvaging import results as salvaged_dbs
 from requorum.survey.snapshots import selection
 from requorum.survey.unpacking import scope
 from requorum.verdict.checks import leftovers
@@ -163,7 +164,11 @@ def survey_hosts(
         )
     _require_matches(survey, paths)
     survey = without_powered_off(world, recovery_stores.note_skipped(survey, world.inventory), powered_off)
-    return with_salvaged_dbs(survey, world.connections, resolve_source(survey, source)) if salvage else survey
+    if salvage:
+        survey = with_salvaged_dbs(survey, world.connections, resolve_source(survey, source))
+    if any(item.host and not world.connections[item.host].local for item in survey.salvaged):
+        world.where.tell(salvaged_dbs.copies_note())
+    return survey
 
 
 def without_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> Survey:

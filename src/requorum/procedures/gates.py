@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from requorum.errors import NoSource, Refused, Unreachable, UsageError
-from requorum.evidence.bases import salvage_id
+from requorum.evidence.bases import salvaged_name
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.model import DbEvidence, MemberEvidence, Survey, Unknown, known
 from requorum.evidence.stores import is_stored
@@ -45,7 +45,7 @@ def check_all(
         raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
     _refuse_live_cluster(survey, verdict)
     require_backups_opened(survey, verdict, source_id)
-    if verdict.kind == model.UNDECIDED and not source_id:
+    if needs_choice(verdict) and not source_id:
         raise Refused(
             verdict.summary,
             code="undecided",
@@ -112,12 +112,13 @@ def _unread_files_hint(survey: Survey) -> str:
     )
 
 
+def needs_choice(verdict: Verdict) -> bool:
+    """Return whether the operator must name a source. :func:`raise_no_source` explains a failed salvage instead."""
+    return verdict.kind == model.UNDECIDED and verdict.rule_code != "db-not-salvaged"
+
+
 def undecided_hint(verdict: Verdict) -> str:
     """Return advice on how to choose a recovery source when the verdict is undecided."""
-    if verdict.rule_code == "db-not-salvaged":
-        return (
-            "keep the damaged files; fix the problem and rerun the command, or supply a backup with `--snapshot FILE`"
-        )
     if not verdict.sources:
         return (
             "restore a snapshot with `--snapshot FILE --source 'snapshot FILE'`; writes that are only on the disks "
@@ -127,8 +128,11 @@ def undecided_hint(verdict: Verdict) -> str:
         f"{source.id} ({'' if source.revision_exact else 'at most '}revision {source.revision})"
         for source in verdict.sources
     )
+    salvage = ""
+    if (best := verdict.sources[0]).salvage:
+        salvage = f"to accept the highest-ranked salvage, add `--source {quote(best.id)}`; otherwise, "
     return (
-        f"choose a recovery source with `--source ID` (available: {available}), or restore a snapshot with "
+        f"{salvage}choose a recovery source with `--source ID` (available: {available}), or restore a snapshot with "
         "`--snapshot FILE --source 'snapshot FILE'`; writes that are missing from the chosen source will be "
         "lost"
     )
@@ -308,8 +312,8 @@ def choose_source(survey: Survey, verdict: Verdict, source_id: str, powered_off:
     Raises UsageError for an unknown ID. Calls :func:`raise_no_source` if there is nothing to rebuild from.
     """
     for salvaged in survey.salvaged:
-        if source_id == salvage_id(salvaged.name) and isinstance(salvaged.db, Unknown) and not salvaged.empty:
-            text = f"the salvage for {source_id!r} failed: {salvaged.db.unknown}"
+        if salvaged.failure and salvaged.name == salvaged_name(source_id):
+            text = f"the salvage for {source_id!r} failed: {salvaged.failure}"
             raise Refused(text, code="disks-not-read", hint="fix the problem, then rerun the command")
     if not verdict.sources:
         raise_no_source(survey, verdict, powered_off)
@@ -366,6 +370,11 @@ def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str]
         )
     unread = unread_files(survey)
     if unread:
+        unread += tuple(
+            f"a salvage finds no key in the db of {item.name}"
+            for item in survey.salvaged
+            if not (item.summary or item.failure)
+        )
         raise Refused(
             "found no usable data to rebuild from, but there may be some in these files, which could not be "
             f"read in full: {'; '.join(unread)}",
@@ -391,11 +400,8 @@ def unread_files(survey: Survey) -> tuple[str, ...]:
     Files that were supplied as snapshots but turned out not to be etcd snapshots are omitted.
     """
     unread = []
-    searched = {(salvaged.name, "db") for salvaged in survey.salvaged if salvaged.empty}
     for member in survey.members:
         for part, evidence in (("db", member.db), ("WAL", member.log)):
-            if (member.name, part) in searched:
-                continue
             if isinstance(evidence, Unknown):
                 if evidence.code not in NO_DATA_CODES:
                     unread.append(f"{member.name}'s {part} ({evidence.unknown})")
@@ -406,13 +412,18 @@ def unread_files(survey: Survey) -> tuple[str, ...]:
         for snapshot in survey.snapshots
         if isinstance(snapshot.db, Unknown) and snapshot.db.code not in (*NO_DATA_CODES, "invalid")
     ]
+    unread += [
+        f"the db of {item.name} (its salvage failed: {item.failure})" for item in survey.salvaged if item.failure
+    ]
     return tuple(unread)
 
 
 def source_choice_warnings(verdict: Verdict, source: Source) -> tuple[Reason, ...]:
     """Return warnings about the operator's choice of recovery source, unless it is the recommended one."""
     warnings = []
-    if verdict.kind == model.UNDECIDED:
+    # A salvage has its own warnings, which say what the choice loses.
+    accepts_salvage = verdict.rule_code == "salvage-incomplete" and all(other.salvage for other in verdict.sources)
+    if verdict.kind == model.UNDECIDED and not accepts_salvage:
         warnings.append(
             Reason(
                 code="source-chosen-undecided",

@@ -263,6 +263,7 @@ class Plan:
     earlier_runs: tuple[str, ...] = ()  # the runs that still had files on the members at planning time
     without_python: tuple[str, ...] = ()  # hosts whose dbs and WALs are copied to the operator's machine to be read
     packed: tuple[str, ...] = ()  # the backups, as PATH or HOST:PATH, that are unpacked on the operator's machine
+    salvages: bool = False  # whether damaged dbs are salvaged there, even if the source is another one
     # Writes that an earlier rollback set aside. This run does not restore them, and `loss_at_most` excludes them.
     rolled_back_writes: tuple[RolledBackWrites, ...] = ()
     since: Origin | None = None  # how far back `loss_at_most` is counted

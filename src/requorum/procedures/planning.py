@@ -60,6 +60,7 @@ def new_plan(
             for snapshot in survey.snapshots
             if snapshot.packing
         ),
+        salvages=bool(survey.salvaged),
         missed_backup=survey.stores.missed,
         downloads=tuple(
             (file.path, file.packing.url) for file in survey.snapshots if file.packing and file.packing.url

@@ -4,11 +4,12 @@ If there are any, an interactive run asks for confirmation again, and an unatten
 """
 
 from collections import Counter
+from dataclasses import replace
 
 from requorum.evidence.lineage import Lineage
 from requorum.grammar import format_count
 from requorum.procedures.model import Plan
-from requorum.reasons import reasons_of
+from requorum.reasons import reasons_of, with_warnings
 from requorum.verdict.explain.rolled_back import format_writes
 from requorum.verdict.explain.text import format_since, loss_text
 from requorum.verdict.model import Finding
@@ -35,6 +36,8 @@ def find_regressions(approved: Plan, current: Plan) -> tuple[str, ...]:
             *_compare_lineage(approved.restore.lineage, current.restore.lineage),
             *_compare_members(approved, current),
         )
+    if approved.named and approved.source and approved.source.salvage and approved.without_python:
+        current = _without_expected_damage(current)
     return (
         *_compare_kind(approved, current),
         *_compare_source(approved, current),
@@ -45,6 +48,16 @@ def find_regressions(approved: Plan, current: Plan) -> tuple[str, ...]:
         *_compare_members(approved, current),
         *_new_warnings(approved, current),
         *_new_dangers(approved, current),
+    )
+
+
+def _without_expected_damage(plan: Plan) -> Plan:
+    """Drop the news that dbs are damaged. A host without Python shows that only after fencing, but a salvage read them."""
+    expected = ("db-damaged", "snapshot-damaged", "must-not-start")
+    dangers = tuple(danger for danger in plan.danger_findings if danger.code not in expected)
+    return with_warnings(
+        replace(plan, danger_findings=dangers),
+        [reason for reason in reasons_of(plan) if reason.code != "source-chosen-undecided"],
     )
 
 
@@ -86,6 +99,8 @@ def _compare_source(approved: Plan, current: Plan) -> tuple[str, ...]:
     changes = []
     if before.salvage and after.salvage and after.salvage.records < before.salvage.records:
         changes.append(f"the salvage now finds {after.salvage.records} records instead of {before.salvage.records}")
+    if before.salvage and after.salvage and after.salvage.affected_keys > before.salvage.affected_keys:
+        changes.append(f"the salvage now leaves more keys in doubt: {after.salvage.affected_keys}")
     if after.to_index < before.to_index:
         changes.append(f"recovery source {after.id} now ends at entry {after.to_index} instead of {before.to_index}")
     if before.revision_exact and after.revision < before.revision:  # an inexact revision is only a bound

@@ -444,7 +444,7 @@ DOUBTS: Final[Mapping[DoubtCode, str]] = {
     ),
     "db-contradicted": "The db chosen for the rebuild is internally inconsistent, or contradicts its WAL or the other members.",
     "db-altered": "The db chosen for the rebuild has a key-value record that does not match the WAL.",
-    "db-salvaged": "The db chosen for the rebuild was salvaged from a damaged file.",
+    "db-salvaged": "The db chosen for the rebuild was salvaged from a damaged file, or a salvaged db is ahead of it.",
     "merge-unproven": "An entry missing from one WAL was taken from another member's WAL. It may differ from the original entry.",
     "snapshot-ahead": "A snapshot has newer data than every member's disk.",
     "snapshot-unconfirmed": (

@@ -97,6 +97,8 @@ def decide(survey: Survey) -> Verdict:
     case, choice = choose_timeline(survey, cases)
     cluster = case.cluster
     observed = _observe(survey, case, cases, choice)
+    if salvages.reach_served_revision(survey, cluster, observed.sources):
+        case = replace(case, findings=tuple(finding for finding in case.findings if finding.code != "revision-ahead"))
     rule = rule_for(observed.facts)
     quorum_proof = build_quorum_proof(case.baseline, cluster)
     if quorum_proof is not None and not quorum_proof.unproven and (ahead := _ahead_of_disks(case)):

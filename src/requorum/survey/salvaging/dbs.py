@@ -9,6 +9,7 @@ from requorum.errors import RequorumError, Unreachable
 from requorum.etcdfiles import datadir, messages
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.evidence.bases import Base, Holder, is_damaged
+from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.model import BaseFit, MemberEvidence, MergedWal, SalvagedDb, SnapshotEvidence, Survey, Unknown
 from requorum.evidence.salvage import KeySample, SalvageSummary
 from requorum.evidence.wal_timeline import Disk, list_timelines
@@ -38,11 +39,13 @@ def salvage_all(survey: Survey, holders: Sequence[Holder], connections: Connecti
             try:
                 inputs = inputs or Inputs(connections, cleanup)
                 salvaged.append(_salvage(holder, survey, inputs))
+                if (summary := salvaged[-1].summary) and summary.root_user_lost:
+                    salvaged.append(_salvage(holder, survey, inputs, disable_auth=True))
             except Unreachable:
                 raise
             except (NothingToSalvage, NotUnpacked) as err:
-                unread = isinstance(holder.db, Unknown) and holder.db.code == "io-error"
-                salvaged.append(_failed(holder, Unknown(code="io-error" if unread else "empty", unknown=str(err))))
+                unread = isinstance(holder.db, Unknown) and holder.db.code not in (*NO_DATA_CODES, "invalid")
+                salvaged.append(_failed(holder, Unknown(code="failed" if unread else "empty", unknown=str(err))))
             except Unreadable as err:
                 text = (
                     f"{err.message}; copy it to a healthy disk with ddrescue, and pass the copy with `--snapshot FILE`"
@@ -66,19 +69,23 @@ def _db_path(holder: Holder) -> str:
     return f"{holder.layout.snap_dir}/db" if holder.layout else datadir.layout_of(holder.data_dir).db
 
 
-def _salvage(holder: Holder, survey: Survey, inputs: Inputs) -> SalvagedDb:
+def _salvage(holder: Holder, survey: Survey, inputs: Inputs, *, disable_auth: bool = False) -> SalvagedDb:
     if not inputs.fetch(holder.host, _db_path(holder), backup=isinstance(holder, SnapshotEvidence)).is_file():
         return _failed(holder, Unknown(code="empty", unknown="it is not a regular file"))
-    combined, local = _write(holder, survey, inputs)
+    combined, local = _write(holder, survey, inputs, disable_auth=disable_auth)
     db = data_dir.read_snapshot(local, "", in_full=True).sound_db
     if db is None:
         raise RequorumError("the result fails verification", hint="try `requorum salvage DIR -o FILE` on a copy")
     base = Base(name=holder.name, member="", host=holder.host, db=db, wal_dir=holder.wal_dir)
     fit, merged, omitted = _plan_replay(base, combined.result, survey, inputs)
+    if disable_auth and merged:  # without authentication, etcd would apply the writes that it denied
+        omitted += merged.tail.to_index - merged.tail.from_index
+        merged = None
     if not combined.result.records and not (merged and merged.tail.writes):
         raise NothingToSalvage("no key survives in the file")
     summary, last = _summarize(combined, merged, omitted), merged.tail.to_index if merged else db.consistent_index
-    if not summary.auth_enabled and any(member.wal and member.wal.auth_enabled_at > last for member in survey.members):
+    disks: list[Disk] = [*survey.members, *survey.wal_copies]
+    if not summary.auth_enabled and any(disk.wal and disk.wal.auth_enabled_at > last for disk in disks):
         summary = replace(summary, auth_enabled=None)
     return SalvagedDb(
         name=holder.name,
@@ -90,7 +97,7 @@ def _salvage(holder: Holder, survey: Survey, inputs: Inputs) -> SalvagedDb:
     )
 
 
-def _write(holder: Holder, survey: Survey, inputs: Inputs) -> tuple[combine.Combined, str]:
+def _write(holder: Holder, survey: Survey, inputs: Inputs, *, disable_auth: bool) -> tuple[combine.Combined, str]:
     """Salvage a db with the help of every other file. Return the outcome and the path of the result."""
 
     def fetch(other: Holder) -> Path:
@@ -111,7 +118,14 @@ def _write(holder: Holder, survey: Survey, inputs: Inputs) -> tuple[combine.Comb
         raise RequorumError(f"{needed >> 20} MiB must be free in {workspace.directory()}", hint=NO_SPACE_HINT)
     with activity.transferring(f"salvage {holder.name}", size) as advance:
         combined = combine.combine(
-            dbs, wals, target, primary=primary, progress=advance, with_tail=not wals, compact_gaps=True
+            dbs,
+            wals,
+            target,
+            primary=primary,
+            progress=advance,
+            with_tail=not wals,
+            compact_gaps=True,
+            disable_auth=disable_auth,
         )
     return combined, results.keep(target, combined.result.sha256)
 
@@ -125,7 +139,10 @@ def _plan_replay(
     def open_path(host: str, path: str) -> Connection:
         if path == base.db.path:
             return LocalConnection()
-        return inputs.reader(host, path, backup=(host, path) not in members, wal=True)
+        try:
+            return inputs.reader(host, path, backup=(host, path) not in members, wal=True)
+        except Unreadable:
+            return inputs.connection(host)  # the host reads around bad sectors
 
     timelines = list_timelines(survey.members, survey.forks, survey.wal_copies)
     timelines.sort(key=lambda line: (any(disk.name == base.name for disk in line.disks), line.wal.last), reverse=True)
@@ -173,6 +190,7 @@ def _summarize(combined: combine.Combined, merged: MergedWal | None, omitted: in
         users_uncertain=not result.auth.exact or bool(result.auth_enabled and result.rolled_back and not caught_up),
         root_user_lost=result.root_user_lost,
         omitted_entries=omitted,
+        auth_disabled=combined.findings.auth_disabled,
     )
 
 

@@ -21,9 +21,13 @@ class Inputs:
         self._mirrors: dict[str, Mirror] = {}
         self.root = cleanup.enter_context(contextlib.closing(Workspace())).root
 
+    def connection(self, host: str) -> Connection:
+        """Return the connection to a host, or to this machine for an empty name."""
+        return self._connections[host] if host and self._connections is not None else LocalConnection()
+
     def reader(self, host: str, path: str, *, backup: bool, wal: bool) -> Connection:
         """Return a connection that reads a db or WAL on this machine. Raises RequorumError or OSError."""
-        connection = self._connections[host] if host and self._connections is not None else LocalConnection()
+        connection = self.connection(host)
         connection = access.reader(connection, path) if backup else connection
         if connection.local or isinstance(connection, UnpackedConnection):
             return connection

@@ -10,6 +10,14 @@ from requorum.survey.unpacking import scope, workspace
 _PATHS: dict[str, str] = {}
 
 
+def copies_note() -> str:
+    """Return the notice that says where a salvage copies the cluster's data."""
+    return (
+        f"To salvage a damaged db, requorum copies the dbs and WALs to {workspace.directory()} (mode 0700) on this "
+        "machine. The copies contain every Secret, and are deleted when the command ends."
+    )
+
+
 def keep(path: Path, sha256: str) -> str:
     """Move a salvaged db to a private file, and return that file's path. Raises CannotUnpack or OSError."""
     if sha256 not in _PATHS:

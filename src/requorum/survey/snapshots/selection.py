@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from requorum.etcdfiles import datadir
-from requorum.evidence.bases import SALVAGED
+from requorum.evidence.bases import salvaged_name
 from requorum.evidence.model import MemberEvidence, SnapshotEvidence
 from requorum.evidence.stores import StoreEvidence, is_stored
 from requorum.hosts.location import Location
@@ -24,7 +24,7 @@ WITH_WAL = " + WAL"
 
 def file_of(source: str) -> str:
     """Return FILE from the source ID ``snapshot FILE`` or ``snapshot FILE + WAL``, or "" for any other source."""
-    kind, _, name = source.removesuffix(SALVAGED).partition(WITH_WAL)[0].partition(" ")
+    kind, _, name = (salvaged_name(source) or source).partition(WITH_WAL)[0].partition(" ")
     return name if kind == "snapshot" else ""
 
 

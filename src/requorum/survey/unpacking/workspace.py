@@ -64,9 +64,7 @@ class Workspace:
         self._cleanup = contextlib.ExitStack()
         files.make_dir(parent)
         with _locked(parent / "lock", fcntl.LOCK_EX):
-            for other in parent.glob("backup-*"):
-                with contextlib.suppress(OSError), _locked(other / "lock", fcntl.LOCK_EX | fcntl.LOCK_NB):
-                    shutil.rmtree(other)
+            _remove_unlocked(parent)
             self.root = Path(tempfile.mkdtemp(prefix="backup-", dir=parent))
             self._cleanup.callback(shutil.rmtree, self.root, ignore_errors=True)
             self._cleanup.enter_context(_locked(self.root / "lock", fcntl.LOCK_EX))
@@ -129,6 +127,18 @@ class Workspace:
         """Free every file and remove the directory."""
         self.keep_only([])
         self._cleanup.close()
+
+
+def remove_abandoned() -> None:
+    """Remove the workspaces of killed processes. One that was writing a salvaged db still contains that file."""
+    with contextlib.suppress(OSError), _locked(directory() / "lock", fcntl.LOCK_EX):
+        _remove_unlocked(directory())
+
+
+def _remove_unlocked(parent: Path) -> None:
+    for root in parent.glob("backup-*"):
+        with contextlib.suppress(OSError), _locked(root / "lock", fcntl.LOCK_EX | fcntl.LOCK_NB):
+            shutil.rmtree(root)
 
 
 def _require_plausible(head: bytes, size: int) -> None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
+from requorum.evidence.bases import WITHOUT_AUTH
 from requorum.evidence.salvage import SalvageSummary
 from requorum.grammar import format_count
 from requorum.reasons import Reason
@@ -43,14 +44,23 @@ def warnings(salvage: SalvageSummary | None) -> Iterator[Reason]:
         if name == "lease" and salvage.lost_leases:
             text += f"; the keys of {format_count(salvage.lost_leases, 'lost lease')} no longer expire"
         yield Reason(code="salvage-bucket-incomplete", subject=name, text=text)
-    if salvage.auth_enabled is None:
+    if salvage.auth_disabled:
+        text = (
+            "authentication was on, and this source turns it OFF; keep clients away until you have added the user "
+            "root, checked the other users and run `etcdctl auth enable`"
+        )
+        yield Reason(code="salvage-auth-uncertain", subject="disabled", text=text)
+    elif salvage.auth_enabled is None:
         text = (
             "authentication is OFF in the salvaged db, but may have been on; if it was, keep clients away until you "
             "have checked the users and roles and run `etcdctl auth enable`"
         )
         yield Reason(code="salvage-auth-uncertain", subject="setting", text=text)
     elif salvage.root_user_lost:
-        text = "authentication is on, but the user root is lost; see `requorum salvage --help` to turn it off"
+        text = (
+            "authentication is on, but the user root is lost, so you may be locked out; supply a backup that has the "
+            f"user, or choose the source whose ID ends in '{WITHOUT_AUTH.strip()}'"
+        )
         yield Reason(code="salvage-auth-uncertain", subject="root", text=text)
     elif salvage.users_uncertain:
         text = "users, passwords or roles may be missing or out of date; check them after the recovery"

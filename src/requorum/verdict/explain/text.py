@@ -22,7 +22,8 @@ def describe_serving(names: Sequence[str]) -> str:
 def describe_source(source: Source) -> str:
     """Return a readable name for a recovery source, such as "m1's db and WAL"."""
     if source.salvage:
-        return _describe_base(source) + (" and the WAL" if source.pieces else "")
+        auth = " with authentication turned OFF" if source.salvage.auth_disabled else ""
+        return _describe_base(source) + (" and the WAL" if source.pieces else "") + auth
     if not source.db:
         return f"the WAL entries of {', '.join(dict.fromkeys(wal_slice.member for wal_slice in source.pieces))}"
     return {

@@ -1,14 +1,14 @@
-"""Offer salvaged dbs as recovery sources. They are no evidence for or against any other source."""
+"""Offer salvaged dbs as recovery sources."""
 
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.evidence.bases import Holder, list_damaged, salvage_id
-from requorum.evidence.model import DbEvidence, SalvagedDb, Survey, Unknown, known
+from requorum.evidence.bases import Holder, list_damaged, salvage_id, salvaged_name
+from requorum.evidence.model import DbEvidence, MemberEvidence, SalvagedDb, Survey, known
 from requorum.grammar import format_count
 from requorum.verdict.cluster.origin import find_origin
 from requorum.verdict.cluster.view import ClusterView
-from requorum.verdict.codes import Reason
+from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.explain.salvage import warnings
 from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_loss
 from requorum.verdict.loss.cross_check import cross_check_source
@@ -20,6 +20,7 @@ from requorum.verdict.recovery.snapshots import TEMPORARY_MEMBER_NAME, known_pee
 from requorum.verdict.rules import ReadState, TimelineState
 
 _UNPROVEN = "the db was salvaged from a damaged file, and no checksum covers its values"
+_INCOMPLETE = "the db was salvaged, and may be incomplete"
 _NO_BOUND = "the db was salvaged, and nothing shows how many writes followed it"
 
 
@@ -27,10 +28,20 @@ def worth_salvaging(survey: Survey, verdict: Verdict, source_id: str) -> list[Ho
     """Return the damaged dbs that may improve on ``verdict``, and the one that ``source_id`` names."""
     if any(member.status and member.status.leader for member in survey.members):
         return []
-    lossless = verdict.start or any(source.loss.at_most == 0 for source in verdict.sources)
-    wanted = [] if lossless else [holder for holder in list_damaged(survey) if not _is_covered(holder, verdict.source)]
+    wanted = [holder for holder in list_damaged(survey) if not _is_covered(holder, verdict.source)]
+    if verdict.start or any(source.loss.proven_none for source in verdict.sources):
+        wanted = []
+    elif any(source.loss.at_most == 0 for source in verdict.sources):
+        wanted = [holder for holder in wanted if _hides_its_end(holder, verdict.sources[0])]
     holders: list[Holder] = [*survey.members, *survey.snapshots]
-    return [holder for holder in holders if holder in wanted or salvage_id(holder.name) == source_id]
+    return [holder for holder in holders if holder in wanted or holder.name == salvaged_name(source_id)]
+
+
+def _hides_its_end(holder: Holder, best: Source) -> bool:
+    """Return whether a member's WAL is too short or damaged to show that its db has nothing after ``best``."""
+    if not isinstance(holder, MemberEvidence):
+        return False
+    return holder.wal is None or (bool(holder.wal.faults) and holder.wal.last[1] <= best.to_index)
 
 
 def _is_covered(holder: Holder, best: Source | None) -> bool:
@@ -46,8 +57,7 @@ def add_sources(
     """Rank the salvaged dbs among the ``intact`` sources. ``baseline`` is None if no loss can be counted."""
     if not survey.salvaged:
         return tuple(intact)
-    served = max(survey.seen_revision, server_log_high_water(cluster, "revision")[0])
-    reached = max([served, *(source.revision for source in intact)])
+    reached = max([_served_revision(survey, cluster), *(source.revision for source in intact)])
     offered = []
     for salvaged in survey.salvaged:
         if (db := known(salvaged.db)) and not _is_foreign(salvaged, db, survey, cluster):
@@ -58,8 +68,38 @@ def add_sources(
     highest = max([reached, survey.stores.highest_revision, *(source.revision for source in offered)])
     offered = [cover_earlier_bumps(source, highest) for source in offered]
     offered.sort(key=lambda source: (source.loss.at_most != 0, -_kept(source), source.last_resort, source.id))
+    intact = [_without_refuted_bound(source, offered) for source in intact]
     ahead = [source for source in offered if not intact or _outranks(source, intact[0])]
     return (*ahead, *intact, *(source for source in offered if source not in ahead))
+
+
+def reach_served_revision(survey: Survey, cluster: ClusterView, sources: Sequence[Source]) -> bool:
+    """Return whether the best source is a salvage that reaches every revision that the cluster is known to have served."""
+    return any(
+        best.salvage and best.revision_exact and best.revision >= _served_revision(survey, cluster)
+        for best in sources[:1]
+    )
+
+
+def _served_revision(survey: Survey, cluster: ClusterView) -> int:
+    return max(survey.seen_revision, server_log_high_water(cluster, "revision")[0])
+
+
+def _without_refuted_bound(source: Source, offered: Sequence[Source]) -> Source:
+    """Withdraw an unproven bound on the loss if a member's salvaged db has more writes than the bound allows."""
+    if source.loss.known and source.loss.unproven:
+        for other in offered:
+            later = not 0 < other.to_index <= source.to_index  # otherwise, the db only counts revisions differently
+            if (
+                other.member
+                and later
+                and other.revision_exact
+                and other.revision > source.revision + source.loss.at_most
+            ):
+                doubt: Doubt = Reason("db-salvaged", f"{other.member}'s salvaged db reaches revision {other.revision}")
+                unbounded = replace(source, loss=source.loss.unbounded(doubt), bump=max(source.bump, FALLBACK_BUMP))
+                return cover_earlier_bumps(unbounded, other.revision)
+    return source
 
 
 def _kept(source: Source) -> int:
@@ -90,7 +130,7 @@ def _source(salvaged: SalvagedDb, db: DbEvidence, survey: Survey) -> Source:
     merged, problem = salvaged.merged, next(warnings(salvaged.summary), None)
     index = salvaged.fit.index if salvaged.fit else db.consistent_index
     return Source(
-        id=salvage_id(salvaged.name),
+        id=salvage_id(salvaged.name, auth_disabled=bool(salvaged.summary and salvaged.summary.auth_disabled)),
         kind="merged log" if merged else "bare db" if member else "snapshot",
         base=salvaged.name,
         member=member,
@@ -104,7 +144,7 @@ def _source(salvaged: SalvagedDb, db: DbEvidence, survey: Survey) -> Source:
         revision=merged.tail.revision if merged else db.revision,
         revision_exact=not (merged and merged.tail.doubts),
         saved_snapshot=True,
-        loss=Loss.unknown(Reason("db-salvaged", problem.text if problem else _NO_BOUND)),
+        loss=Loss.unknown(Reason("db-salvaged", _INCOMPLETE if problem else _NO_BOUND)),
         bump=FALLBACK_BUMP,
         alarms=db.alarms,
         pieces=merged.pieces if merged else (),
@@ -139,17 +179,26 @@ def question(survey: Survey, sources: Sequence[Source], unread: str) -> Reason[T
     for source in sources:
         if source.salvage and (best is None or _may_add_writes(source, best)):
             lacks = f"it loses at most {format_count(source.loss.at_most, 'write')}"
+            if not source.loss.known:
+                lacks = next((warning.text for warning in warnings(source.salvage)), source.loss.why[0])
             other = f"apart from it, {unread}" if unread else "no intact source was found"
             other = f"the best alternative ({best.id}) ends at revision {best.revision}" if best else other
             return Reason(
                 "salvage",
                 f"a salvage of {_label(source.base, survey)} finds {format_count(source.salvage.live_keys, 'key')} and "
-                f"reaches revision {source.revision}, but {lacks if source.loss.known else source.loss.why[0]}; "
+                f"reaches revision {source.revision}, but {lacks}; "
                 f"{other}; you must choose which data to keep",
             )
-    if best and (failures := _describe_failures(survey)):
+    if best and (failures := _describe_failures(survey)) and not _has_every_known_write(best, survey):
         return Reason("salvage", f"a damaged db may have writes that {best.id} lacks: {failures}")
     return None
+
+
+def _has_every_known_write(best: Source, survey: Survey) -> bool:
+    """Return whether a source reaches the end of the members' WALs, and no damaged db is seen to be ahead of it."""
+    ends = [member.wal.last[1] for member in survey.members if member.wal]
+    ahead = any(db.revision > best.revision for holder in list_damaged(survey) if (db := holder.readable_db))
+    return bool(ends) and best.to_index >= max(ends) and not ahead
 
 
 def unread_reason(survey: Survey) -> Reason[ReadState] | None:
@@ -164,9 +213,9 @@ def unread_reason(survey: Survey) -> Reason[ReadState] | None:
 
 def _describe_failures(survey: Survey) -> str:
     return "; ".join(
-        f"the salvage of {_label(salvaged.name, survey)} failed: {salvaged.db.unknown}"
+        f"the salvage of {_label(salvaged.name, survey)} failed: {salvaged.failure}"
         for salvaged in survey.salvaged
-        if isinstance(salvaged.db, Unknown) and not salvaged.empty
+        if salvaged.failure
     )
 
 
