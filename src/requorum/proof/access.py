@@ -107,10 +107,8 @@ def _check_login(
 ) -> Problem | None:
     subject = f"authentication is enabled, and {login.label}"
     if not store.final:
-        return Problem(
-            kind="unchecked",
-            text=f"{subject} cannot be checked yet: unapplied WAL entries may change etcd's user accounts",
-        )
+        cause = "unapplied WAL entries may change" if store.path else "no intact db has"
+        return Problem(kind="unchecked", text=f"{subject} cannot be checked yet: {cause} etcd's user accounts")
     try:
         name, fault = (login.user, "") if login.password else _certificate_user(login, host, config)
         fault = fault or _user_fault(db_host.call(users.read_user, store.path, name), name, login.password)

@@ -25,12 +25,15 @@ def outlives_builder(journal: Journal, hosts: Collection[str]) -> bool:
 def source_is_final(journal: Journal) -> bool:
     """Return whether a resumed run keeps the snapshot that it built, without surveying the disks again.
 
-    A restore has no other source to choose, and its original file may be on the machine that started the run.
+    A restore has no other source to choose, and its original file may be on the machine that started the run. A
+    second salvage may have other inputs, and would then describe data that differs from the built snapshot.
     """
     if builds_on(journal, journal.left_out):
         return outlives_builder(journal, journal.left_out)
     plan = journal.plan
-    if plan.restore is None or (journal.decision and journal.decision.weaker):  # --yes must not accept a weaker plan
+    if not (plan.restore or (plan.source and plan.source.salvage)):
+        return False
+    if journal.decision and journal.decision.weaker:  # --yes must not accept a weaker plan
         return False
     return build_snapshot.STEP.result_in(journal, plan.source_on) is not None
 

@@ -35,10 +35,8 @@ def directory(plan: Plan) -> Path:
 
 
 def remove(plan: Plan) -> None:
-    """Remove any local copies of host files that a killed process left behind.
-
-    On Linux, a killed process leaves only dangling symlinks, not the copied data.
-    """
+    """Remove any local copies of host files that a killed process left behind."""
+    workspace.remove_abandoned()
     shutil.rmtree(directory(plan), ignore_errors=True)
 
 
@@ -53,12 +51,7 @@ def note(plan: Plan) -> str:
 
 
 def _salvage_note(plan: Plan) -> str:
-    if not (plan.source and plan.source.salvage):
-        return ""
-    return (
-        f"requorum salvages the db in {workspace.directory()} (mode 0700) on this machine, from copies of the dbs and "
-        "WALs. They contain every Secret, and are deleted when the command ends. A resume salvages the db again."
-    )
+    return salvaged_dbs.copies_note() if plan.salvages else ""
 
 
 def _unpacking_note(plan: Plan) -> str:

@@ -23,6 +23,7 @@ from requorum.procedures.recover import holding_run, make_plan
 from requorum.procedures.regressions import find_regressions
 from requorum.procedures.skip_host import skip_hosts
 from requorum.reasons import reasons_of, with_warnings
+from requorum.run.steps.restore import build_snapshot
 from requorum.run.support import lost_writes, mirrors, rewind
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
@@ -65,7 +66,7 @@ def do(context: Context, _: None) -> ResurveyResult:
             f"run `requorum rollback {agreed.run}` to lift the fences, then `{agreed.start_over}{flags}` to start "
             "over without the skipped hosts"
         )
-    elif agreed.restore:
+    elif agreed.restore or any(item.failure for item in survey.salvaged):
         hint = (
             f"fix the problem and run `requorum resume {agreed.run}`, or run `requorum rollback {agreed.run}` to lift "
             "the fences"
@@ -74,6 +75,7 @@ def do(context: Context, _: None) -> ResurveyResult:
         hint = mirrors.replan_hint(agreed, verdict)
     try:
         current = replan(agreed, survey, verdict, *_retrace(agreed, survey, verdict, readers))
+        _require_same_salvage(context, current)
     except RequorumError as err:
         raise Refused(
             f"{'the restore cannot continue' if agreed.restore else 'the disks no longer match the plan'}: {err.message}",
@@ -109,6 +111,13 @@ def do(context: Context, _: None) -> ResurveyResult:
         least_revision=current.least_revision,
         decision=decision,
     )
+
+
+def _require_same_salvage(context: Context, current: Plan) -> None:
+    """Raise RequorumError if the run would keep a snapshot that was built from another salvage, or without one."""
+    before, after = (plan.source and plan.source.salvage for plan in (context.plan, current))
+    if before != after and current.source and build_snapshot.STEP.result_in(context.journal, current.source_on):
+        raise RequorumError("the result of the salvage has changed since the snapshot was built")
 
 
 def require_reachable(survey: Survey) -> None:
