@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.salvage import engine, fill_log
+from requorum.salvage import engine, fill_log, tail
 from requorum.salvage.fill import Filling, Findings, is_same_state, is_sealed
 from requorum.salvage.fill_compare import compare, is_open_ended, tracks_raft
 from requorum.salvage.fill_log import RaftLog
@@ -26,6 +26,8 @@ class Combined:
     wal_dirs: tuple[Path, ...]
     """The WALs of the snapshot's timeline."""
     wal_end_lost: bool
+    left_for_etcd: int
+    """The number of entries after the snapshot that etcd can replay on it."""
     base_proven: bool
     """False if the base has all that survives of the damaged db, but may continue on another timeline."""
 
@@ -53,10 +55,11 @@ def combine(
     primary: Path | None = None,
     progress: Callable[[int], None] | None = None,
     with_tail: bool = False,
+    tail_mode: tail.Mode = tail.Mode.CERTAIN,
     compact_gaps: bool = False,
     disable_auth: bool = False,
 ) -> Combined:
-    """Salvage like :func:`salvage_inputs`. ``with_tail`` also applies the later entries whose outcome is certain.
+    """Salvage like :func:`salvage_inputs`. ``with_tail`` also applies the later entries that ``tail_mode`` selects.
 
     ``compact_gaps`` marks any lost revisions as compacted. Without that, a restore rejects the snapshot as damaged.
     """
@@ -83,7 +86,7 @@ def combine(
             nonlocal log
             log = log if log.dirs else fill_log.log_of(db, base, wals)
             donors = {str(path): donor for path, donor in others.items()}
-            filling = Filling(db, take, log, findings)
+            filling = Filling(db, take, log, findings, tail_mode)
             filling.run(base, donors, with_tail=with_tail)
             if compact_gaps:
                 filling.compact_gaps()
@@ -94,11 +97,12 @@ def combine(
     caught_up = 0 < log.last == result.consistent_index and result.revision >= result.newest_revision_seen
     if caught_up and result.term > 1 and not log.end_lost and result.auth_enabled is None and result.auth.exact:
         result = replace(result, auth_enabled=False)
-    if not result.auth_enabled and any(log.may_enable_auth(at) for at in log.events if at in findings.omitted_entries):
+    if not result.auth_enabled and any(at in findings.omitted_entries for at in log.events if log.may_enable_auth(at)):
         result = replace(result, auth_enabled=None)
     return Combined(
         result=replace(result, rolled_back=not proven or (result.rolled_back and (log.end_lost or not caught_up))),
         base=base,
+        left_for_etcd=tail.count_for_etcd(result, log.between(result.consistent_index, log.last)),
         base_proven=proven,
         findings=findings,
         revisions={path: db.revision for path, db in others.items()},
@@ -139,9 +143,13 @@ def _choose_base(lead: Path, dbs: Mapping[Path, DbRemains], log: RaftLog) -> tup
             continue
         if log.wrote(db) or (agreement.revision and is_same_state(first, db)):
             return path, bool(log.dirs) or not first.basis.rolled_back
-        if is_open_ended(first) and 0 < first.consistent_index < first.revision:
-            continue  # only a restore leaves more revisions than entries, and all writes since may be among the lost
+        restored = 0 < first.consistent_index < first.revision  # only a restore leaves more revisions than entries
+        if is_open_ended(first) and restored:
+            continue  # all writes since the restore may be among the lost
         members = first.buckets["members"].keys()
         if agreement.contained and not log.dirs and (not members or members & db.buckets["members"].keys()):
-            return path, not is_open_ended(first) and not first.basis.rolled_back
+            # Writes after the lead's last may be those that a restore discarded, or those of a cloned cluster.
+            added = db.revision - first.revision
+            continues = members and not restored and added <= db.consistent_index - first.consistent_index
+            return path, bool(continues or not added) and not is_open_ended(first) and not first.basis.rolled_back
     return lead, True

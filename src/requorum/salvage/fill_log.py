@@ -43,6 +43,15 @@ def request_of(entry: Entry) -> requests.Request:
         return UNDECODABLE
 
 
+def writes_of(request: requests.Request | requests.Op) -> Iterator[requests.Put | requests.DeleteRange]:
+    """Yield the puts and deletes in every branch of a request."""
+    if isinstance(request, requests.Txn):
+        for operation in (*request.success, *request.failure):
+            yield from writes_of(operation)
+    elif isinstance(request, requests.Put | requests.DeleteRange):
+        yield request
+
+
 class RaftLog:
     """The intact entries of one or more WALs of one timeline."""
 
@@ -66,8 +75,12 @@ class RaftLog:
         """The indexes of the entries that contain a put, by its fingerprint."""
         self.events: dict[int, requests.Request] = {}
         """The requests that may change a bucket other than ``key``, in order."""
+        self._reused: set[bytes] = set()
+        """The keys that a put leaves with their value or lease, so that its record may match another entry."""
         for index, entry in sorted(self.entries.items()):
             request = request_of(entry)
+            puts = (write for write in writes_of(request) if isinstance(write, requests.Put))
+            self._reused.update(put.key for put in puts if put.ignore_value or put.ignore_lease)
             for mark in {fingerprint(put) for put, _ in puts_of(request)}:
                 self.puts.setdefault(mark, []).append(index)
             is_query = request == AUTH_CHANGE and permissions.is_query(entry)
@@ -118,7 +131,8 @@ class RaftLog:
 
     def anchors(self, db: Remains) -> list[Anchor]:
         """Return the puts that occur exactly once in both the db and this log, oldest first."""
-        found = [(put.mod_revision, mark) for _, put in self.puts_in(db) if (mark := fingerprint(put)) in self.puts]
+        puts = (put for _, put in self.puts_in(db) if put.key not in self._reused)
+        found = [(put.mod_revision, mark) for put in puts if (mark := fingerprint(put)) in self.puts]
         counts = Counter(mark for _, mark in found)
         chain = [Anchor(db.revision + 1, (db.consistent_index or self.last) + 1)]
         for revision, mark in reversed(found):

@@ -52,7 +52,7 @@ def encode(put: KeyValue) -> bytes:
     )
 
 
-class _UnknownOutcome(Exception):
+class UnknownOutcome(Exception):
     """An entry depends on something that may be lost."""
 
 
@@ -65,21 +65,24 @@ class _Store(simulate.Store):
     """The keys that were deleted after every gap."""
     leases_known: bool = True
 
+    def knows(self, key: bytes) -> bool:
+        later = key in self.deleted or (key in self.keys and self.keys[key].mod_revision > self.lost_up_to)
+        return later or not self.lost_up_to
+
     def keys_in_range(self, key: bytes, end: bytes) -> list[bytes]:
-        known = key in self.deleted or (key in self.keys and self.keys[key].mod_revision > self.lost_up_to)
-        if self.lost_up_to and (end or not known):
-            raise _UnknownOutcome
+        if self.lost_up_to and (end or not self.knows(key)):
+            raise UnknownOutcome
         return sorted(super().keys_in_range(key, end))
 
     def put_fails(self, put: requests.Put) -> bool:
         self.keys_in_range(put.key, b"")
         if put.lease and put.lease not in self.leases and not self.leases_known:
-            raise _UnknownOutcome
+            raise UnknownOutcome
         return super().put_fails(put)
 
     def revoke(self, lease: int) -> None:
         if self.lost_up_to:
-            raise _UnknownOutcome
+            raise UnknownOutcome
         if lease in self.leases or not self.leases_known:
             self.leases.discard(lease)
             self.write([requests.DeleteRange(key, b"") for key in sorted(self.keys_of_lease(lease))])
@@ -110,9 +113,9 @@ def replay(base: Remains, start: Anchor, last: int, log: RaftLog, db: Remains) -
     """
     entries = list(log.between(start.entry, last))
     gaps = ranges.subtract(base.gaps, [Gap(revision_key(start.revision + 1), END)])
-    store = _load(base, start, gaps, entries, log)
+    store = load(base, start, gaps, entries, log)
     reached = certain = start
-    known, policy = _rules((base, db), start.entry, log)
+    known, policy = rules((base, db), start.entry, log)
     known = known or (start.entry != base.consistent_index and log.is_anonymous(start))
     assumed: set[bytes] = set()
     for entry in entries:
@@ -123,7 +126,7 @@ def replay(base: Remains, start: Anchor, last: int, log: RaftLog, db: Remains) -
                 break
             if permitted is not False:
                 store.apply_request(request)
-        except (_UnknownOutcome, protowire.WireError):
+        except (UnknownOutcome, protowire.WireError):
             break
         sure = (known and permitted is not None) or not (
             simulate.possible_writes([entry]) or isinstance(request, requests.Grant)
@@ -138,7 +141,7 @@ def replay(base: Remains, start: Anchor, last: int, log: RaftLog, db: Remains) -
                 assumed.add(name_of(record))
         stays_off = request == AUTH_CHANGE and known and not policy and not log.may_enable_auth(entry.index)
         if entry.index in log.events and simulate.may_reject_writes(request) and not stays_off:
-            known, policy = _rules((base, db), entry.index, log)
+            known, policy = rules((base, db), entry.index, log)
         previous, reached = reached, Anchor(store.revision, entry.index)
         if sure and certain == previous:
             certain = reached
@@ -152,7 +155,7 @@ def _may_depend_on(entry: Entry, keys: set[bytes]) -> bool:
     return bool(read.ranges or read.leases or keys & read.keys)
 
 
-def _rules(dbs: Sequence[Remains], index: int, log: RaftLog) -> tuple[bool, permissions.Policy | None]:
+def rules(dbs: Sequence[Remains], index: int, log: RaftLog) -> tuple[bool, permissions.Policy | None]:
     """Return whether it is known which writes etcd accepted after entry ``index``, and the permissions, if enforced."""
     for db in dbs:
         alarms, auth, roles, users = (fill_buckets.at(db, name, index, log) for name in ("alarm", *AUTH_BUCKETS))
@@ -165,7 +168,7 @@ def _rules(dbs: Sequence[Remains], index: int, log: RaftLog) -> tuple[bool, perm
     return False, None
 
 
-def _load(base: Remains, start: Anchor, gaps: Sequence[Gap], entries: Sequence[Entry], log: RaftLog) -> _Store:
+def load(base: Remains, start: Anchor, gaps: Sequence[Gap], entries: Sequence[Entry], log: RaftLog) -> _Store:
     """Return the state at ``start``. To save memory, it has only the keys that ``entries`` may touch."""
     compactions = [
         event.revision

@@ -1,0 +1,250 @@
+"""Apply the WAL entries that follow a salvaged db.
+
+An entry that reads lost data may or may not have added a revision, so it starts a stretch of entries whose revisions
+are unknown. The stretch ends at the next entry whose revision a later entry or another db shows. It is applied if only
+one outcome gives that revision, and skipped otherwise.
+"""
+
+import enum
+from bisect import bisect_right
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from requorum.etcdfiles.messages import Entry
+from requorum.etcdfiles.protowire import WireError
+from requorum.etcdfiles.replay import requests, simulate
+from requorum.salvage import fill_replay, ranges
+from requorum.salvage.fill_compare import name_of
+from requorum.salvage.fill_log import AUTH_CHANGE, UNDECODABLE, Anchor, RaftLog, request_of, writes_of
+from requorum.salvage.fill_replay import UnknownOutcome
+from requorum.salvage.model import AUTH_BUCKETS, START, Record, Remains, SalvageResult, main_of
+from requorum.salvage.remains import DbRemains
+from requorum.salvage.tail_evidence import guard_of, keys_in_gap, witnessed
+from requorum.salvage.tail_store import Assume, PartialStore
+
+
+class Mode(enum.Enum):
+    """Which entries to apply."""
+
+    CERTAIN = enum.auto()
+    GUESS = enum.auto()
+    """Also the undecidable ones, with their likely outcome."""
+    PREFER_ETCD = enum.auto()
+    """None if etcd can replay them, and otherwise the certain ones."""
+
+
+@dataclass
+class Tail:
+    """The effect of the entries up to index ``last``."""
+
+    last: int
+    written: list[Record] = field(default_factory=list)
+    skipped: list[int] = field(default_factory=list)
+    """The entries before ``last`` that may have written something, and were not applied."""
+    skipped_keys: set[bytes] = field(default_factory=set)
+    guessed_keys: set[bytes] = field(default_factory=set)
+    uncounted_keys: set[bytes] = field(default_factory=set)
+    """The keys whose version and creation revision may differ from the originals."""
+    kept_leases: set[int] = field(default_factory=set)
+    """The leases that must stay, so that their remaining keys expire."""
+    incomplete_up_to: int = 0
+    """The last revision that may lack records."""
+    undecided: bool = False
+    """Whether an entry was left out because of lost records or leases."""
+
+
+class _Contradiction(Exception):
+    """An entry cannot have the revision that the evidence gives it."""
+
+
+def is_replayable(db: DbRemains) -> bool:
+    """Return whether every entry has the same outcome on a db as on the original, so that etcd can apply them."""
+    needed = AUTH_BUCKETS if db.buckets["auth"].get(b"authEnabled") == b"\x01" else ["auth"]
+    exact = all(db.states[name].exact for name in ("alarm", "lease", *needed))
+    return exact and not (db.gaps or db.tree.odd or db.checksum_mismatch)
+
+
+def count_for_etcd(result: SalvageResult, entries: Iterable[Entry]) -> int:
+    """Count the leading ``entries`` after a salvaged db that etcd may replay, because they read nothing that is lost."""
+    rules = ("alarm", *(AUTH_BUCKETS if result.auth_enabled else ["auth"]))
+    cut_short = any(gap.last is None or gap.last > result.revision for gap in result.gaps)
+    if not result.consistent_index or cut_short or not all(result.buckets[name].exact for name in rules):
+        return 0
+    whole, count = replace(result, buckets={"lease": result.leases}).exact, 0
+    for request in map(request_of, entries):
+        reads = request is UNDECODABLE or isinstance(request, requests.Txn | requests.DeleteRange | requests.Revoke)
+        if isinstance(request, requests.Put):
+            reads = bool(request.lease) or request.ignore_value or request.ignore_lease
+        if (reads and not whole) or (request == AUTH_CHANGE and not result.auth.exact):
+            break
+        count += 1
+    return count
+
+
+def compute(
+    db: DbRemains, log: RaftLog, peers: Sequence[Remains], named: Mapping[bytes, bytes], *, guess: bool
+) -> Tail:
+    """Return the effect of the entries after a db whose index and revision are known.
+
+    ``peers`` are later dbs of its timeline. ``named`` has the etcd keys of lost records, by revision key. ``guess``
+    gives undecidable entries their likely outcome.
+    """
+    start = Anchor(db.revision, db.consistent_index)
+    # Only etcd can apply a change to the alarms, users or roles.
+    stops = (at - 1 for at, event in log.events.items() if at > start.entry and simulate.may_reject_writes(event))
+    last = next(stops, log.last)
+    if is_replayable(db):
+        replayed = fill_replay.replay(db, start, last, log, db)
+        revision, last = replayed.certain
+        return Tail(last, [record for record in replayed.written if main_of(record.key) <= revision])
+    entries, last = _permitted(db, log, last)
+    store = _load(db, log, entries, named)
+    store.peers = peers
+    stored = {index: revision for peer in peers for revision, index in log.anchors(peer)}
+    seen = witnessed({entry.index: request_of(entry) for entry in entries}, db.revision)
+    for revisions in (seen | stored, stored):
+        try:
+            return apply(store.fork(), entries, revisions, Tail(last), guess=guess)
+        except _Contradiction:
+            continue
+    return apply(store, entries, {}, Tail(last), guess=guess)
+
+
+def _permitted(db: DbRemains, log: RaftLog, last: int) -> tuple[list[Entry], int]:
+    """Return the entries that pass etcd's permission checks, and the index up to which that is known."""
+    known, policy = fill_replay.rules([db], db.consistent_index, log)
+    entries, reached = [], db.consistent_index
+    for entry in log.between(reached, last):
+        request = request_of(entry)
+        try:
+            # A lease may have lost keys. The empty key stands for them, because only root may write it.
+            permitted = policy.permits(entry, request, lambda _: [b""]) if policy else True
+        except WireError:
+            break
+        if request is UNDECODABLE or permitted is None or not (known or isinstance(request, requests.Other)):
+            break
+        entries += [entry] if permitted else []
+        reached = entry.index
+    return entries, reached
+
+
+def _load(db: DbRemains, log: RaftLog, entries: Sequence[Entry], named: Mapping[bytes, bytes]) -> PartialStore:
+    anchors, blind, lost = log.anchors(db), [], dict[bytes, int]()
+    for gap in db.gaps:
+        if (names := keys_in_gap(db, gap, log, anchors, named)) is None:
+            blind.append(gap)
+        lost |= dict.fromkeys(names or (), gap.last or db.revision)
+    for key in db.tree.odd:
+        for name in map(name_of, db.records(key, ranges.after(key))):
+            lost[name] = max(lost.get(name, 0), main_of(key))
+    loaded = fill_replay.load(db, Anchor(db.revision, db.consistent_index), blind, entries, log)
+    if db.checksum_mismatch:
+        loaded.lost_up_to = db.revision
+    store = PartialStore(db.revision, loaded.compact_revision, loaded.keys, loaded.leases)
+    store.leases_known, store.all_named = loaded.leases_known, not loaded.lost_up_to
+    for name in {*simulate.required_keys(entries).keys, *store.keys, *lost}:
+        written = store.keys[name].mod_revision if name in store.keys else 0
+        if not loaded.knows(name) or written <= lost.get(name, -1):
+            store.unknown.add(name)
+    newest = max((gap.last or db.revision for gap in db.gaps), default=0)
+    since = next((index for revision, index in anchors if revision >= newest), db.consistent_index)
+    events = (event for index, event in log.events.items() if since < index <= db.consistent_index)
+    store.complete_leases = {event.lease for event in events if isinstance(event, requests.Grant)}
+    store.complete_leases -= {put.lease for name, put in store.keys.items() if name in store.unknown}
+    return store
+
+
+def apply(
+    store: PartialStore, entries: Sequence[Entry], revisions: Mapping[int, int], tail: Tail, *, guess: bool
+) -> Tail:
+    """Add the effect of ``entries`` to ``tail``. ``revisions`` has what some of them wrote, by entry index."""
+    ends = [*(position for position, entry in enumerate(entries) if entry.index in revisions), len(entries)]
+    position = 0
+    while position < len(entries):
+        entry, before = entries[position], store.revision
+        shown = revisions.get(entry.index)
+        try:
+            records = store.run(request_of(entry), Assume.WROTE if shown else Assume.NOTHING)
+        except UnknownOutcome:
+            end = ends[bisect_right(ends, position)]
+            target = revisions[entries[end].index] - 1 if end < len(entries) else None
+            if target is None and not guess:
+                tail.last, tail.undecided = entry.index - 1, True
+                break
+            store, position = _bridge(store, entries[position:end], target, tail, guess=guess), end
+            continue
+        if shown and not before < shown == store.revision:
+            raise _Contradiction
+        tail.written += records
+        position += 1
+    tail.guessed_keys, tail.uncounted_keys = store.guessed, store.uncounted - store.guessed
+    tail.kept_leases = {put.lease for put in store.keys.values()}
+    return tail
+
+
+def _bridge(
+    store: PartialStore, stretch: Sequence[Entry], target: int | None, tail: Tail, *, guess: bool
+) -> PartialStore:
+    """Return the store after a stretch of entries that ends at revision ``target``, and add its effect to ``tail``."""
+    writes = simulate.possible_writes(stretch)
+    if target is not None:
+        if not 0 <= target - store.revision <= len(writes):
+            raise _Contradiction
+        for assume in (Assume.WROTE, Assume.FAILED):
+            trial = store.fork()
+            if (records := _extreme(trial, stretch, assume)) is not None and trial.revision == target:
+                tail.written += records
+                if len({main_of(record.key) for record in records}) < target - store.revision:
+                    tail.incomplete_up_to = target
+                return trial
+    likely = store.fork() if guess and target != store.revision else None
+    touched = {name for entry in stretch for name in store.forget(request_of(entry))}
+    if likely:
+        _guess(likely, stretch, target, tail)
+        store.keys = likely.keys
+        store.guessed |= touched
+    elif target != store.revision:
+        tail.skipped += writes
+        tail.skipped_keys |= touched
+        tail.undecided = True
+    if target is not None:
+        store.revision = tail.incomplete_up_to = target
+    return store
+
+
+def _extreme(store: PartialStore, stretch: Sequence[Entry], assume: Assume) -> list[Record] | None:
+    """Apply a stretch, and return its records if no other outcome adds as many (WROTE) or as few (FAILED) revisions."""
+    records: list[Record] = []
+    touched: dict[bytes, requests.Compare | None] = {}
+    """Each key that may have been written, with the condition if all those writes have the same one."""
+    leases: set[int] = set()
+    for entry in stretch:
+        request, before, read = request_of(entry), store.revision, simulate.required_keys([entry])
+        guard, writes = guard_of(request), [*writes_of(request)]
+        names = [*read.keys, *(name for span in read.ranges for name in store.keys_in_range(*span))]
+        leases |= {store.keys[name].lease for name in names if name in store.keys}
+        leases |= {write.lease for write in writes if isinstance(write, requests.Put)}
+        try:
+            written = store.run(request, assume)
+        except UnknownOutcome:
+            return None
+        wrote = store.revision > before
+        depends = read.ranges or not read.keys.isdisjoint(touched) or not leases.isdisjoint(read.leases)
+        # If the first write under a condition failed, so did the second.
+        repeated = guard and not wrote and touched.get(guard.key) == guard
+        plain = isinstance(request, requests.Put) and not (request.ignore_value or request.ignore_lease)
+        if wrote != (assume is Assume.WROTE) and depends and not repeated and not plain:
+            return None
+        for name in {*map(name_of, written), *names}:
+            touched[name] = guard if touched.get(name, guard) == guard else None
+        records += written
+    return records
+
+
+def _guess(store: PartialStore, stretch: Sequence[Entry], target: int | None, tail: Tail) -> None:
+    """Give each entry its likely outcome. Writes that would pass revision ``target`` share it."""
+    for entry in stretch:
+        store.revision = min(store.revision, target - 1) if target else store.revision
+        for key, value in store.run(request_of(entry), Assume.LIKELY):
+            free = ranges.after(tail.written[-1].key) if tail.written else START
+            tail.written.append(Record(max(key[:17], free) + key[17:], value))

@@ -1,0 +1,74 @@
+"""Collect what a WAL shows about the revisions of its entries, and about the keys in a db's gaps."""
+
+from bisect import bisect_left
+from collections.abc import Mapping, Sequence
+
+from requorum.etcdfiles.replay import requests
+from requorum.kubernetes.storage import keys
+from requorum.salvage import ranges
+from requorum.salvage.fill_compare import name_of
+from requorum.salvage.fill_log import UNDECODABLE, Anchor, RaftLog, request_of, writes_of
+from requorum.salvage.model import Gap
+from requorum.salvage.remains import DbRemains
+
+
+def guard_of(request: requests.Request) -> requests.Compare | None:
+    """Return the condition of a transaction that either writes the one key that it compares, or writes nothing."""
+    match request:
+        case requests.Txn((guard,), (requests.Put() | requests.DeleteRange(end=b"") as write,), failure):
+            if write.key == guard.key and not guard.end and all(isinstance(op, requests.Range) for op in failure):
+                return guard
+    return None
+
+
+def expected_revision(compare: requests.Compare | None) -> int | None:
+    """Return the ``mod_revision`` that a condition requires of one key, or None for any other condition."""
+    if compare and (compare.target, compare.result, compare.end) == (requests.BY_MOD, requests.EQUAL, b""):
+        return compare.number
+    return None
+
+
+def witnessed(tail: Mapping[int, requests.Request], start: int) -> dict[int, int]:
+    """Return the revisions above ``start`` that later entries show earlier ones to have written, by entry index.
+
+    An API server only compares a ``mod_revision`` that it has read (GuaranteedUpdate in its storage/etcd3/store.go).
+    """
+    found, newest, writers = {}, dict[bytes, int](), dict[bytes, list[tuple[int, int | None]]]()
+    for index, request in tail.items():
+        seen = expected_revision(guard := guard_of(request))
+        if guard and seen and seen > (before := newest.get(guard.key, 0)) and keys.parse(guard.key):
+            newest[guard.key] = seen
+            if seen > start:
+                # An update writes the version that directly follows the one that it compares.
+                able = [(at, old) for at, old in writers.get(guard.key, ()) if not old or old >= before]
+                if len(able) == 1:
+                    found[able[0][0]] = seen
+                writers[guard.key] = able[1:]
+        for name in {write.key for write in writes_of(request) if isinstance(write, requests.Put)}:
+            writers.setdefault(name, []).append((index, seen))
+    return found
+
+
+def keys_in_gap(
+    db: DbRemains, gap: Gap, log: RaftLog, anchors: Sequence[Anchor], named: Mapping[bytes, bytes]
+) -> set[bytes] | None:
+    """Return every key that may have a record in ``gap``, or None if any may. ``named`` is by revision key."""
+    names = set(map(name_of, db.records(gap.low, gap.high)))
+    if (hole := db.tree.holes.get(gap)) and all(item.name for item in hole):
+        return names | {item.name for item in hole}
+    position = gap.low
+    while position < gap.high and position in named:
+        names.add(named[position])
+        position = ranges.after(position)
+    if position >= gap.high:
+        return names
+    low, high = (bisect_left(anchors, (main,)) for main in (gap.first, (gap.last or db.revision) + 1))
+    last = anchors[high].entry if high < len(anchors) else db.consistent_index
+    if not low or not log.has_all(anchors[low - 1].entry, last):
+        return None
+    for request in map(request_of, log.between(anchors[low - 1].entry, last)):
+        wide = any(isinstance(write, requests.DeleteRange) and write.end for write in writes_of(request))
+        if wide or request is UNDECODABLE or isinstance(request, requests.Revoke):
+            return None
+        names |= {write.key for write in writes_of(request)}
+    return names
