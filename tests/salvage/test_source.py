@@ -85,6 +85,28 @@ def test_replay_ends_before_a_condition_on_a_lost_key(scene, moments, from_backu
     assert {"salvage-records-lost", "salvage-entries-omitted"} <= {reason.code for reason in report.warning_reasons}
 
 
+def test_creates_that_later_entries_confirm_are_recovered(tmp_path_factory, tmp_path, etcd_dir):
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        for name, count in (("old", 200), ("middle", 60)):
+            etcd.puts(name, count)
+            etcd.save(name)
+        etcd.update(LOST, "never written", conflict=True)
+        for step, name in enumerate("abbcdd"):
+            etcd.update(f"/registry/pods/shop/{name}", f"step {step}")
+        etcd.save("end")
+    scene, end = Scene(tmp_path, etcd_dir), etcd.moments["end"]
+    data, target = scene.disk(end), tmp_path / "out.db"
+    shutil.copy(etcd.moments["middle"].root / "m1" / DB, data / DB)
+    purge(data, etcd.moments["old"].index)
+    lose_page(data / DB)
+    source = scene.assess().verdict.source
+    rebuild.rebuild(scene.dirs, target, etcd_dir, source=source.id)
+    keys = {item.key: (item.value, item.revision, item.lease) for item in rawdisk.read_keys(target)}
+    assert keys.items() <= end.states[end.revision].items()
+    assert [key[-1] for key in sorted(keys) if "/pods/" in key] == ["b", "c", "d"]
+    assert (source.salvage.omitted_entries, source.salvage.omitted.names) == (2, (LOST, "Pod shop/a"))
+
+
 def test_older_backup_keeps_its_claim_but_is_not_chosen_silently(scene, moments):
     lose_page(scene.dirs[0] / DB)
     backup = scene.backup(moments["early"])

@@ -28,6 +28,8 @@ class SalvageSummary:
     - ``buckets``: the other buckets that may be incomplete, apart from those of authentication.
     - ``auth_enabled``: None if authentication is off in the result, but may have been on.
     - ``omitted_entries``: the number of readable WAL entries after the db that are not replayed.
+    - ``omitted``: the keys that those entries may have changed.
+    - ``recounted``: the keys with the right value, but possibly another version and creation revision.
     - ``auth_disabled``: whether requorum turned authentication off, because the root user is lost.
     """
 
@@ -47,6 +49,8 @@ class SalvageSummary:
     users_uncertain: bool = False
     root_user_lost: bool = False
     omitted_entries: int = 0
+    omitted: KeySample = KeySample()
+    recounted: KeySample = KeySample()
     auth_disabled: bool = False
 
     @property

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.replay import requests, simulate
-from requorum.etcdfiles.replay.provenance import deletes_of, puts_of
-from requorum.salvage import fill_buckets, fill_past, fill_values, keytree, ranges
+from requorum.etcdfiles.replay.provenance import puts_of
+from requorum.salvage import fill_buckets, fill_log, fill_past, fill_values, keytree, ranges, tail
 from requorum.salvage.fill_compare import Agreement, compare, is_open_ended, name_of, tracks_raft
 from requorum.salvage.fill_log import AUTH_CHANGE, Anchor, RaftLog, request_of
 from requorum.salvage.fill_records import RecordFiller
@@ -31,12 +31,13 @@ class Findings:
     """The other dbs that have writes from another timeline, or that are damaged and share no record."""
     withheld: dict[bytes, str] = field(default_factory=dict)
     """The keys that the db may have lost or deleted, each with an input that has an old version."""
-    omitted_entries: range = range(0)
+    omitted_entries: Sequence[int] = ()
     """The entries after the db that were not applied."""
     omitted_writes: int = 0
     """An upper bound on the revisions that those entries add."""
     omitted_keys: set[bytes] = field(default_factory=set)
     omitted_auth: bool = False
+    applied: tail.Tail = field(default_factory=lambda: tail.Tail(0))
     marked_compacted: int = 0
     auth_disabled: bool = False
 
@@ -58,7 +59,10 @@ def is_same_state(db: Remains, other: Remains) -> bool:
 class Filling:
     """The repair of one db. ``take`` applies a filler to it."""
 
-    def __init__(self, db: DbRemains, take: Callable[[Filler], None], log: RaftLog, findings: Findings) -> None:
+    def __init__(
+        self, db: DbRemains, take: Callable[[Filler], None], log: RaftLog, findings: Findings, mode: tail.Mode
+    ) -> None:
+        self._mode = mode
         self.db, self.log, self.findings, self._take = db, log, findings, take
         self._withheld: dict[bytes, tuple[bytes, str]] = {}
         self._bases: list[Remains] = [Replayed()] if log.starts_empty else []
@@ -92,6 +96,7 @@ class Filling:
         """Schedule a compaction past the last gap, so that etcd serves no history that lacks revisions."""
         db, newest = self.db, self.db.revision - 1
         last = max((min(gap.last or newest, newest) for gap in db.gaps if gap.first <= newest), default=0)
+        last = max(last, min(self.findings.applied.incomplete_up_to, newest))
         if last > db.compact_revision:
             self._set_bucket("meta", {**db.buckets["meta"], b"scheduledCompactRev": revision_key(last)})
             self.findings.marked_compacted = last
@@ -251,24 +256,32 @@ class Filling:
         db, log, after = self.db, self.log, self.db.consistent_index
         if not after or is_open_ended(db):
             after = max((anchor.entry for anchor in log.anchors(db)), default=after or min(log.entries, default=1) - 1)
+        elif self._mode is tail.Mode.PREFER_ETCD and tail.is_replayable(db):
+            return
         elif after < log.last:
-            # Only etcd can apply a change to the alarms, users or roles.
-            stops = (at - 1 for at, event in log.events.items() if at > after and simulate.may_reject_writes(event))
-            replayed = replay(db, Anchor(db.revision, after), next(stops, log.last), log, db)
-            revision, last = replayed.certain
-            gaps, db.gaps = db.gaps, [Gap(revision_key(db.revision + 1), END)]
-            self._fill(WAL_TAIL, Replayed(written=replayed.written), revision)
-            db.gaps = gaps
-            events = [event for index, event in log.events.items() if after < index <= last]
+            peers = [base for base in self._bases if base.consistent_index > after]
+            named = {key: name for key, (name, _) in self._withheld.items()}
+            self.findings.applied = applied = tail.compute(db, log, peers, named, guess=self._mode is tail.Mode.GUESS)
+            if applied.written:
+                gaps, db.gaps = db.gaps, [Gap(revision_key(db.revision + 1), END)]
+                self._fill(WAL_TAIL, Replayed(written=applied.written), main_of(applied.written[-1].key))
+                db.gaps = gaps
+            events = [
+                event
+                for index, event in log.events.items()
+                if after < index <= applied.last
+                if not (isinstance(event, requests.Revoke) and event.lease in applied.kept_leases)
+            ]
             self._set_bucket("lease", fill_buckets.with_lease_events(db.buckets["lease"], events))
-            self._set_index(after := last)
+            self._set_index(after := applied.last)
+        findings, skipped = self.findings, self.findings.applied.skipped
         readable = [entry for index, entry in log.entries.items() if index > after]
-        self.findings.omitted_entries = omitted = range(after + 1, log.last + 1)
-        self.findings.omitted_writes = len(omitted) - len(readable) + len(simulate.possible_writes(readable))
-        self.findings.omitted_auth = any(log.events.get(entry.index) == AUTH_CHANGE for entry in readable)
-        for request in map(request_of, readable):
-            self.findings.omitted_keys |= {put.key for put, _ in puts_of(request)}
-            self.findings.omitted_keys |= {op.key for op in deletes_of(request) if isinstance(op, requests.DeleteRange)}
+        rest = range(after + 1, log.last + 1)
+        findings.omitted_entries = omitted = [*skipped, *rest] if skipped else rest
+        findings.omitted_writes = len(omitted) - len(readable) + len(simulate.possible_writes(readable))
+        findings.omitted_auth = any(log.events.get(entry.index) == AUTH_CHANGE for entry in readable)
+        findings.omitted_keys = {write.key for entry in readable for write in fill_log.writes_of(request_of(entry))}
+        findings.omitted_keys |= findings.applied.skipped_keys
 
     def _name_withheld(self) -> None:
         """Name the keys that an input shows in a remaining gap, and of which the db has no record."""

@@ -42,7 +42,8 @@ def _require_readable(path: Path) -> None:
         os.close(os.open(path, os.O_RDONLY | os.O_NONBLOCK))
     except OSError as err:
         raise UsageError(
-            f"{path}: {err.strerror}", hint="pass a db, data dir or backup that this user can read"
+            f"{path}: {err.strerror}",
+            hint="pass a db, data dir or backup that this user can read; copy remote files to this machine first",
         ) from err
 
 

@@ -43,7 +43,7 @@ class Judgment:
         self.target = self.revision if self.earlier else max(self.revision, contents.revision(self.truth))
         self.expected = contents.live(store.written, self.target)
         self.live = contents.live(self.result["key"], self.revision)
-        self.altered: set[bytes] = set()
+        self.altered = set(self.findings.applied.skipped_keys)
         self._check_origins()
         self._check_absences()
         self._check_keys()
@@ -75,6 +75,10 @@ class Judgment:
             if key in self.store.written and record == real:
                 continue
             name = field(record, NAME)
+            same_write = (name, field(record, VALUE)) == (field(real, NAME), field(real, VALUE))
+            if same_write and name in self.findings.applied.uncounted_keys:
+                self.excused["replayed, and reported as recounted"] += 1
+                continue
             self.altered |= {name, field(real, NAME)}
             foreign = self.store.abandoned and key + record in self.store.abandoned.read_bytes()
             if foreign or len(real) != len(record) or not any(key + record in raw for raw in (self.raw, *self.others)):

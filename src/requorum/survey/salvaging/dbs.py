@@ -19,10 +19,11 @@ from requorum.hosts.system import files
 from requorum.kubernetes.storage import keys
 from requorum.salvage import combine
 from requorum.salvage.model import NothingToSalvage, SalvageResult
+from requorum.salvage.tail import Mode, count_for_etcd
 from requorum.survey.compare import base_fit, merge
 from requorum.survey.member.copies import NO_SPACE_HINT, Unreadable
 from requorum.survey.readers import data_dir
-from requorum.survey.salvaging import results, safe_replay
+from requorum.survey.salvaging import results
 from requorum.survey.salvaging.inputs import Inputs
 from requorum.survey.snapshots.access import NotUnpacked
 from requorum.survey.unpacking import workspace
@@ -123,7 +124,8 @@ def _write(holder: Holder, survey: Survey, inputs: Inputs, *, disable_auth: bool
             target,
             primary=primary,
             progress=advance,
-            with_tail=not wals,
+            with_tail=True,
+            tail_mode=Mode.PREFER_ETCD,
             compact_gaps=True,
             disable_auth=disable_auth,
         )
@@ -154,7 +156,7 @@ def _plan_replay(
             continue
         slices, locate = timeline.slices_after(fit.index), merge.locator([*timeline.disks, *timeline.rivals], open_path)
         raw = [entry for batch in merge.fetch_batches(slices, locate) for entry in batch]
-        safe = safe_replay.count_safe(base.db.path, result, [*map(messages.decode_entry, raw)])
+        safe = count_for_etcd(result, map(messages.decode_entry, raw))
         if not safe:
             return fit, None, len(raw)
         tail = data_dir.replay(base.db.path, "", (), tuple(raw[:safe]), fit.index)
@@ -189,7 +191,9 @@ def _summarize(combined: combine.Combined, merged: MergedWal | None, omitted: in
         auth_enabled=result.auth_enabled,
         users_uncertain=not result.auth.exact or bool(result.auth_enabled and result.rolled_back and not caught_up),
         root_user_lost=result.root_user_lost,
-        omitted_entries=omitted,
+        omitted_entries=omitted + len(combined.findings.applied.skipped),
+        omitted=_sample(combined.findings.omitted_keys if omitted else combined.findings.applied.skipped_keys),
+        recounted=_sample(combined.findings.applied.uncounted_keys),
         auth_disabled=combined.findings.auth_disabled,
     )
 

@@ -22,6 +22,7 @@ def warnings(salvage: SalvageSummary | None) -> Iterator[Reason]:
         ("missing", salvage.missing, "missing"),
         ("stale", salvage.stale, "out of date, or back after a deletion"),
         ("unverified", salvage.unverified, "altered"),
+        ("recounted", salvage.recounted, "correct except for the version and creation revision"),
     ):
         if keys.count:
             yield Reason(
@@ -35,9 +36,12 @@ def warnings(salvage: SalvageSummary | None) -> Iterator[Reason]:
         yield Reason(code="salvage-end-unknown", text="the db's newest writes may be lost")
     if salvage.omitted_entries:
         text = (
-            f"the replay leaves out the last {salvage.omitted_entries} of the WAL's entries, because they may have a "
+            f"the replay leaves out {salvage.omitted_entries} of the WAL's entries, because they may have a "
             "different outcome on the salvaged db; any change to authentication among them is lost too"
         )
+        if salvage.omitted.count:
+            text += f"; they may have changed {_list(salvage.omitted.names, salvage.omitted.count)}"
+            text += "; `requorum salvage --apply-uncertain` includes the writes that depend only on lost keys"
         yield Reason(code="salvage-entries-omitted", text=text)
     for name in salvage.buckets:
         text = f"the {name} bucket may be incomplete or out of date"
