@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 
+import pyrage
 import pytest
 
 from requorum.operations import rebuild
@@ -61,7 +62,25 @@ def test_failures_write_nothing(salvage, tmp_path):
     salvage(tmp_path / "absent", code=2)
     salvage(db, "-o", db, code=2)
     salvage(data_dir, "-o", data_dir / "out", code=2)
+    salvage(db, "-o", data_dir / "member/wal/out", code=2)
+    (data_dir / "member/wal").rename(tmp_path / "disk")
+    (data_dir / "member/wal").symlink_to(tmp_path / "disk")
+    salvage(data_dir, "-o", tmp_path / "disk/out", code=2)
+    salvage(db, "-o", "json", code=2, cwd=tmp_path)
     assert "MiB" in salvage(db, code=1, preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (99999, 99999)))
     with db.open("r+b") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         salvage(db, code=4)
+
+
+def test_encrypted_backup_needs_its_identity(salvage, tmp_path):
+    snapshot, key = kubernetes.unpack(tmp_path / "cluster").snapshot, pyrage.x25519.Identity.generate()
+    original, backup = items(snapshot), tmp_path / "backup.db.age"
+    destroy(snapshot, b"/registry/services/specs/default/kubernetes")
+    backup.write_bytes(pyrage.encrypt(snapshot.read_bytes(), [key.to_public()]))
+    (tmp_path / "key").touch(0o600)
+    (tmp_path / "key").write_text(str(key))
+    assert "--identity" in salvage(backup, code=1)
+    salvage(backup, "--identity", tmp_path / "key", code=3)
+    assert items(tmp_path / "out").items() < original.items()
+    assert not list(tmp_path.glob("state/unpacked/backup-*"))

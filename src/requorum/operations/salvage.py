@@ -14,6 +14,7 @@ from requorum.reports import salvage_summary
 from requorum.reports.salvage import Salvage
 from requorum.salvage import combine
 from requorum.salvage.model import NothingToSalvage
+from requorum.salvage.tail import Mode
 from requorum.shellwords import quote
 from requorum.survey import salvage_paths
 from requorum.survey.unpacking import scope
@@ -22,32 +23,39 @@ _UNCHANGED = "nothing was written"
 
 
 def salvage(
-    paths: Sequence[Path], target: Path, *, identities: Sequence[Path] = (), disable_auth: bool = False
+    paths: Sequence[Path],
+    target: Path,
+    *,
+    identities: Sequence[Path] = (),
+    disable_auth: bool = False,
+    apply_uncertain: bool = False,
 ) -> Salvage:
     """Write what survives in ``paths`` to the new snapshot ``target``, and report what is missing.
 
     ``paths`` are dbs, data dirs, WAL directories and backups, which are only read. ``identities`` are the age identity
-    files that decrypt the backups. ``disable_auth`` turns authentication off in the snapshot.
+    files that decrypt the backups. ``disable_auth`` turns authentication off in the snapshot. ``apply_uncertain``
+    also applies the WAL entries whose outcome depends on lost keys.
 
     Raises UsageError if ``target`` exists or is inside an input, Refused if etcd is using an input, and NoSource if no
     db has any of etcd's records.
     """
     target = target.absolute()
     plans.require_new_file(target)
-    for path in paths:
-        if Path(os.path.realpath(path)) in Path(os.path.realpath(target)).parents:
-            raise UsageError(
-                f"{target} is inside the input directory {path}, which must not be modified",
-                hint="choose a path outside the input directories",
-            )
+    _require_outside(target, paths)
     with scope.keeping_backups(identities):
         inputs = salvage_paths.find(paths)
+        # A part of a data dir may be a link to another disk, and a db may be named without its data dir.
+        dbs = [db for path in inputs.dbs for db in (path, Path(os.path.realpath(path))) if db.match("snap/db")]
+        members = [db.parents[1] for db in dbs if db.match("member/snap/db")]
+        _require_outside(target, [*inputs.wal_dirs, *(db.parent for db in dbs), *members])
         skipped = [f"{name}: {problem}" for name, problem in inputs.skipped.items()]
         if skipped and not inputs.dbs:
             raise RequorumError("; ".join(skipped), code="backup-not-unpacked", changed=_UNCHANGED)
         rebuild = _rebuild_command(paths, inputs, target, identities)
         try:
-            combined = _write(inputs, target, disable_auth=disable_auth)
+            combined = _write(
+                inputs, target, Mode.GUESS if apply_uncertain else Mode.CERTAIN, disable_auth=disable_auth
+            )
         except NothingToSalvage as err:
             raise NoSource(
                 "; ".join([f"no etcd db can be salvaged from {', '.join(map(str, paths))}: {err}", *skipped]),
@@ -59,13 +67,24 @@ def salvage(
         return salvage_summary.summarize(combined, inputs, target, rebuild)
 
 
+def _require_outside(target: Path, inputs: Sequence[Path]) -> None:
+    if target.is_symlink():
+        raise UsageError(f"{target} already exists", hint="choose a different file name")
+    for path in inputs:
+        if path.is_dir() and any(map(path.samefile, target.resolve().parents)):
+            raise UsageError(
+                f"{target} is inside the input directory {path}, which must not be modified",
+                hint="choose a path outside the input directories",
+            )
+
+
 def _rebuild_command(paths: Sequence[Path], inputs: salvage_paths.Inputs, target: Path, keys: Sequence[Path]) -> str:
     words = [f"--wal-dir={path}" if path.absolute() in inputs.wal_dirs else str(path) for path in paths]
     words += [*(f"--identity={path}" for path in keys), "-o", str(target.with_name(f"rebuilt-{target.name}"))]
     return " ".join(map(quote, ["requorum", "rebuild", *words]))
 
 
-def _write(inputs: salvage_paths.Inputs, target: Path, *, disable_auth: bool) -> combine.Combined:
+def _write(inputs: salvage_paths.Inputs, target: Path, mode: Mode, *, disable_auth: bool) -> combine.Combined:
     size = max((db.stat().st_size for db in inputs.dbs if db.exists()), default=0)
     try:
         with (
@@ -79,6 +98,7 @@ def _write(inputs: salvage_paths.Inputs, target: Path, *, disable_auth: bool) ->
                 built,
                 progress=advance,
                 with_tail=True,
+                tail_mode=mode,
                 compact_gaps=True,
                 disable_auth=disable_auth,
             )

@@ -5,7 +5,17 @@ from typing import Literal
 
 from requorum.reasons import Reason
 
-KeyProblem = Literal["missing", "possibly-missing", "unverified", "write-omitted", "stale", "resurrected", "corrected"]
+KeyProblem = Literal[
+    "missing",
+    "possibly-missing",
+    "unverified",
+    "write-omitted",
+    "write-guessed",
+    "recounted",
+    "stale",
+    "resurrected",
+    "corrected",
+]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -65,19 +65,34 @@ def _affected_keys(combined: Combined, names: dict[str, str]) -> Iterator[Affect
         "possibly-missing": findings.withheld.keys() - result.missing_keys,
         "unverified": result.unverified_keys,
         "write-omitted": findings.omitted_keys,
+        "write-guessed": findings.applied.guessed_keys,
+        "recounted": findings.applied.uncounted_keys,
         "stale": set(result.stale_keys) - set(result.resurrected_keys),
         "resurrected": result.resurrected_keys,
         "corrected": findings.corrected,
     }
+    prefixes: dict[bytes, str] = {}
     for problem, group in groups.items():
         for key in sorted(group):
-            name, holder = keys.parse(key), findings.withheld.get(key, "")
+            holder = findings.withheld.get(key, "")
             yield AffectedKey(
                 key=key.decode(errors="backslashreplace"),
-                title=name.title if name else "",
+                title=_title(key, prefixes),
                 problem=problem,
                 found_in=names.get(holder, holder),
             )
+
+
+def _title(key: bytes, prefixes: dict[bytes, str]) -> str:
+    """Return the title of a key's Kubernetes object. ``prefixes`` caches the start of the titles in each directory."""
+    directory, _, last = key.rpartition(b"/")
+    plain = last.decode() if last.isascii() else ""
+    if plain and directory in prefixes:
+        return prefixes[directory] + plain
+    name = keys.parse(key)
+    if name and plain and name.title.endswith(f"/{plain}"):
+        prefixes[directory] = name.title.removesuffix(plain)
+    return name.title if name else ""
 
 
 def _record_warnings(result: SalvageResult, gaps: list[LostRevisions]) -> Iterator[Reason]:
@@ -104,13 +119,22 @@ def _record_warnings(result: SalvageResult, gaps: list[LostRevisions]) -> Iterat
 
 
 def _tail_warnings(combined: Combined, rebuild_command: str) -> Iterator[Reason]:
-    if omitted := combined.findings.omitted_entries:
-        yield Reason(
-            code="salvage-entries-omitted",
-            text=f"WAL entries {omitted[0]} to {omitted[-1]}, with at most "
-            f"{format_count(combined.findings.omitted_writes, 'write')}, were not applied, because their outcome "
-            f"depends on lost data, permissions or an alarm; to have etcd replay what it can, run `{rebuild_command}`",
+    findings = combined.findings
+    if omitted := findings.omitted_entries:
+        text = (
+            f"the snapshot lacks {len(omitted)} of the WAL's entries from {omitted[0]} to {omitted[-1]}, with at most "
+            f"{format_count(findings.omitted_writes, 'write')}, because their outcome or revision depends on lost data, "
+            "permissions or an alarm"
         )
+        if findings.applied.undecided:
+            text += "; to include writes that etcd may have rejected, salvage again with `--apply-uncertain`"
+        if combined.left_for_etcd:
+            text += f"; to have etcd replay {combined.left_for_etcd} of the entries, run `{rebuild_command}`"
+            text += "" if combined.result.lossless else " and choose the salvaged db"
+        yield Reason(code="salvage-entries-omitted", text=text)
+    if guessed := findings.applied.guessed_keys:
+        text = f"{format_count(len(guessed), 'key')} may have a write that etcd rejected, or gave another revision"
+        yield Reason(code="salvage-values-unverified", subject="wal", text=text)
     if combined.findings.omitted_auth:
         state = "on" if combined.result.auth_enabled else "OFF"
         text = f"authentication is {state} in the snapshot, but those entries change that setting, users or roles"
@@ -118,8 +142,9 @@ def _tail_warnings(combined: Combined, rebuild_command: str) -> Iterator[Reason]
     if not combined.base_proven:
         yield Reason(
             code="salvage-end-unknown",
-            text="the damaged db's newest records are lost, so the snapshot is based on another input that has the "
-            "rest; that input may lack later writes, or have writes that a restore discarded",
+            text="the snapshot is based on another input that has all that survives of the damaged db, but is not "
+            "proven to continue it; it may lack later writes, or have writes that a restore discarded; to compare, "
+            "salvage the damaged db alone",
         )
     elif combined.wal_end_lost or combined.result.rolled_back:
         cause = (
@@ -137,7 +162,7 @@ def _bucket_warnings(result: SalvageResult, *, auth_disabled: bool) -> Iterator[
             text=f"authentication is OFF in the snapshot, but {before} keep clients away after the "
             "restore until you have checked the users and roles and run `etcdctl auth enable`",
         )
-    elif not result.auth.exact:
+    elif result.root_user_lost or not result.auth.exact:
         text = "users or roles may be missing or out of date; after the restore, check them with `etcdctl user list`"
         if result.root_user_lost:
             text += (
@@ -171,6 +196,10 @@ def _unused(combined: Combined, inputs: Inputs) -> Iterator[tuple[str, str]]:
 
 
 def _notes(combined: Combined, inputs: Inputs) -> Iterator[str]:
+    if combined.base != (first := next(iter(inputs.dbs))):
+        yield f"{inputs.dbs[combined.base]} is the base, not {inputs.dbs[first]}: newer, more complete member dbs come first"
+    if not combined.result.damage and not combined.result.gaps and not combined.wal_dirs:
+        yield "no damaged page was found; if the input came from an earlier salvage, it still lacks what that one lost"
     for path, revision in combined.revisions.items():
         if not (shared := combined.findings.shared[str(path)]):
             yield f"{inputs.dbs[path]} was not used, because nothing proves that it has the same history"

@@ -11,11 +11,12 @@ from requorum import errors
 from requorum.cli import options
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
-    from requorum.reports.salvage import Salvage
+    from requorum.reports.salvage import AffectedKey, Salvage
 
 _MAX_LISTED = 20
+_FORMATS = ("table", "json", "yaml")
 _ORIGINS = {
     "tree": "the db's intact pages",
     "older-tree": "the db's earlier commits",
@@ -29,6 +30,8 @@ _HEADINGS = {
     "possibly-missing": "absent, and either lost or deleted",
     "unverified": "may have an altered value",
     "write-omitted": "may have been changed by WAL entries that were not applied",
+    "write-guessed": "may have a write that etcd rejected, or gave another revision",
+    "recounted": "written by the WAL, but may have another version and creation revision",
     "stale": "may be out of date",
     "resurrected": "may be out of date, or may have been deleted",
     "corrected": "altered on disk, and corrected",
@@ -50,13 +53,25 @@ _HEADINGS = {
     "--disable-auth", is_flag=True, help="Turn authentication off in the snapshot, for when the root user is lost."
 )
 @click.option(
+    "--apply-uncertain",
+    is_flag=True,
+    help="Also apply the WAL entries whose outcome depends on lost keys. etcd may have rejected some of them.",
+)
+@click.option(
     "--format",
     "how",
-    type=click.Choice(["table", "json", "yaml"]),
+    type=click.Choice(_FORMATS),
     default="table",
     help="The format of the report (default: table).",
 )
-def salvage(paths: tuple[Path, ...], target: Path, identities: tuple[Path, ...], disable_auth: bool, how: str) -> int:
+def salvage(
+    paths: tuple[Path, ...],
+    target: Path,
+    identities: tuple[Path, ...],
+    disable_auth: bool,
+    apply_uncertain: bool,
+    how: str,
+) -> int:
     """Build a working snapshot from damaged dbs, and list what is missing.
 
     PATHS are data dirs, dbs, WAL directories and backups; they are not modified. Name the damaged one first. The others
@@ -68,7 +83,11 @@ def salvage(paths: tuple[Path, ...], target: Path, identities: tuple[Path, ...],
     from requorum.cli.terminal import console, text
     from requorum.operations import salvage as operation
 
-    report = operation.salvage(paths, target, identities=identities, disable_auth=disable_auth)
+    if str(target) in _FORMATS:
+        raise errors.UsageError("`-o` names the snapshot to write", hint=f"pass `-o FILE --format {target}`")
+    report = operation.salvage(
+        paths, target, identities=identities, disable_auth=disable_auth, apply_uncertain=apply_uncertain
+    )
     if how != "table":
         render.print_data(report, how)
     else:
@@ -87,24 +106,28 @@ def _lines(report: Salvage) -> Iterator[str]:
     yield f"salvaged from {report.base}:"
     for origin, count in report.records.items():
         yield f"  {format_count(count, 'record')} from {_ORIGINS.get(origin, origin)}"
-    yield from _section("damage", list(report.damage))
-    for problem, heading in _HEADINGS.items():
+    yield from _section("damage", report.damage, len(report.damage))
+    groups: dict[str, list[AffectedKey]] = {problem: [] for problem in _HEADINGS}
+    for key in report.keys:
+        groups[key.problem].append(key)
+    for problem, group in groups.items():
+        group.sort(key=lambda key: key.title.startswith(("Event ", "Lease ")))
         names = [
             (key.title or key.key) + (f" (seen in {_ORIGINS.get(key.found_in, key.found_in)})" if key.found_in else "")
-            for key in sorted(report.keys, key=lambda key: key.title.startswith(("Event ", "Lease ")))
-            if key.problem == problem
+            for key in group[:_MAX_LISTED]
         ]
-        yield from _section(f"{heading} ({format_count(len(names), 'key')})", names)
+        yield from _section(f"{_HEADINGS[problem]} ({format_count(len(group), 'key')})", names, len(group))
     yield ""
     yield from (f"note: {note}" for note in report.notes)
     yield from (f"warning: {warning}" for warning in report.warnings)
     if report.complete:
-        yield f"nothing is missing up to revision {report.revision}"
+        yield f"no loss was found in these inputs up to revision {report.revision}"
+        yield "a db has no checksums, so an altered record can go unnoticed unless another input has it"
     yield f"to replace the cluster's data with this snapshot, run `{report.next_command}` with your host options"
 
 
-def _section(heading: str, items: list[str]) -> Iterator[str]:
+def _section(heading: str, items: Sequence[str], count: int) -> Iterator[str]:
     if items:
         yield from ("", f"{heading}:", *(f"  {item}" for item in items[:_MAX_LISTED]))
-    if len(items) > _MAX_LISTED:
-        yield f"  and {len(items) - _MAX_LISTED} more; `--format json` lists them all"
+    if count > _MAX_LISTED:
+        yield f"  and {count - _MAX_LISTED} more; `--format json` lists them all"
