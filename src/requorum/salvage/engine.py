@@ -4,7 +4,7 @@ import errno
 import os
 import tempfile
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
@@ -12,15 +12,7 @@ from typing import BinaryIO
 from requorum.etcdfiles import faults
 from requorum.salvage import leaves, pages, pieces, ranges, writer
 from requorum.salvage.ledger import Ledger
-from requorum.salvage.model import (
-    BucketState,
-    Filler,
-    Gap,
-    NothingToSalvage,
-    PageDamage,
-    SalvageResult,
-    main_of,
-)
+from requorum.salvage.model import Filler, Gap, NothingToSalvage, PageDamage, SalvageResult, main_of
 from requorum.salvage.remains import DbRemains
 
 _PROGRESS_STEP = 1 << 20
@@ -66,7 +58,6 @@ def salvage(
     db: Path,
     target: Path,
     *,
-    fillers: Sequence[Filler] = (),
     progress: Callable[[int], None] | None = None,
     keep_newest: bool = False,
     repair: Callable[[DbRemains, Callable[[Filler], None]], None] | None = None,
@@ -75,7 +66,7 @@ def salvage(
 
     ``progress`` receives byte counts that add up to the size of ``db``. If the last transaction's root is lost, the
     result is the transaction before it, on which a WAL can be replayed. ``keep_newest`` keeps the later records
-    instead, and gives up the consistent index. ``repair`` is called last, with a function that applies a further filler.
+    instead, and gives up the consistent index. ``repair`` is called last, with a function that applies a filler.
 
     Raises NothingToSalvage. Raises OSError if ``target`` cannot be written, or if ``db`` changes or has too many bad
     sectors. ``target`` is unchanged then.
@@ -87,10 +78,7 @@ def salvage(
         meter = _Progress(file.size, progress)
         remains = DbRemains(file, meter.advance, keep_newest=keep_newest)
         remains.spool = spool.fileno()
-        if remains.gaps or not all(state.exact for state in remains.states.values()):
-            for number in [number for number, filler in enumerate(fillers) if filler.accepts(remains)]:
-                _fill(remains, fillers[number], len(pieces.ORIGINS) + number, spool)
-        names = [*(origin.value for origin in pieces.ORIGINS), *(filler.name for filler in fillers)]
+        names = [origin.value for origin in pieces.ORIGINS]
 
         def take(filler: Filler) -> None:
             if filler.name not in names[len(pieces.ORIGINS) :]:
@@ -115,7 +103,7 @@ def salvage(
 
 
 def _fill(remains: DbRemains, filler: Filler, origin: int, spool: BinaryIO) -> None:
-    """Take the records and buckets that ``remains`` lacks from ``filler``."""
+    """Take the records that ``remains`` lacks from ``filler``."""
     held, added = remains.tree.pieces, pieces.Pieces()
     covered: list[Gap] = []
     for gap in remains.gaps:
@@ -141,10 +129,6 @@ def _fill(remains: DbRemains, filler: Filler, origin: int, spool: BinaryIO) -> N
     spool.flush()
     held.extend(added)
     remains.gaps = ranges.subtract(remains.gaps, covered)
-    for name, state in remains.states.items():
-        if not state.exact and (items := filler.bucket(name)) is not None:
-            remains.buckets = {**remains.buckets, name: items}
-            remains.states = {**remains.states, name: BucketState.FILLED}
 
 
 def _write(remains: DbRemains, output: BinaryIO, names: list[str], advance: Callable[[int], None]) -> SalvageResult:

@@ -1,6 +1,6 @@
 """Select the records of another db that a damaged db provably held."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 from requorum.salvage import leaves, ranges
 from requorum.salvage.fill_compare import is_put, name_of
@@ -60,10 +60,6 @@ class RecordFiller:
                     self.withheld[put[0]] = fields[0]
         self.withheld |= {put[0]: name for name, put in doubtful.items()}
 
-    def accepts(self, remains: Remains) -> bool:
-        """Return True, because the caller has proven the history."""
-        return True
-
     def records(self, gap: Gap) -> Iterator[Record]:
         """Yield the records that the db held in ``gap``."""
         for record in self._donor.records(gap.low, min(gap.high, self._high)):
@@ -76,10 +72,6 @@ class RecordFiller:
     def covered(self, gap: Gap) -> list[Gap]:
         """Return the ranges in which the donor has everything that the db held."""
         return [self._covered[position] for position in ranges.overlapping(self._covered, gap.low, gap.high)]
-
-    def bucket(self, name: str) -> Mapping[bytes, bytes] | None:
-        """Return None, because buckets are filled separately."""
-        return None
 
 
 def _is_compacted(db: Remains) -> bool:

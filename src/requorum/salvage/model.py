@@ -177,14 +177,11 @@ class Remains(Protocol):
 
 
 class Filler(Protocol):
-    """Another file that may hold what a db lost. The first filler that has a record supplies it."""
+    """Another file that may hold what a db lost."""
 
     @property
     def name(self) -> str:
         """The label for this filler in ``SalvageResult.records``."""
-
-    def accepts(self, remains: Remains) -> bool:
-        """Return whether this filler provably has the db's history. Called once, first, and only if something is lost."""
 
     def records(self, gap: Gap) -> Iterable[Record]:
         """Yield records that the db held in ``gap``, in order.
@@ -194,6 +191,3 @@ class Filler(Protocol):
 
     def covered(self, gap: Gap) -> Iterable[Gap]:
         """Return the parts of ``gap`` for which :meth:`records` yielded everything. Called after it."""
-
-    def bucket(self, name: str) -> Mapping[bytes, bytes] | None:
-        """Return a bucket exactly as it was at the db's consistent index, or None if that is unknown."""
