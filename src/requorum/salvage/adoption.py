@@ -91,7 +91,7 @@ class Adoption:
         if key <= max(revision_key(2), self.tree.gaps[0].low):
             return False
         return bool(self.scan.blank - self.tree.damage.keys()) or any(
-            run[0].key < key for _, run, _ in self.scan.runs()
+            run[0].key < key for _, _, run, _ in self.scan.runs()
         )
 
     def _take_orphans(self, limit: bytes) -> None:
@@ -100,7 +100,10 @@ class Adoption:
         complete: list[Gap] = []
         absent: list[Gap] = []
         whole: dict[int, bytes] = {}
-        for pgid, run, is_whole in self.scan.runs():
+        for pgid, _, items, is_whole in self.scan.runs():
+            run = items[1:] if pgid in tree.damage and items[0].key in tree.misnumbered else items
+            if not run:
+                continue
             first, last = run[0].key[:17], run[-1].key[:17]
             if not ranges.intersects(tree.gaps, first, revision_key(main_of(last) + 1)):
                 continue

@@ -43,6 +43,8 @@ def choose(file: pages.PageFile, damage: dict[int, str]) -> Basis:
         if older.buckets["key"] == current.buckets["key"] and not buckets.read(file, current, "members").items:
             return Basis(current)  # a restore lowers the index
         # Either an unfinished commit reused the older root's page, or the write of the current root was lost.
+        if older.buckets["key"] == current.buckets["key"]:
+            return Basis(older, rolled_back=True)  # in both cases, the tree belongs with the higher index
         if older.last is not None and current.last is not None and older.last < current.last:
             damage[current.pgid] = "the two root pages disagree about which is newer"
             return Basis(current, rolled_back=True, loose=True)

@@ -115,7 +115,8 @@ def _fill(remains: DbRemains, filler: Filler, origin: int, spool: BinaryIO) -> N
                 rejected.append(gap)
             elif gap.low <= key < gap.high:
                 offered[key[:17]] = pieces.Piece(key, origin, len(key), key, spool.tell(), spool.write(key + value), 0)
-                remains.tree.odd.discard(key)
+                if key in remains.tree.odd and not any(held.between(key, ranges.after(key))):
+                    remains.tree.odd.remove(key)  # the doubt was about a copy that was not kept
         claimed = ranges.subtract(filler.covered(gap), rejected)
         parts = ranges.subtract([gap], ranges.subtract([gap], claimed))
         # An orphaned put that a complete filler lacks came from a freed page.

@@ -11,6 +11,7 @@ from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.replay.provenance import puts_of
 from requorum.salvage import fill_buckets, fill_log, fill_past, fill_values, keytree, ranges, tail
 from requorum.salvage.fill_compare import Agreement, compare, is_open_ended, name_of, tracks_raft
+from requorum.salvage.fill_freed import Freed
 from requorum.salvage.fill_log import AUTH_CHANGE, Anchor, RaftLog, request_of
 from requorum.salvage.fill_records import RecordFiller
 from requorum.salvage.fill_replay import Replayed, replay
@@ -85,11 +86,18 @@ class Filling:
                     self._use_replay(base, Anchor(base.revision, base.consistent_index))
             self._replay_gaps()
             self._deduce_gaps(path)
+            for name, donor in donors.items():
+                if donor.compact_revision > db.compact_revision:
+                    self._use_freed(name, donor)
         self._fill_buckets()
         self._confirm_auth_off()
-        if with_tail:
+        related = [donor for name, donor in donors.items() if self.findings.shared[name]]
+        disputed = [] if is_sealed(db) else [name for donor in related for name in fill_buckets.disputed(db, donor)]
+        if with_tail or not db.consistent_index:  # without an index, no later replay can apply the entries
             self._apply_tail()
-        self._add_leases([donor for name, donor in donors.items() if self.findings.shared[name]])
+        self._add_leases(related)
+        for name in disputed:
+            self._set_bucket(name, db.buckets[name], BucketState.STALE)
         self._name_withheld()
 
     def compact_gaps(self) -> None:
@@ -114,6 +122,16 @@ class Filling:
             self._take(filler)
             self._withheld |= {key: (withheld, name) for key, withheld in filler.withheld.items()}
             db.revision = max(db.revision, main_of(db.tree.pieces.last))
+
+    def _fill_from(self, name: str, source: Remains, donor: Remains, proven: int, *, final: bool = False) -> None:
+        """Fill from ``donor``, which has records of the db ``source``, and carry over the doubts about them."""
+        db, doubtful = self.db, set[bytes]()
+        if isinstance(source, DbRemains):
+            doubtful = {key for key in source.tree.odd if ranges.contains(db.gaps, key)}
+            if source.checksum_mismatch:
+                doubtful = {record.key for gap in db.gaps for record in donor.records(gap.low, gap.high)}
+        self._fill(name, donor, proven, final=final)
+        db.tree.odd |= doubtful
 
     def _correct(self, name: str, originals: Sequence[Record]) -> None:
         """Replace records that the db has."""
@@ -161,11 +179,7 @@ class Filling:
         if agreement.forked or (donor.gaps and not proven):
             self.findings.foreign.add(name)
         self._settle(name, donor, agreement, proven, trusted=is_sealed(donor))
-        doubtful = {key for key in donor.tree.odd if ranges.contains(db.gaps, key)}
-        if donor.checksum_mismatch:
-            doubtful = {record.key for gap in db.gaps for record in donor.records(gap.low, gap.high)}
-        self._fill(name, donor, proven, final=final)
-        db.tree.odd |= doubtful
+        self._fill_from(name, donor, donor, proven, final=final)
         # Each change to a user or role raises authRevision.
         same_cluster = db.buckets["members"].keys() == donor.buckets["members"].keys()
         same_auth = db.states["auth"].exact and db.buckets["auth"] == donor.buckets["auth"]
@@ -173,6 +187,20 @@ class Filling:
             for bucket in ("authRoles", "authUsers"):
                 if donor.states[bucket].exact and not db.states[bucket].exact:
                     self._set_bucket(bucket, donor.buckets[bucket], BucketState.FILLED)
+
+    def _use_freed(self, name: str, donor: DbRemains) -> None:
+        db, freed, shared = self.db, Freed(donor), self.findings.shared[name]
+        agreement = compare(db, freed)
+        proven = agreement.revision if agreement.forked else max(agreement.revision, shared)
+        if proven > shared and not compare(db, donor).forked:
+            self.findings.foreign.discard(name)
+            self.findings.shared[name] = shared = proven
+            self._fill_from(name, donor, donor, proven)
+        if proven := min(proven, shared):
+            self._settle(name, freed, agreement, proven, trusted=False)
+            if db.gaps:
+                self._withheld |= {key: (dead, name) for key, dead in freed.withhold_dead(db, proven).items()}
+                self._fill_from(name, donor, freed, proven)
 
     def _use_replay(self, base: Remains, start: Anchor) -> None:
         db, last = self.db, self.db.consistent_index or self.log.last
@@ -187,7 +215,7 @@ class Filling:
         self._settle(WAL, replayed, agreement, proven, trusted=isinstance(base, Replayed))
         if base is db:
             replayed.base, replayed.gaps = None, [Gap(b"", revision_key(start.revision + 1))]
-        self._fill(WAL, replayed, proven, final=final)
+        self._fill_from(WAL, base, replayed, proven, final=final)
         if final and not db.consistent_index:
             self._set_index(last)
             stale = {name: BucketState.STALE for name, state in db.states.items() if state.exact and name != "meta"}
@@ -284,7 +312,7 @@ class Filling:
         findings.omitted_keys |= findings.applied.skipped_keys
 
     def _name_withheld(self) -> None:
-        """Name the keys that an input shows in a remaining gap, and of which the db has no record."""
+        """Name the keys that an input shows in a remaining gap, and that the db has neither kept nor deleted since."""
         db, log = self.db, self.log
         names = dict(named for key, named in self._withheld.items() if ranges.contains(db.gaps, key))
         anchors = log.anchors(db) if db.gaps else []
@@ -293,6 +321,10 @@ class Filling:
             if low and high < len(anchors):
                 for entry in log.between(anchors[low - 1].entry, anchors[high].entry):
                     names |= {put.key: WAL for put, _ in puts_of(request_of(entry))}
-        for record in db.records() if names else ():
-            names.pop(name_of(record), None)
-        self.findings.withheld = names
+        versions = {name: key for key, (name, _) in sorted(self._withheld.items())}
+        newest = {name: record.key for record in (db.records() if names else ()) if (name := name_of(record)) in names}
+        self.findings.withheld = {
+            name: holder
+            for name, holder in names.items()
+            if name not in newest or (newest[name].endswith(b"t", 17) and newest[name] < versions.get(name, b""))
+        }

@@ -1,11 +1,13 @@
 """Derive a small bucket at one raft index from a db at another, using the entries between them."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from requorum.etcdfiles import protowire
 from requorum.etcdfiles.replay import requests, simulate
+from requorum.salvage.fill_compare import tracks_raft
 from requorum.salvage.fill_log import UNDECODABLE, RaftLog
 from requorum.salvage.model import AUTH_BUCKETS, Remains
+from requorum.salvage.values import differ_by_one_bit
 
 
 def at(db: Remains, name: str, index: int, log: RaftLog) -> Mapping[bytes, bytes] | None:
@@ -25,6 +27,20 @@ def at(db: Remains, name: str, index: int, log: RaftLog) -> Mapping[bytes, bytes
     if may_deny and any(isinstance(event, requests.Revoke) for event in events):
         return None
     return with_lease_events(db.buckets[name], events)
+
+
+def disputed(db: Remains, other: Remains) -> Iterator[str]:
+    """Yield the buckets with an item that differs by one bit in a db of the same timeline. Either may be altered."""
+    comparable = {
+        "lease": True,
+        "authUsers": True,
+        "authRoles": db.buckets["auth"] == other.buckets["auth"],
+        "auth": tracks_raft(db) and db.consistent_index == other.consistent_index,
+    }
+    for name, wanted in comparable.items():
+        pairs = ((value, other.buckets[name].get(key, b"")) for key, value in db.buckets[name].items())
+        if wanted and db.states[name].exact and any(differ_by_one_bit(*pair) for pair in pairs):
+            yield name
 
 
 def is_settled(name: str, index: int, log: RaftLog) -> bool:

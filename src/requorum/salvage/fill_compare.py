@@ -6,14 +6,16 @@ an earlier record contradicts that.
 
 import heapq
 from dataclasses import dataclass, field
-from itertools import groupby
+from itertools import groupby, pairwise
 
 from requorum.salvage import leaves, ranges
 from requorum.salvage.model import END, Record, Remains, main_of, revision_key
+from requorum.salvage.values import differ_by_one_bit
 
 _MIN_DAMAGED_RUN = 256
-_MIN_DISTINCTIVE_BYTES = 32
+MIN_DISTINCTIVE_BYTES = 32
 _MATCHES_PER_DISPUTE = 3
+_MAX_ADJACENT_DISPUTES = 3
 
 
 @dataclass
@@ -57,16 +59,16 @@ def looks_altered(ours: Record, theirs: Record) -> bool:
     """Return whether two records differ by only a bit, a byte, or overwritten sectors of the value."""
     if ours.key != theirs.key or len(ours.value) != len(theirs.value):
         return False
-    difference = int.from_bytes(ours.value, "big") ^ int.from_bytes(theirs.value, "big")
-    if difference.bit_count() == 1:
+    if differ_by_one_bit(ours.value, theirs.value):
         return True
+    difference = int.from_bytes(ours.value) ^ int.from_bytes(theirs.value)
     fields = leaves.parse(ours.value, ours.key, 0)
     if not fields or fields != leaves.parse(theirs.value, theirs.key, 0):
         return False
     run, size = difference.to_bytes(len(ours.value), "big").strip(b"\0"), fields[5] - fields[4]
     if len(run) == 1:
-        return size >= _MIN_DISTINCTIVE_BYTES
-    return _MIN_DAMAGED_RUN <= len(run) <= size - _MIN_DISTINCTIVE_BYTES and run.count(0) * 4 < len(run)
+        return size >= MIN_DISTINCTIVE_BYTES
+    return _MIN_DAMAGED_RUN <= len(run) <= size - MIN_DISTINCTIVE_BYTES and run.count(0) * 4 < len(run)
 
 
 def compare(db: Remains, other: Remains, after: int = 0) -> Agreement:
@@ -89,10 +91,30 @@ def compare(db: Remains, other: Remains, after: int = 0) -> Agreement:
         if result.forked:
             # Once a fork is certain, any earlier difference may be its start.
             fork = main_of(result.disputed[0].key if result.disputed else key)
-            return Agreement(result.revision if result.revision < fork else _last_shared(db, other, fork), forked=True)
+            shared = result.revision if result.revision < fork else _last_shared(db, other, fork)
+            return Agreement(shared, forked=True, disputed=_isolated_differences(db, other, fork))
         if not side and is_put(record):
             result.contained = result.revision == main_of(key)
     return result
+
+
+def _isolated_differences(db: Remains, other: Remains, fork: int) -> list[Record]:
+    """Return the other set's records, from an apparent fork on, that damage explains better than a restore does."""
+    found: list[Record] = []
+    pending: list[Record] = []
+    low = revision_key(fork)
+    for ours, theirs in pairwise(heapq.merge(db.records(low), other.records(low), key=lambda record: record.key)):
+        fields = leaves.parse(ours.value, ours.key, 0) if ours.key == theirs.key else None
+        if not fields or fields[5] - fields[4] < MIN_DISTINCTIVE_BYTES:
+            continue
+        if ours == theirs:  # timelines never rejoin
+            found += pending
+            pending = []
+        elif len(ours.value) != len(theirs.value) or len(pending) == _MAX_ADJACENT_DISPUTES:
+            break
+        else:
+            (found if not pending and differ_by_one_bit(ours.value, theirs.value) else pending).append(theirs)
+    return found
 
 
 def _last_shared(db: Remains, other: Remains, before: int) -> int:

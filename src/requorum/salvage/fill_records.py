@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from requorum.salvage import leaves, ranges
-from requorum.salvage.fill_compare import is_put, name_of
+from requorum.salvage.fill_compare import name_of
 from requorum.salvage.model import END, START, Gap, Record, Remains, main_of, revision_key
 
 
@@ -17,9 +17,10 @@ class RecordFiller:
         self.name, self._donor, self._high = name, donor, revision_key(proven + 1)
         self.withheld: dict[bytes, bytes] = {}
         """The etcd keys, by revision key, of the puts that the db may have deleted and compacted."""
-        self._skipped: set[bytes] = set()
+        self._skipped: dict[bytes, bytes] = {}
         compact, unknown = db.compact_revision, list(donor.gaps)
-        if not db.buckets["meta"] and ranges.overlapping(db.gaps, self._high, revision_key(db.revision)):
+        later_gap = proven < db.revision and ranges.intersects(db.gaps, self._high, revision_key(db.revision))
+        if later_gap and not db.buckets["meta"]:
             # A later gap may be the work of a compaction that nothing records any more.
             compact, unknown = db.revision, [Gap(START, END)]
         if donor.compact_revision > db.compact_revision or (donor.compact_revision and not _is_compacted(db)):
@@ -28,6 +29,7 @@ class RecordFiller:
             self._skip_compacted(db, compact)
         unknown += [Gap(key, ranges.after(key)) for key in self.withheld]
         self._covered = ranges.subtract([Gap(START, END if final else self._high)], unknown)
+        self._release_harmless(db, assumed=compact > db.compact_revision)
 
     def _skip_compacted(self, db: Remains, compact: int) -> None:
         """Find the records that compaction removed from the db's gaps, or may have."""
@@ -38,13 +40,13 @@ class RecordFiller:
             if not (fields := leaves.parse(value, key, 0)):
                 continue
             if older := live.pop(fields[0], None):
-                self._skipped.add(older[0])
+                self._skipped[older[0]] = fields[0]
             if not ranges.contains(db.gaps, key):
                 continue
             if fields[2]:
                 live[fields[0]] = key, fields[1], fields[2]
             elif finished and main_of(key) < compact and fields[0] not in orphans:
-                self._skipped.add(key)
+                self._skipped[key] = fields[0]
         # A deletion can hide only where the donor has no records to show it.
         settled = revision_key(donor.compact_revision + 1) if _is_compacted(donor) else START
         blind = ranges.subtract([*donor.gaps, Gap(self._high, END)], [Gap(high, END)])
@@ -55,18 +57,28 @@ class RecordFiller:
             if fields and (put := doubtful.get(fields[0])) and key > put[0]:
                 del doubtful[fields[0]]
                 if key < high:
-                    self._skipped.add(put[0])
+                    self._skipped[put[0]] = fields[0]
                 elif fields[1:3] != (put[1], put[2] + 1):
                     self.withheld[put[0]] = fields[0]
         self.withheld |= {put[0]: name for name, put in doubtful.items()}
 
+    def _release_harmless(self, db: Remains, *, assumed: bool) -> None:
+        """Supply the doubtful records that cannot resurrect a key. ``assumed`` says that no compaction is on record."""
+        names = set(self.withheld.values())
+        newest = {name: record.key for record in (db.records() if names else ()) if (name := name_of(record)) in names}
+        self.withheld = {
+            key: name
+            for key, name in self.withheld.items()
+            if name not in newest or (newest[name].endswith(b"t", 17) and newest[name] < key)
+        }
+        if assumed:
+            names = set(self.withheld.values())
+            self._skipped = {key: name for key, name in self._skipped.items() if name in names}
+
     def records(self, gap: Gap) -> Iterator[Record]:
-        """Yield the records that the db held in ``gap``."""
+        """Yield the records that the db held in ``gap``. The donor's orphans close no gap, so they stay in doubt."""
         for record in self._donor.records(gap.low, min(gap.high, self._high)):
-            if record.key in self._skipped or record.key in self.withheld:
-                continue
-            compacted = main_of(record.key) <= self._donor.compact_revision
-            if not (compacted and is_put(record) and ranges.contains(self._donor.gaps, record.key)):  # a freed page's
+            if record.key not in self._skipped and record.key not in self.withheld:
                 yield record
 
     def covered(self, gap: Gap) -> list[Gap]:

@@ -4,38 +4,38 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from dataclasses import replace
 
+from requorum.etcdfiles.messages import KeyValue
 from requorum.etcdfiles.replay.provenance import puts_of
-from requorum.salvage.fill_compare import looks_altered
+from requorum.etcdfiles.replay.requests import Put
+from requorum.salvage.fill_compare import MIN_DISTINCTIVE_BYTES, looks_altered
 from requorum.salvage.fill_log import Anchor, RaftLog, fingerprint, request_of
 from requorum.salvage.fill_replay import encode
 from requorum.salvage.model import Record, Remains
+from requorum.salvage.values import differ_by_one_bit
 
 
 def check(db: Remains, log: RaftLog, suspects: set[bytes]) -> Iterator[tuple[bytes, Record | None]]:
     """Yield the key and the original of each put that is altered, and of each confirmed one among ``suspects``.
 
-    The original is None if no entry wrote the record, and several or none resemble it.
+    The original is None unless exactly one entry can have written the record.
     """
     anchors = [*log.anchors(db), Anchor(db.revision, db.consistent_index or log.last)]
-    for key, stored in log.puts_in(db) if len(anchors) > 2 else ():
-        if fingerprint(stored) in log.puts:
-            if key in suspects:
+    unmatched, unplaced = set(log.puts), set()
+    for key, stored in log.puts_in(db):
+        if (mark := fingerprint(stored)) in log.puts:
+            unmatched.discard(mark)
+            if key in suspects and len(anchors) > 2:
                 yield key, Record(key, encode(stored))
             continue
-        position = bisect_left(anchors, (stored.mod_revision,))
-        if not position:
-            continue
-        # An entry adds at most one revision, which narrows the range that contains the write.
-        first, last = (
-            near.entry + stored.mod_revision - near.revision for near in anchors[position - 1 : position + 1]
-        )
+        first, last = _entries_of(stored.mod_revision, anchors)
         if first > last or not log.has_all(first - 1, last):
+            unplaced.add(key)
             continue
         puts = [put for entry in log.between(first - 1, last) for put, _ in puts_of(request_of(entry))]
         if any(put.key == stored.key and (put.ignore_value or put.ignore_lease) for put in puts):
             continue
         candidates = {
-            Record(key, encode(replace(stored, key=put.key, value=put.value, lease=put.lease)))
+            Record(key, _encode_as(stored, put))
             for put in puts
             if (len(put.key), len(put.value)) == (len(stored.key), len(stored.value))
             and (put.key == stored.key or put.value == stored.value)
@@ -43,3 +43,38 @@ def check(db: Remains, log: RaftLog, suspects: set[bytes]) -> Iterator[tuple[byt
         if len(candidates) > 1:
             candidates = {record for record in candidates if looks_altered(Record(key, encode(stored)), record)}
         yield key, candidates.pop() if len(candidates) == 1 else None
+    if unplaced and unmatched:
+        yield from ((key, None) for key in _near_misses(db, log, unplaced, unmatched))
+
+
+def _entries_of(revision: int, anchors: list[Anchor]) -> tuple[int, int]:
+    """Return the first and last entry that can have written a revision, or an empty range if they are unknown."""
+    position = bisect_left(anchors, (revision,))
+    if len(anchors) > 2:
+        if position < len(anchors) - 1 and anchors[position].revision == revision:
+            return anchors[position].entry, anchors[position].entry
+        if position:  # an entry adds at most one revision
+            first, last = (near.entry + revision - near.revision for near in anchors[position - 1 : position + 1])
+            return first, last
+    return 1, 0
+
+
+def _near_misses(db: Remains, log: RaftLog, keys: set[bytes], marks: set[int]) -> Iterator[bytes]:
+    """Yield the ``keys`` whose record is one bit away from an applied put with a fingerprint in ``marks``."""
+    similar: dict[bytes, list[Put]] = {}
+    for index in {log.puts[mark][0] for mark in marks}:
+        for put, _ in puts_of(request_of(log.entries[index])) if index <= (db.consistent_index or log.last) else ():
+            if len(put.value) >= MIN_DISTINCTIVE_BYTES and fingerprint(put) in marks:
+                similar.setdefault(put.key, []).append(put)
+                similar.setdefault(put.value, []).append(put)
+    for key, stored in log.puts_in(db):
+        if key in keys:
+            # A value that several puts share identifies none of them.
+            same_value = similar.get(stored.value, [])
+            puts = similar.get(stored.key, []) + (same_value if len(same_value) == 1 else [])
+            if any(differ_by_one_bit(encode(stored), _encode_as(stored, put)) for put in puts):
+                yield key
+
+
+def _encode_as(stored: KeyValue, put: Put) -> bytes:
+    return encode(replace(stored, key=put.key, value=put.value, lease=put.lease))

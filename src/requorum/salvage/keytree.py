@@ -31,6 +31,10 @@ class KeyTree:
         """The damaged items of each gap that has no other losses."""
         self.named: dict[bytes, bytes] = {}
         """The etcd keys of records that were left out, by revision key."""
+        self.misplaced: set[bytes] = set()
+        """The upper bounds of the lost slots whose page has a valid header. The parent may be the stale page."""
+        self.misnumbered: set[bytes] = set()
+        """Revision keys that start a leaf, and appear to be the parent's key with a flipped bit."""
         self.starts_late = False
         """Whether the oldest records are absent although no page before the first leaf is damaged."""
         self._previous = START
@@ -97,6 +101,8 @@ class KeyTree:
         self.lost_depths |= other.lost_depths
         self.odd |= other.odd
         self.holes |= other.holes
+        self.misplaced |= other.misplaced
+        self.misnumbered |= other.misnumbered
         self.named |= other.named
         self.file.suspects |= other.file.suspects
         self.file.bad_blocks.starts |= other.file.bad_blocks.starts
@@ -113,6 +119,9 @@ class KeyTree:
             or (first is not None and first != items[0].key and (good[0] is items[0] or good[0].key <= first))
             or (good and (good[0].key[:17] <= self._previous or (high is not None and good[-1].key >= high)))
         ):
+            if first and items and self._is_misnumbered(items, first):
+                self.misnumbered.add(items[0].key)
+                self.file.suspects.add(first)
             self._lose(slot)
             return
         self.leaf_depth = depth
@@ -167,9 +176,18 @@ class KeyTree:
             return not ranges.follows(item.key, following, 0)
         return not following or following[:17] != ranges.after(item.key)
 
+    def _is_misnumbered(self, items: list[Item], first: bytes) -> bool:
+        """Return whether a leaf's first key is one bit away from ``first``, and no neighbor confirms it."""
+        key = items[0].key
+        if key[9:] == bytes(8) or not values.differ_by_one_bit(key, first) or ranges.follows(self._previous, key, 0):
+            return False
+        continued = len(items) > 1 and items[1].key[:17] == ranges.after(key)
+        return not continued and (key > first or ranges.follows(self._previous, first, 0))
+
     def _lose(self, slot: pages.Slot) -> None:
         has_header = pages.kind_of(slot.raw, slot.pgid)
         if has_header:
+            self.misplaced.add(slot.high or END)
             detail = "the page is malformed or belongs elsewhere"
         elif slot.pgid * self.file.page_size in self.file.bad_blocks.starts:
             detail = "the page cannot be read from the disk"

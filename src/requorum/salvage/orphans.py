@@ -8,6 +8,9 @@ from requorum.etcdfiles.bolt import bbolt
 from requorum.salvage import buckets, leaves, pages, ranges, values
 from requorum.salvage.model import START, Gap
 
+Run = tuple[int, bytes, list[leaves.Item], bool]
+"""A page id, the bytes from that page on, records that were neighbors in a leaf, and whether they are a whole leaf."""
+
 
 class Orphans:
     """The page ids of the unreached pages, by what they hold."""
@@ -67,22 +70,24 @@ class Orphans:
         self.unexplained.append(pgid)
         return 1
 
-    def runs(self) -> Iterator[tuple[int, list[leaves.Item], bool]]:
-        """Yield (page id, records that were neighbors in a leaf, whether they are a whole leaf)."""
+    def runs(self) -> Iterator[Run]:
+        """Yield the records of the leaves, and then those of the damaged pages."""
         for pgid in self.leaves:
-            items = leaves.read(self.file, self.file.node(pgid), pgid)
+            raw = self.file.node(pgid)
+            items = leaves.read(self.file, raw, pgid)
             for run in _neighbors([item for item in items if item.verdict != values.DAMAGED]):
-                yield pgid, run, len(run) == len(items)
+                yield pgid, raw, run, len(run) == len(items)
         yield from self._carved()
 
     def search_fragments(self) -> None:
         """Raise ``newest`` to the records on damaged pages."""
-        for _, run, _ in self._carved():
+        for _, _, run, _ in self._carved():
             self.newest = max(self.newest, run[-1].key[:17] if len(run[-1].key) == 17 or _is_plausible(run) else START)
 
-    def _carved(self) -> Iterator[tuple[int, list[leaves.Item], bool]]:
+    def _carved(self) -> Iterator[Run]:
         size = self.file.page_size
-        spans: list[list[int]] = []
+        # A misdirected write can put a leaf in place of a meta page.
+        spans = [[slot, slot + 1] for slot in (0, 1) if self.file.read(slot * size + 8, 2) == b"\2\0"]
         for pgid in self.unexplained:
             if spans and spans[-1][1] == pgid and (pgid - spans[-1][0]) * size < pages.MAX_NODE_BYTES:
                 spans[-1][1] += 1
@@ -91,7 +96,7 @@ class Orphans:
         for first, stop in spans:
             raw = self.file.read(first * size, (stop - first) * size)
             for run in _neighbors(list(leaves.carve(self.file, raw, first))):
-                yield first, run, False
+                yield first, raw, run, False
 
     def links(self, whole: dict[int, bytes]) -> Iterator[Gap]:
         """Yield the ranges between leaves that a branch lists as neighbors, which therefore hold no record.

@@ -39,6 +39,7 @@ class DbRemains:
         else:
             scan = self._check_ends(scan, contents)
             self._compare_copies(scan)
+        self.orphans = scan
         self.tree.gaps = ranges.subtract(self.tree.gaps, ())
         adoption = Adoption(self.tree, self.basis, scan)
         if self.tree.gaps:
@@ -55,7 +56,7 @@ class DbRemains:
         self._rolled_back: set[bytes] = set()
         if self.basis.rolled_back and self._has_newer(scan):
             high = max(ranges.after(self.tree.pieces.last), revision_key(root.compact + 1))
-            self._rolled_back = {item.key for _, run, _ in scan.runs() for item in run if item.key >= high}
+            self._rolled_back = {item.key for _, _, run, _ in scan.runs() for item in run if item.key >= high}
             self._rolled_back |= {key for key in file.suspects if key >= high}
         recovered = {name: self._recover(name, found, scan) for name, found in contents.items()}
         self.buckets: Mapping[str, Mapping[bytes, bytes]] = {name: items for name, (items, _) in recovered.items()}
@@ -124,7 +125,13 @@ class DbRemains:
         if later and self._has_newer(scan) and not self.file.is_snapshot:
             self.basis = replace(self.basis, rolled_back=True)  # the write of the last meta page may have been lost
         top = root.buckets["key"].root if "key" in root.buckets else 0
-        if top and (tree.starts_late or (tree.leaf_depth == 0 and (short or self.basis.loose))):
+        if END in tree.misplaced and older and older.last is None and older.buckets["key"].root != top:
+            # Commits that neither meta page records may have reused the pages of both trees.
+            self.damage |= tree.damage
+            self.basis = replace(self.basis, rolled_back=True, loose=True)
+        ends_early = short or self.basis.loose or (self._has_newer(scan) and main_of(last) <= root.compact)
+        outdated = (tree.misplaced or short) and self._predates_compaction()
+        if top and (tree.starts_late or outdated or (tree.leaf_depth == 0 and ends_early)):
             self.basis = replace(self.basis, older=None if later else older, tail_disputed=False)
             self.tree = KeyTree(self.file, root)
             self.tree.gaps, self.tree.damage = [Gap(START, END)], {top: "the page may be stale"}
@@ -136,14 +143,29 @@ class DbRemains:
             tree.gaps.append(Gap(START, first.first))
         return scan
 
+    def _predates_compaction(self) -> bool:
+        """Return whether the tree has two records of a key where a finished compaction leaves at most one."""
+        names = set()
+        for key, value in self.records(START, revision_key(self.basis.root.finished)):
+            if fields := leaves.parse(value, key, 0):
+                if fields[0] in names:
+                    return True
+                names.add(fields[0])
+        return False
+
     def _compare_copies(self, scan: Orphans) -> None:
-        """Mark the records that differ from their copy on a freed page. Either one may be the damaged one."""
-        for pgid in scan.leaves:
-            raw = self.file.node(pgid)
-            items = leaves.read(self.file, raw, pgid)
-            if items and all(item.verdict == values.SOUND for item in items):
-                copies = {item.key: raw[item.start + len(item.key) : item.end] for item in items}
-                for key, value in self.records(items[0].key, ranges.after(items[-1].key)):
+        """Mark the records that differ from their copy outside the tree. Either one may be the damaged one."""
+        size = self.file.page_size
+        for _, raw, run, whole in scan.runs():
+            # Unless the leaf is sound, the next page may have been reused.
+            sound = whole and all(item.verdict == values.SOUND for item in run)
+            copies = {
+                item.key: raw[item.start + len(item.key) : item.end]
+                for item in run
+                if sound or (item.verdict == values.SOUND and item.start // size == item.end // size)
+            }
+            if copies:
+                for key, value in self.records(run[0].key, ranges.after(run[-1].key)):
                     if copies.get(key, value) != value:
                         self.tree.odd.add(key)
 

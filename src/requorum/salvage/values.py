@@ -30,6 +30,11 @@ def assess(raw: bytes, start: int, end: int, page_size: int) -> int:
     return _assess_blanks(raw, start, end) if _ZEROS in sample or _ONES in sample else SOUND
 
 
+def differ_by_one_bit(ours: bytes, theirs: bytes) -> bool:
+    """Return whether one flipped bit turns ``ours`` into ``theirs``."""
+    return len(ours) == len(theirs) and (int.from_bytes(ours) ^ int.from_bytes(theirs)).bit_count() == 1
+
+
 def _is_header(raw: bytes, offset: int) -> bool:
     """Return whether the first element follows a supposed page header. An array of small integers has none."""
     flags, count = raw[offset + 8], int.from_bytes(raw[offset + 10 : offset + 12], "little")

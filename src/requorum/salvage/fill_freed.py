@@ -1,0 +1,52 @@
+"""Find the records that another db has compacted, but still has on freed pages."""
+
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+
+from requorum.salvage import pieces, ranges, values
+from requorum.salvage.fill_compare import is_put, name_of
+from requorum.salvage.model import END, START, Gap, Record, Remains, main_of
+from requorum.salvage.remains import DbRemains
+
+
+class Freed:
+    """The records on a db's freed pages, up to its compact revision. Implements ``Remains``, and is complete nowhere."""
+
+    def __init__(self, donor: DbRemains) -> None:
+        self.revision = donor.compact_revision
+        self.compact_revision = self.consistent_index = self.term = 0
+        self.gaps: Sequence[Gap] = [Gap(START, END)]
+        self.buckets, self.states = donor.buckets, donor.states
+        self._donor, self._pieces = donor, pieces.Pieces()
+        for pgid, _, run, _ in donor.orphans.runs():
+            for item in run:
+                if item.verdict == values.SOUND and main_of(item.key) <= self.revision:
+                    self._pieces.add(pieces.of_record(item, pgid * donor.file.page_size, pieces.ORPHAN))
+
+    def records(self, low: bytes = START, high: bytes = END) -> Iterator[Record]:
+        """Yield the records in [``low``, ``high``) whose copies agree, in order."""
+        for key, copies in groupby(self._pieces.between(low, high), key=lambda piece: piece.key):
+            raw, *others = {self._donor.load(piece) for piece in copies}
+            if not others:
+                yield Record(key, raw[len(key) :])
+
+    def withhold_dead(self, db: Remains, proven: int) -> dict[bytes, bytes]:
+        """Drop the puts that would bring a deleted key back into ``db``, and return their etcd keys by revision key.
+
+        ``db`` already has the donor's other records up to revision ``proven``.
+        """
+        if db.revision < self.revision:
+            return {}  # the deletion may be later than the db
+        newest = {name_of(record): record.key for record in db.records()}
+        puts: dict[bytes, list[bytes]] = {}
+        for record in (record for gap in db.gaps for record in self.records(gap.low, gap.high)):
+            name = name_of(record)
+            if main_of(record.key) <= proven and record.key > newest.get(name, START):
+                if is_put(record):
+                    puts.setdefault(name, []).append(record.key)
+                else:
+                    puts.pop(name, None)
+        dead = {key: name for name, keys in puts.items() for key in keys}
+        for key in dead:
+            self._pieces.remove(key, ranges.after(key))
+        return dead
