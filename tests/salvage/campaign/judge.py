@@ -21,11 +21,21 @@ def label(key: bytes) -> str:
     return f"{number(key)}_{number(key[9:])}{key[17:].decode('latin-1')}"
 
 
+def is_base_doubted(scene: Scene, combined: Combined) -> bool:
+    """Return whether the report warns that the base may not continue the scene's db."""
+    ahead = combined.revisions.get(scene.db, 0) > combined.result.revision
+    unused = scene.db in combined.unreadable or str(scene.db) in combined.findings.foreign
+    return ahead or unused or not combined.base_proven
+
+
 class Judgment:
     """The examples of each kind of failure in one case, and the records and items that do not count as failures."""
 
     def __init__(self, store: Store, scene: Scene, output: Path, combined: Combined) -> None:
         report = combined.result
+        first, scene = scene, scene.based_on(combined.base) if scene.any_base else scene
+        self.first_revision = contents.revision(contents.buckets(first.original))
+        """The revision of the db that was named first, which its WAL reaches."""
         self.findings = combined.findings
         self.store, self.scene, self.report = store, scene, report
         self.truth, self.result = contents.buckets(scene.original), contents.buckets(output)
@@ -44,6 +54,11 @@ class Judgment:
         self.expected = contents.live(store.written, self.target)
         self.live = contents.live(self.result["key"], self.revision)
         self.altered = set(self.findings.applied.skipped_keys)
+        warned = report.revision_may_be_lower or self.uncommitted or is_base_doubted(first, combined)
+        if combined.wal_dirs:
+            warned |= not scene.with_tail or combined.wal_end_lost or bool(self.findings.omitted_entries)
+        if scene.db != first.db and self.revision < self.first_revision and not warned:
+            self.failures["older base"].append(str(scene.db))
         self._check_origins()
         self._check_absences()
         self._check_keys()
@@ -98,6 +113,7 @@ class Judgment:
         """Check that each absent record is reported, and that it survives nowhere or has an explanation."""
         held, withheld = self.result["key"], self.report.withheld_records
         compacted = contents.compacted(self.truth if self.findings.marked_compacted else self.result)
+        compaction_unknown = not self.report.buckets["meta"].exact
         needed = set(contents.live(self.store.written, compacted).values())
         for key, record in self.truth["key"].items():
             if key in held or (self.uncommitted and number(key) > self.target):
@@ -110,7 +126,7 @@ class Judgment:
             donors = [raw for raw in self.others if key + record in raw]
             if number(key) > self.target and self.report.consistent_index and self.scene.wals:
                 self.excused["left to the WAL replay"] += 1
-            elif number(key) <= compacted and field(record, NAME) in self.findings.withheld:
+            elif (compaction_unknown or number(key) <= compacted) and field(record, NAME) in self.findings.withheld:
                 self.excused["named as possibly deleted"] += 1
             elif number(key) > self.revision and field(record, NAME) in self.findings.omitted_keys:
                 self.excused["named as an unapplied WAL entry"] += 1
@@ -125,7 +141,11 @@ class Judgment:
                 for later in reversed(held)
             ):
                 self.failures["left in another db"].append(label(key))
-            elif "WAL" in self.scene.company and "restored" not in self.store.traits:
+            elif (
+                "WAL" in self.scene.company
+                and "restored" not in self.store.traits
+                and number(key) <= self.first_revision
+            ):
                 self.failures["left in a complete WAL"].append(label(key))
             elif donors:
                 self.excused["in a db that shares no later put"] += 1

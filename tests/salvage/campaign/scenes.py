@@ -1,7 +1,7 @@
 """Choose the inputs of a case, and damage copies of them."""
 
 import functools
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from random import Random
 
@@ -27,6 +27,15 @@ class Scene:
     company: list[str] = field(default_factory=list)
     with_tail: bool = False
     """Whether to apply the WAL's last entries, as the command does, or to build a base, as a recovery does."""
+    any_base: bool = False
+    """Whether salvage chooses the base among all dbs, as the command does."""
+    originals: dict[Path, Path] = field(default_factory=dict)
+    """The file that each of ``others`` is a copy of."""
+
+    def based_on(self, base: Path) -> "Scene":
+        """Return the same inputs with ``base`` as the db."""
+        others = [path for path in (self.db, *self.others) if path != base]
+        return replace(self, original=self.originals.get(base, self.original), db=base, others=others)
 
 
 def draw(store: Store, rng: Random, work: Path) -> Scene:
@@ -48,11 +57,13 @@ def draw(store: Store, rng: Random, work: Path) -> Scene:
     for number, other in enumerate(store.members):
         if other != member and rng.random() < 0.3:
             scene.others.append(_copy(other / DB, work / f"other-{number}" / DB))
+            scene.originals[scene.others[-1]] = other / DB
             scene.company.append("damaged member")
             damage(scene.others[-1], rng, store.earlier.get(other / DB))
     for name, backup, chance in (("backup", rng.choice(store.backups), 0.4), ("abandoned", store.abandoned, 0.6)):
         if backup and rng.random() < chance:
             scene.others.append(_copy(backup, work / f"{name}.db"))
+            scene.originals[scene.others[-1]] = backup
             scene.company.append(name)
     rng.shuffle(scene.others)
     return scene

@@ -10,8 +10,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 
-from lab import etcds
+from lab import bbolt, etcds
 from lab.programs import run
+from requorum.etcdfiles.bolt.layout import Layout
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
 from tests.fixtures import kubernetes
@@ -19,6 +20,7 @@ from tests.salvage.campaign import contents
 
 VERSIONS = ("3.4.23", etcds.STABLE, "3.6.16", "3.7.3")
 TRAITS = ("compacted", "defragmented", "auth", "overflow", "binary", "many leases", "restored", "bumped", "deep")
+PAGE_SIZES = {"16 KiB pages": 16 << 10, "64 KiB pages": 64 << 10}
 LOGIN = "--user=root:secret"
 DB, WAL = "member/snap/db", "member/wal"
 
@@ -48,6 +50,10 @@ def draw(seed: int, root: Path, versions: Sequence[str]) -> Store:
     traits = [trait for trait in TRAITS if rng.random() < (0.25 if trait == "deep" else 0.5)]
     if "bumped" in traits and ("restored" not in traits or version == etcds.WHEEL):
         traits.remove("bumped")
+    if rng.random() < 0.4:
+        traits.append("freelist")
+    if "defragmented" not in traits and rng.random() < 0.5:  # a defragmented db has the machine's page size
+        traits.append(rng.choice([*PAGE_SIZES]))
     return create(seed, root, version, traits)
 
 
@@ -61,6 +67,8 @@ def create(seed: int, root: Path, version: str, traits: list[str]) -> Store:
     """Run a cluster of three, and kill its first member a few writes before the others."""
     store = Store(version, traits)
     writer = _Writer(store, root, seed)
+    for trait in PAGE_SIZES.keys() & traits:
+        writer.set_page_size(PAGE_SIZES[trait])
     if "restored" in traits:
         with writer.running():
             writer.load("origin", 30)
@@ -94,6 +102,9 @@ def create(seed: int, root: Path, version: str, traits: list[str]) -> Store:
     store.members = [member.data_dir for member in writer.members]
     for data_dir in store.members:
         store.written |= contents.buckets(data_dir / DB)["key"]
+        if "freelist" in traits:  # etcd stores none, but a tool that opens the db for writing does
+            run([bbolt.binary(), "surgery", "freelist", "rebuild", data_dir / DB, "--output", root / "rebuilt.db"])
+            (root / "rebuilt.db").replace(data_dir / DB)
     return store
 
 
@@ -111,6 +122,14 @@ class _Writer:
             with member.config.open("a") as config:
                 config.write(f"heartbeat-interval: 25\nelection-timeout: {timeout}\nbcrypt-cost: 4\n")
                 config.write(f"backend-batch-limit: {self.rng.choice([3, 10, 40])}\n")
+
+    def set_page_size(self, size: int) -> None:
+        """Give each new member an empty db, whose page size etcd keeps."""
+        layout = Layout(size)
+        empty = layout.finish({}) + b"".join(layout.tail)
+        for member in self.members:
+            (member.data_dir / DB).parent.mkdir(parents=True)
+            (member.data_dir / DB).write_bytes(empty)
 
     @contextlib.contextmanager
     def running(self) -> Iterator[list]:

@@ -19,7 +19,7 @@ from requorum.salvage.model import NothingToSalvage
 from tests.damage import rawdisk
 from tests.damage.tally import Tally
 from tests.salvage.campaign import contents, scenes, stores, tools
-from tests.salvage.campaign.judge import Judgment
+from tests.salvage.campaign.judge import Judgment, is_base_doubted
 
 CASES_PER_STORE = 50
 COMPARED_PER_STORE = 3
@@ -66,14 +66,14 @@ class Trial:
         """Run one case in the new directory ``work``."""
         scene = scenes.draw(self.store, Random(seed), work / "inputs")
         scene.with_tail = Random(f"tail {seed}").random() < 0.5
+        scene.any_base = bool(scene.others) and Random(f"base {seed}").random() < 0.5
         report = Salvages(cases=1, versions=Counter([self.store.version]), traits=Counter(self.store.traits))
         report.damage.update(fault.split(": ")[0] for fault in scene.damage)
         report.pages.update(fault.split(": ")[1] for fault in scene.damage)
         report.inputs.update(set(scene.company) or ["alone"])
-        case = {
-            "seed": seed,
-            "case": "; ".join([scene.db.name, *scene.damage, *scene.company, *["with tail"] * scene.with_tail]),
-        }
+        modes = ["with tail"] * scene.with_tail + ["any base"] * scene.any_base
+        report.inputs.update(modes)
+        case = {"seed": seed, "case": "; ".join([scene.db.name, *scene.damage, *scene.company, *modes])}
         before = _fingerprint(work / "inputs")
         try:
             failures = self._salvage(scene, work, report, case)
@@ -96,7 +96,7 @@ class Trial:
             [scene.db, *scene.others],
             scene.wals,
             output,
-            primary=scene.db,
+            primary=None if scene.any_base else scene.db,
             with_tail=scene.with_tail,
             compact_gaps=scene.with_tail,
         )
@@ -108,6 +108,12 @@ class Trial:
             return {"needless refusal": [str(err)]} if any(key + truth[key] in raw for key in truth) else {}
         (work / "report.txt").write_text(f"{scene}\n{combined}\n")
         result = combined.result
+        report.inputs["another base"] += combined.base != scene.db
+        if scene.based_on(combined.base).original == self.store.abandoned:
+            report.outcomes["abandoned base"] = 1
+            # Both timelines continue the backup that was restored.
+            excused = scene.original == self.store.backups[0] or is_base_doubted(scene, combined)
+            return {} if excused else {"abandoned base": [str(combined.base)]}
         judgment = Judgment(self.store, scene, output, combined)
         report.outcomes["lossless" if result.lossless else "lossy"] = 1
         report.records["recovered"] = recovered = len(judgment.result["key"].items() & truth.items())

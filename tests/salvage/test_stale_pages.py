@@ -1,0 +1,79 @@
+"""Well-formed pages and records that are outdated or altered are never taken on trust."""
+
+import pytest
+
+from lab import etcds
+from requorum.salvage import combine, engine
+from requorum.salvage.model import revision_key
+from tests.damage import rawdisk
+from tests.fixtures import kubernetes
+from tests.salvage.campaign import contents
+from tests.salvage.campaign.stores import DB, WAL, create
+from tests.salvage.test_fill import PAGE, items, overwrite, purged
+
+
+@pytest.fixture
+def stored(tmp_path):
+    return kubernetes.unpack(tmp_path)
+
+
+def flip(db, value, at):
+    db.write_bytes(db.read_bytes().replace(value, value[:at] + bytes([value[at] ^ 1]) + value[at:][1:]))
+
+
+def test_flipped_bit_in_the_first_key_of_a_leaf_invents_no_revision(stored, tmp_path):
+    db, out = stored.data_dir / DB, tmp_path / "out"
+    original, pages = items(db), rawdisk.open_db(db)
+    first = next(iter(rawdisk.items(pages, contents.layout(pages)["leaf"][3])))
+    overwrite(db, first.at - 2, b"\x20")
+    engine.salvage(db, out)
+    assert items(out).items() <= original.items()
+
+
+def test_root_with_an_outdated_index_is_not_used(stored, tmp_path):
+    db, out = stored.compacted / DB, tmp_path / "out"
+    pages, index = rawdisk.open_db(db), items(db, b"meta")[b"consistent_index"]
+    older = int.from_bytes(pages.raw[contents.layout(pages)["older meta"][0] * PAGE + 32 :][:8], "little")
+    root = pages.raw[pages.root * PAGE :][:PAGE]
+    overwrite(db, older * PAGE + 8, root[8:])
+    overwrite(db, pages.root * PAGE, root.replace(b"_index" + index, b"_index" + (20).to_bytes(8)))
+    assert engine.salvage(db, out).consistent_index == int.from_bytes(index)
+
+
+def test_oldest_put_of_a_wal_is_compared(stored, tmp_path):
+    db, wal = stored.data_dir / DB, purged(stored.data_dir / WAL, tmp_path / "wal")
+    log = next(wal.glob("*.wal")).read_bytes()[: 1 << 20]
+    record = next(record for record in items(db).values() if contents.field(record, contents.VALUE) in log)
+    flip(db, record, -20)
+    result = combine.salvage_inputs([db], [wal], tmp_path / "out")
+    assert result.unverified_keys == (contents.field(record, contents.NAME),)
+
+
+def test_altered_value_that_looks_like_a_fork_is_reported(stored, tmp_path):
+    db = stored.data_dir / DB
+    record = items(db)[revision_key(78)]
+    db.write_bytes(db.read_bytes().replace(record, record[:-40] + b"x" * 20 + record[-20:]))
+    result = combine.salvage_inputs([stored.snapshot], [], tmp_path / "out", primary=db)
+    assert result.unverified_keys == (contents.field(record, contents.NAME),)
+
+
+def test_altered_lease_is_reported(stored, tmp_path):
+    db, copy = stored.data_dir / DB, tmp_path / "copy"
+    copy.write_bytes(db.read_bytes())
+    flip(db, min(items(db, b"lease").values()), -1)
+    assert not combine.salvage_inputs([copy], [], tmp_path / "out", primary=db).leases.exact
+
+
+@pytest.mark.etcd
+def test_freed_pages_of_a_compacted_member_fill_an_older_backup(tmp_path):
+    store = create(2, tmp_path / "store", etcds.STABLE, ["compacted", "16 KiB pages", "freelist"])
+    member, db, out = store.members[1] / DB, store.backups[1], tmp_path / "out"
+    original, pages, raw = items(db), rawdisk.open_db(db), member.read_bytes()
+    assert pages.size == 16 << 10
+    # Which freed pages etcd has reused varies, so append one.
+    leaf, count = contents.layout(pages)["leaf"][0], len(raw) // pages.size
+    member.write_bytes(raw + count.to_bytes(8, "little") + pages.raw[leaf * pages.size :][8 : pages.size])
+    lost = min({item.key for item in rawdisk.items(pages, leaf)} - items(member).keys())
+    db.write_bytes(pages.raw.replace(lost + original[lost], lost + bytes(len(original[lost]))))
+    combine.salvage_inputs([member], [], out, primary=db)
+    assert items(out)[lost] == original[lost]
