@@ -77,7 +77,7 @@ def _search(file: pages.PageFile, named: Root | None, *, is_last: bool) -> Basis
             root.last is not None and 0 <= main_of(best.last or START) - main_of(root.last) <= best.index - root.index
             for root in found[:-1]
         )
-        if plausible or not doubt:
+        if not doubt or (plausible and (not named or named.whole)):
             return _among(file, best, found, rolled_back=doubt or bool(named and not named.whole))
     if named and named.whole:
         return _among(file, named, found, rolled_back=doubt or not is_newest(named) or best != named)

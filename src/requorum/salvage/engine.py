@@ -181,5 +181,6 @@ def _write(remains: DbRemains, output: BinaryIO, names: list[str], advance: Call
 def _auth_enabled(remains: DbRemains) -> bool | None:
     if remains.buckets["auth"].get(b"authEnabled") == b"\x01":
         return True
-    could_be_enabled = remains.auth_seen or (remains.basis.rolled_back and b"root" in remains.buckets["authUsers"])
+    may_have_root = b"root" in remains.buckets["authUsers"] or not remains.states["authUsers"].exact
+    could_be_enabled = remains.auth_seen or (remains.basis.rolled_back and may_have_root)
     return False if remains.states["auth"].exact and not could_be_enabled else None

@@ -74,6 +74,7 @@ class Filling:
         db = self.db
         if not is_sealed(db):
             self._check_values()
+            self._check_end()
         # A checksummed donor comes last, so that it also checks what the others supplied.
         for name, donor in sorted(donors.items(), key=lambda item: is_sealed(item[1])):
             self._use_donor(name, donor)
@@ -87,8 +88,10 @@ class Filling:
             self._replay_gaps()
             self._deduce_gaps(path)
             for name, donor in donors.items():
-                if donor.compact_revision > db.compact_revision:
+                if donor.compact_revision > db.compact_revision or donor.newest_seen > donor.revision:
                     self._use_freed(name, donor)
+                if db.gaps and any(holder == name for _, holder in self._withheld.values()):
+                    self._use_donor(name, donor)  # the records added since may settle what it withheld
         self._fill_buckets()
         self._confirm_auth_off()
         related = [donor for name, donor in donors.items() if self.findings.shared[name]]
@@ -155,6 +158,15 @@ class Filling:
         self.db.tree.odd |= checked.keys()
         self._correct(WAL, [record for record in checked.values() if record])
 
+    def _check_end(self) -> None:
+        """Open a gap if the entries that the db has applied wrote more revisions than it has, as with a stale last leaf."""
+        db = self.db
+        for start in [] if is_open_ended(db) else self.log.anchors(db)[-1:]:
+            if start.entry < db.consistent_index and start.revision >= db.compact_revision:
+                replayed = replay(db, start, db.consistent_index, self.log, db)
+                if replayed.certain.revision > db.revision and not compare(db, replayed, start.revision).forked:
+                    db.gaps = ranges.union([*db.gaps, Gap(revision_key(db.revision + 1), END)])
+
     def _settle(self, name: str, donor: Remains, agreement: Agreement, proven: int, *, trusted: bool) -> None:
         """Take the donor's version of disputed records if a checksum covers it, or else mark them as unverified."""
         db = self.db
@@ -171,11 +183,11 @@ class Filling:
         proven, final = agreement.revision, False
         twin = bool(proven) and is_same_state(db, donor)
         if not agreement.forked and donor.consistent_index and (twin or self.log.wrote(donor)):
-            self._bases += [] if donor.checksum_mismatch else [donor]
+            self._bases += [] if donor.checksum_mismatch or donor in self._bases else [donor]
             later = donor.consistent_index > db.consistent_index > 0
             proven = min(db.revision, donor.revision) if later else donor.revision
             final = donor.consistent_index == db.consistent_index
-        self.findings.shared[name] = proven
+        self.findings.shared[name] = proven = max(proven, min(self.findings.shared.get(name, 0), donor.revision))
         if agreement.forked or (donor.gaps and not proven):
             self.findings.foreign.add(name)
         self._settle(name, donor, agreement, proven, trusted=is_sealed(donor))
@@ -189,13 +201,13 @@ class Filling:
                     self._set_bucket(bucket, donor.buckets[bucket], BucketState.FILLED)
 
     def _use_freed(self, name: str, donor: DbRemains) -> None:
-        db, freed, shared = self.db, Freed(donor), self.findings.shared[name]
+        db, freed, shared = self.db, Freed(donor, self.db), self.findings.shared[name]
         agreement = compare(db, freed)
         proven = agreement.revision if agreement.forked else max(agreement.revision, shared)
         if proven > shared and not compare(db, donor).forked:
             self.findings.foreign.discard(name)
             self.findings.shared[name] = shared = proven
-            self._fill_from(name, donor, donor, proven)
+            self._fill_from(name, donor, donor, min(proven, donor.revision))
         if proven := min(proven, shared):
             self._settle(name, freed, agreement, proven, trusted=False)
             if db.gaps:

@@ -1,4 +1,4 @@
-"""Find the records that another db has compacted, but still has on freed pages."""
+"""Find the records that another db has outside its tree, because they are compacted or their commit is unfinished."""
 
 from collections.abc import Iterator, Sequence
 from itertools import groupby
@@ -10,17 +10,18 @@ from requorum.salvage.remains import DbRemains
 
 
 class Freed:
-    """The records on a db's freed pages, up to its compact revision. Implements ``Remains``, and is complete nowhere."""
+    """The orphans of ``donor`` that ``db`` may have held. Implements ``Remains``, and is complete nowhere."""
 
-    def __init__(self, donor: DbRemains) -> None:
-        self.revision = donor.compact_revision
+    def __init__(self, donor: DbRemains, db: Remains) -> None:
+        self.revision = donor.newest_seen
+        self._compact = donor.compact_revision if donor.compact_revision > db.compact_revision else 0
         self.compact_revision = self.consistent_index = self.term = 0
         self.gaps: Sequence[Gap] = [Gap(START, END)]
         self.buckets, self.states = donor.buckets, donor.states
         self._donor, self._pieces = donor, pieces.Pieces()
         for pgid, _, run, _ in donor.orphans.runs():
             for item in run:
-                if item.verdict == values.SOUND and main_of(item.key) <= self.revision:
+                if item.verdict == values.SOUND and not self._compact < main_of(item.key) <= donor.revision:
                     self._pieces.add(pieces.of_record(item, pgid * donor.file.page_size, pieces.ORPHAN))
 
     def records(self, low: bytes = START, high: bytes = END) -> Iterator[Record]:
@@ -35,13 +36,13 @@ class Freed:
 
         ``db`` already has the donor's other records up to revision ``proven``.
         """
-        if db.revision < self.revision:
+        if not 0 < self._compact <= db.revision:
             return {}  # the deletion may be later than the db
         newest = {name_of(record): record.key for record in db.records()}
         puts: dict[bytes, list[bytes]] = {}
         for record in (record for gap in db.gaps for record in self.records(gap.low, gap.high)):
             name = name_of(record)
-            if main_of(record.key) <= proven and record.key > newest.get(name, START):
+            if main_of(record.key) <= min(proven, self._compact) and record.key > newest.get(name, START):
                 if is_put(record):
                     puts.setdefault(name, []).append(record.key)
                 else:
