@@ -2,8 +2,9 @@
 
 import pytest
 
-from requorum.history import bursts, reading
+from requorum.history import reading
 from requorum.history.model import History, Version
+from requorum.history.objects import bursts
 from requorum.history.objects.catalog import Catalog
 from tests.fixtures import kubernetes
 from tests.history.workload import DB, WAL, rewrite_wal

@@ -4,8 +4,8 @@ from collections.abc import Collection, Iterable
 
 from requorum.errors import UsageError
 from requorum.etcdfiles.replay.past.spans import covers
-from requorum.history import bursts
 from requorum.history.model import Deletion, Version
+from requorum.history.objects import bursts
 from requorum.history.objects.catalog import DEFINITIONS, NAMESPACES, Catalog, Warnings
 from requorum.history.objects.selection import OLDER, Selected
 from requorum.kubernetes.storage import applicable

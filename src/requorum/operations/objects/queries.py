@@ -2,9 +2,8 @@
 
 from requorum.abridge import abridged
 from requorum.errors import UsageError
-from requorum.history import bursts
 from requorum.history.model import Version
-from requorum.history.objects import comparison, extraction
+from requorum.history.objects import bursts, comparison, extraction
 from requorum.history.objects.catalog import DEFINITIONS, NAMESPACES, Catalog, Warnings, count_kinds
 from requorum.history.objects.choosing import Chooser
 from requorum.history.objects.selection import Selector, select
