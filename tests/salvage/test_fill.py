@@ -54,7 +54,7 @@ def test_wal_fills_any_lost_leaf(tmp_path, minor):
     original, out = items(db), tmp_path / "out"
     destroy(db, min(original), max(original), *Random(1).sample(sorted(original), 3))
     assert engine.salvage(db, out).gaps
-    assert combine.salvage_inputs([db], [wal], out).lossless
+    assert combine.combine([db], [wal], out).result.lossless
     assert items(out) == original
 
 
@@ -66,7 +66,7 @@ def test_recent_gap_is_filled(tmp_path, helper):
     destroy(peer, min(original))
     dbs, wals = ([peer], []) if helper == "peer" else ([], [purged(wal, tmp_path / "wal")])
     assert engine.salvage(db, out).gaps
-    assert combine.salvage_inputs(dbs, wals, out, primary=db).lossless
+    assert combine.combine(dbs, wals, out, primary=db).result.lossless
     assert items(out) == original
 
 
@@ -82,7 +82,7 @@ def test_another_cluster_fills_nothing(tmp_path):
     (db, _), (other, wal) = (members(tmp_path / minor, "crashed", minor)[0] for minor in ("3.5", "3.6"))
     original = items(db)
     destroy(db, sorted(original)[-30])
-    assert combine.salvage_inputs([db, other], [wal], tmp_path / "out").gaps
+    assert combine.combine([db, other], [wal], tmp_path / "out").result.gaps
     assert items(tmp_path / "out").items() < original.items()
 
 
@@ -101,10 +101,10 @@ def test_old_backup_does_not_resurrect_compacted_keys(tmp_path):
     db, out = stored.compacted / "member/snap/db", tmp_path / "out"
     original = items(db)
     destroy(db, *sorted(original.keys() & items(stored.snapshot).keys())[-12:])
-    combine.salvage_inputs([db, stored.snapshot], [], out)
+    combine.combine([db, stored.snapshot], [], out)
     assert items(out).items() < original.items()
     wal = purged(stored.compacted / "member/wal", tmp_path / "wal")
-    assert combine.salvage_inputs([db, stored.snapshot], [wal], out).lossless
+    assert combine.combine([db, stored.snapshot], [wal], out).result.lossless
     assert items(out) == original
 
 
@@ -117,7 +117,7 @@ def test_flipped_bit_is_corrected_only_from_a_checksummed_input(tmp_path, helper
     db.write_bytes(db.read_bytes().replace(value, value[:-20] + bytes([value[-20] ^ 1]) + value[-19:]))
     wals = [purged(stored.data_dir / "member/wal", tmp_path / "wal")] if helper == "wal" else []
     dbs = {"wal": [], "backup": [stored.snapshot], "unchecked copy": [copy]}[helper]
-    result = combine.salvage_inputs([db, *dbs], wals, out)
+    result = combine.combine([db, *dbs], wals, out).result
     assert result.lossless == (items(out) == original) == (helper != "unchecked copy")
 
 
@@ -126,6 +126,6 @@ def test_purged_wal_fills_a_compacted_gap(tmp_path):
     db, out = member / "snap/db", tmp_path / "out"
     original = items(db)
     destroy(db, b"/registry/services/specs/default/kubernetes")
-    result = combine.salvage_inputs([db], [purged(member / "wal", tmp_path / "wal")], out)
+    result = combine.combine([db], [purged(member / "wal", tmp_path / "wal")], out).result
     assert items(out) == original
     assert result.lossless

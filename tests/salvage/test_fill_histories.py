@@ -79,13 +79,13 @@ def test_denied_writes_stay_out_and_lost_users_come_back(etcd, tmp_path):
     assert max(items(out)) == max(items(original))
 
     destroy(db, b"/contested")
-    assert combine.salvage_inputs([db], [wal], out).lossless
+    assert combine.combine([db], [wal], out).result.lossless
     assert items(out) == items(original)
 
     destroy(db, b"consistent_index")
-    assert combine.salvage_inputs([db], [wal], out).auth_enabled is None
+    assert combine.combine([db], [wal], out).result.auth_enabled is None
     assert items(out).items() < items(original).items()
-    assert combine.salvage_inputs([db, etcd.moments["before"].backup], [wal], out).auth_enabled
+    assert combine.combine([db, etcd.moments["before"].backup], [wal], out).result.auth_enabled
     for name in (b"key", b"auth", b"authUsers", b"members"):
         assert items(out, name) == items(original, name)
 

@@ -45,7 +45,7 @@ def test_oldest_put_of_a_wal_is_compared(stored, tmp_path):
     log = next(wal.glob("*.wal")).read_bytes()[: 1 << 20]
     record = next(record for record in items(db).values() if contents.field(record, contents.VALUE) in log)
     flip(db, record, -20)
-    result = combine.salvage_inputs([db], [wal], tmp_path / "out")
+    result = combine.combine([db], [wal], tmp_path / "out").result
     assert result.unverified_keys == (contents.field(record, contents.NAME),)
 
 
@@ -53,7 +53,7 @@ def test_altered_value_that_looks_like_a_fork_is_reported(stored, tmp_path):
     db = stored.data_dir / DB
     record = items(db)[revision_key(78)]
     db.write_bytes(db.read_bytes().replace(record, record[:-40] + b"x" * 20 + record[-20:]))
-    result = combine.salvage_inputs([stored.snapshot], [], tmp_path / "out", primary=db)
+    result = combine.combine([stored.snapshot], [], tmp_path / "out", primary=db).result
     assert result.unverified_keys == (contents.field(record, contents.NAME),)
 
 
@@ -61,7 +61,7 @@ def test_altered_lease_is_reported(stored, tmp_path):
     db, copy = stored.data_dir / DB, tmp_path / "copy"
     copy.write_bytes(db.read_bytes())
     flip(db, min(items(db, b"lease").values()), -1)
-    assert not combine.salvage_inputs([copy], [], tmp_path / "out", primary=db).leases.exact
+    assert not combine.combine([copy], [], tmp_path / "out", primary=db).result.leases.exact
 
 
 @pytest.mark.etcd
@@ -75,5 +75,5 @@ def test_freed_pages_of_a_compacted_member_fill_an_older_backup(tmp_path):
     member.write_bytes(raw + count.to_bytes(8, "little") + pages.raw[leaf * pages.size :][8 : pages.size])
     lost = min({item.key for item in rawdisk.items(pages, leaf)} - items(member).keys())
     db.write_bytes(pages.raw.replace(lost + original[lost], lost + bytes(len(original[lost]))))
-    combine.salvage_inputs([member], [], out, primary=db)
+    combine.combine([member], [], out, primary=db)
     assert items(out)[lost] == original[lost]

@@ -32,21 +32,6 @@ class Combined:
     """False if the base has all that survives of the damaged db, but may continue on another timeline."""
 
 
-def salvage_inputs(
-    dbs: Sequence[Path],
-    wal_dirs: Sequence[Path],
-    target: Path,
-    *,
-    primary: Path | None = None,
-    progress: Callable[[int], None] | None = None,
-) -> SalvageResult:
-    """Write what survives of ``primary``, or of the best db, to ``target``, with its gaps filled from the other inputs.
-
-    The entries after the db's consistent index are not applied. Raises NothingToSalvage or OSError.
-    """
-    return combine(dbs, wal_dirs, target, primary=primary, progress=progress).result
-
-
 def combine(
     dbs: Sequence[Path],
     wal_dirs: Sequence[Path],
@@ -59,9 +44,11 @@ def combine(
     compact_gaps: bool = False,
     disable_auth: bool = False,
 ) -> Combined:
-    """Salvage like :func:`salvage_inputs`. ``with_tail`` also applies the later entries that ``tail_mode`` selects.
+    """Write what survives of ``primary``, or of the best db, to ``target``, with its gaps filled from the other inputs.
 
+    ``with_tail`` also applies the entries after the db's consistent index that ``tail_mode`` selects.
     ``compact_gaps`` marks any lost revisions as compacted. Without that, a restore rejects the snapshot as damaged.
+    Raises NothingToSalvage or OSError.
     """
     wals = fill_log.read_wals(wal_dirs)
     unreadable = {wal_dir: "no WAL file can be read" for wal_dir in wal_dirs if wal_dir not in wals}
