@@ -232,3 +232,10 @@ def test_saved_plan_is_resumed_elsewhere_and_rolled_back(tmp_path_factory, etcd_
         assert run("rollback", plan["run"]) in (0, 3)
         assert (data / DB).read_bytes() == before
         assert not [*state.glob("unpacked/backup-*")]
+
+
+def test_quick_survey_does_not_call_unread_pages_intact(scene, tmp_path):
+    lose_page(scene.dirs[0] / DB)
+    out = Requorum(tmp_path)("survey", scene.dirs[0], code=0).out
+    assert "partly read" in out
+    assert "intact" not in out

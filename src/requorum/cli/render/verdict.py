@@ -300,4 +300,4 @@ def _file_state(survey: Survey, member: MemberEvidence) -> str:
             problems += ["db fails checks"] if file.alignment and file.alignment.kind == "refuted" else []
         elif file.end == SHORT_END:
             problems.append("WAL truncated")
-    return ", ".join(problems) or "intact"
+    return ", ".join(problems) or ("intact" if survey.verified else "partly read")
