@@ -2,6 +2,7 @@
 
 import contextlib
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Callable, Dict, Iterator, List, Optional, Set, Tuple, Union
 
 from requorum.etcdfiles import messages
@@ -37,16 +38,13 @@ class Stored:
     leases: Optional[Set[int]] = None
     policy: Optional[permissions.Policy] = None
     bump: int = 0
-    _latest: Optional[Dict[bytes, Change]] = field(default=None, init=False)
 
-    @property
+    @cached_property
     def latest(self) -> Dict[bytes, Change]:
         """Each key's last record, unless damage may hide a later one."""
-        if self._latest is None:
-            span = spans.span_at(self.known, self.revision) if self.facts else None
-            first = 0 if self.intact else span[0] if span else spans.ENDLESS
-            self._latest = {record.key: record for record in self.records if record.revision >= first}
-        return self._latest
+        span = spans.span_at(self.known, self.revision) if self.facts else None
+        first = 0 if self.intact else span[0] if span else spans.ENDLESS
+        return {record.key: record for record in self.records if record.revision >= first}
 
 
 class Reader:
