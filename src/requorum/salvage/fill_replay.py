@@ -12,7 +12,7 @@ from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.replay import permissions, requests, simulate
 from requorum.salvage import buckets, fill_buckets, leaves, ranges
-from requorum.salvage.fill_compare import name_of
+from requorum.salvage.fill_compare import name_of, tracks_raft
 from requorum.salvage.fill_log import AUTH_CHANGE, UNDECODABLE, Anchor, RaftLog, request_of
 from requorum.salvage.model import AUTH_BUCKETS, END, START, BucketState, Gap, Record, Remains, main_of, revision_key
 
@@ -115,8 +115,8 @@ def replay(base: Remains, start: Anchor, last: int, log: RaftLog, db: Remains) -
     gaps = ranges.subtract(base.gaps, [Gap(revision_key(start.revision + 1), END)])
     store = load(base, start, gaps, entries, log)
     reached = certain = start
-    known, policy = rules((base, db), start.entry, log)
-    known = known or (start.entry != base.consistent_index and log.is_anonymous(start))
+    unrestricted = start.entry != base.consistent_index and log.is_anonymous(start)
+    known, policy = (True, None) if unrestricted else rules((base, db), start.entry, log)
     assumed: set[bytes] = set()
     for entry in entries:
         request, count = request_of(entry), len(store.written)
@@ -163,9 +163,19 @@ def rules(dbs: Sequence[Remains], index: int, log: RaftLog) -> tuple[bool, permi
             continue
         if auth.get(b"authEnabled") != b"\x01":
             return True, None
+        if index < db.consistent_index and _may_have_enabled_auth_later(db, log):
+            continue
         if roles is not None and users is not None:
             return True, permissions.policy_of(auth, users, roles)
     return False, None
+
+
+def _may_have_enabled_auth_later(db: Remains, log: RaftLog) -> bool:
+    """Return whether a db may have turned authentication on after its consistent index, as etcd 3.4 can."""
+    later = range(db.consistent_index + 1, log.last + 1)
+    return not tracks_raft(db) and (
+        log.end_lost or any(at not in log.entries or log.may_enable_auth(at) for at in later)
+    )
 
 
 def load(base: Remains, start: Anchor, gaps: Sequence[Gap], entries: Sequence[Entry], log: RaftLog) -> _Store:
