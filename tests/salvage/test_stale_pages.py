@@ -2,7 +2,9 @@
 
 import pytest
 
-from lab import etcds
+from lab import bbolt, etcds
+from lab.programs import run
+from requorum.rehearsal import cluster
 from requorum.salvage import combine, engine
 from requorum.salvage.model import revision_key
 from tests.damage import rawdisk
@@ -38,6 +40,50 @@ def test_root_with_an_outdated_index_is_not_used(stored, tmp_path):
     overwrite(db, older * PAGE + 8, root[8:])
     overwrite(db, pages.root * PAGE, root.replace(b"_index" + index, b"_index" + (20).to_bytes(8)))
     assert engine.salvage(db, out).consistent_index == int.from_bytes(index)
+
+
+def test_stale_root_that_both_meta_pages_name_gives_no_index(stored, tmp_path):
+    db, out = stored.compacted / DB, tmp_path / "out"
+    original, pages, index = items(db), rawdisk.open_db(db), items(db, b"meta")[b"consistent_index"]
+    run([bbolt.binary(), "surgery", "freelist", "rebuild", db, "--output", db := tmp_path / "db"])  # an empty commit
+    root, count = pages.raw[pages.root * PAGE :][:PAGE], db.stat().st_size // PAGE
+    overwrite(db, count * PAGE, count.to_bytes(8, "little") + root[8:])
+    overwrite(db, pages.root * PAGE, root.replace(b"_index" + index, b"_index" + (20).to_bytes(8)))
+    result = engine.salvage(db, out)
+    assert not result.consistent_index
+    assert not result.lossless
+    assert items(out).items() >= original.items()
+
+
+@pytest.mark.etcd
+def test_writes_before_etcd_3_4_enabled_auth_do_not_count_as_denied(tmp_path):
+    tools, out = etcds.directory_for("3.4.23"), tmp_path / "out"
+    (member,) = cluster.write_configs(tmp_path, 1, tools, "salvage")
+    puts = [f"put key-{n} {str(n) * 1500}" for n in range(8)]
+    processes = cluster.start([member], tools)
+    try:
+        for command in ["user add root:secret", "role add root", "user grant-role root root", *puts, "auth enable"]:
+            run([tools / "etcdctl", "--endpoints", member.client_url, *command.split()])
+    finally:
+        cluster.kill_at_once(processes)
+    db = member.data_dir / DB
+    original = items(db)
+    db.write_bytes(db.read_bytes().replace(last := original[revision_key(9)], bytes(len(last))))
+    wal = purged(member.data_dir / WAL, tmp_path / "wal")
+    assert combine.combine([db], [wal], out).result.lossless
+    assert items(out) == original
+
+
+@pytest.mark.parametrize("slot", [0, 1])
+def test_lost_meta_page_of_a_snapshot_hides_no_altered_value(stored, tmp_path, slot):
+    db, out = stored.snapshot, tmp_path / "out"
+    record = items(db)[revision_key(78)]
+    overwrite(db, slot * PAGE, bytes(PAGE))
+    assert engine.salvage(db, out).lossless
+    overwrite(out, slot * PAGE, bytes(PAGE))
+    assert engine.salvage(out, tmp_path / "again").lossless
+    flip(db, record, -20)
+    assert engine.salvage(db, out).checksum_mismatch
 
 
 def test_oldest_put_of_a_wal_is_compared(stored, tmp_path):

@@ -27,7 +27,7 @@ class DbRemains:
         contents = {name: buckets.read(file, root, name) for name in sorted({*buckets.NAMES, *root.buckets} - {"key"})}
         scan = self._scan(contents)
         self._note_damage(contents)
-        checked = file.is_snapshot and not self.damage and not self.tree.damage
+        checked = file.is_snapshot and bool(file.metas) and self.damage.keys() <= {0, 1} and not self.tree.damage
         self.checksum_mismatch = checked and not file.checksum_matches()
         sealed = checked and not self.checksum_mismatch
         if self.basis.rolled_back:
@@ -120,6 +120,9 @@ class DbRemains:
         short = self._has_newer(scan) and not (later or tail_lost or self.basis.rolled_back)
         if older and older.last and 0 < root.index - older.index == main_of(last) - main_of(older.last):
             short = False  # each entry of the last transaction has its revision
+        if later and self._root_may_be_stale(scan):
+            self.damage |= tree.damage | {root.pgid: "the root page may be older than its tree"}
+            self.basis = replace(self.basis, rolled_back=True, loose=True)
         if short or later:  # an unfinished commit reuses the pages of the older tree
             self.basis = replace(self.basis, older=None, tail_disputed=short)
         if later and self._has_newer(scan) and not self.file.is_snapshot:
@@ -142,6 +145,24 @@ class DbRemains:
         if top and self.basis.loose and (first := next(tree.pieces.between(), None)):
             tree.gaps.append(Gap(START, first.first))
         return scan
+
+    def _root_may_be_stale(self, scan: Orphans) -> bool:
+        """Return whether a root with a higher index is explained by neither an unfinished commit nor a restore.
+
+        A stale root can point to a page that the newest tree has reused, so that the records are ahead of its index.
+        """
+        file, root = self.file, self.basis.root
+        if self.basis.older or file.is_snapshot or len(file.metas) < 2 or root.pgid != file.metas[0].root:
+            return False
+        members = buckets.read(file, root, "members").items
+        return any(
+            other.index > root.index
+            and (
+                other.last is None or other.last < self.tree.pieces.last or other.buckets["key"] == root.buckets["key"]
+            )
+            and buckets.read(file, other, "members").items == members
+            for other in (scan.roots if root.whole else ())
+        )
 
     def _predates_compaction(self) -> bool:
         """Return whether the tree has two records of a key where a finished compaction leaves at most one."""
