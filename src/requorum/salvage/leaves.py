@@ -2,6 +2,7 @@
 
 import functools
 import re
+import struct
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -82,6 +83,10 @@ def read(file: pages.PageFile, raw: bytes, pgid: int | None) -> list[Item]:
             verdict = values.assess(raw, fields[4], fields[5], file.page_size) if large else values.SOUND
         elif valid_key and middle == end and key[9:] == bytes(8):
             verdict = values.SOUND  # the empty record that --bump-revision writes
+        elif fields and fields[6] <= len(raw) < end:
+            if pgid is not None and _is_last(raw, Item(key, start, fields[6], b"", verdict), file.page_size):
+                return []  # the record is whole, and its size in the table is wrong
+            file.suspects.add(key)
         elif items and not valid_key and middle < len(raw) and not parse(raw, key, middle):
             _condemn(items, -1)  # the damage may begin inside the previous value
         items.append(Item(key, start, end, fields[0] if fields and fields[2] else b"", verdict))
@@ -112,17 +117,28 @@ def carve(file: pages.PageFile, raw: bytes, pgid: int) -> Iterator[Item]:
             continue
         end = fields[6]
         item = Item(key, start, end, fields[0], values.assess(raw, fields[4], fields[5], file.page_size))
-        if KEY.match(raw, end):
-            bounded = raw[end : end + 17] > key
-        else:
-            padding = raw[end : end + -end % file.page_size]
-            bounded = end % values.SECTOR > 0 and len(padding) > 3 and not any(padding) and any(raw[end - 2 : end])
-            bounded = bounded and _ends_cleanly(raw, item, file.page_size)
+        bounded = raw[end : end + 17] > key if KEY.match(raw, end) else _is_last(raw, item, file.page_size)
         if bounded and item.verdict != values.DAMAGED and not _is_unreadable(file, pgid, item):
             position = end
             yield item
         else:
             file.suspects.add(key)
+
+
+def _is_last(raw: bytes, item: Item, page_size: int) -> bool:
+    """Return whether a record is whole, and followed by a leaf's padding."""
+    end = item.end
+    padding = raw[end : end + -end % page_size]
+    if len(padding) < 4 or any(padding) or not any(raw[end - 2 : end]) or not _ends_cleanly(raw, item, page_size):
+        return False
+    return end % values.SECTOR > 0 or _is_listed(raw, item)  # a zeroed sector may have held its lease
+
+
+def _is_listed(raw: bytes, item: Item) -> bool:
+    """Return whether an element of a damaged table still has the position and sizes of a record."""
+    sizes = struct.pack("<II", len(item.key), item.end - item.start - len(item.key))
+    element = raw.rfind(sizes, 0, item.start) - 8
+    return element > 0 and element + int.from_bytes(raw[element + 4 : element + 8], "little") == item.start
 
 
 def _condemn(items: list[Item], number: int) -> None:

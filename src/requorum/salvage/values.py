@@ -11,7 +11,10 @@ from requorum.etcdfiles import protowire
 SECTOR = 512
 SOUND, ODD, DAMAGED = range(3)
 _STEP = 16
-_ZEROS, _ONES = bytes(SECTOR // _STEP), b"\xff" * (SECTOR // _STEP)
+_MIN_ZEROED_END = SECTOR - 8
+"""A zeroed sector can reach into the next record's revision and leave its key well-formed."""
+_BLANKS = re.compile(rb"\0{%d,}|\xff{%d,}" % (_MIN_ZEROED_END, SECTOR))
+_ZEROS, _ONES = bytes(_MIN_ZEROED_END // _STEP), b"\xff" * (SECTOR // _STEP)
 _ASCII = bytes(range(128))
 _PAGE_HEADER = re.compile(rb"....\0{4}(?:[\x01\x02\x10]\0....\0\0|\x04\0{7}\xed\xda\x0c\xed)", re.DOTALL)
 _PRINTABLE = bytes(range(32, 127))
@@ -44,8 +47,10 @@ def _is_header(raw: bytes, offset: int) -> bool:
 
 def _assess_blanks(raw: bytes, start: int, end: int) -> int:
     verdict = SOUND
-    for run in re.finditer(rb"\0{512,}|\xff{512,}", raw[start:end]):
-        low, high = start + run.start(), start + run.end()
+    for run in _BLANKS.finditer(raw, start, end):
+        low, high = run.span()
+        if high - low < SECTOR and not raw.startswith(bytes(SECTOR), low + -low % SECTOR):
+            continue
         if (low, high) == (start, end):
             return SOUND
         if -low % SECTOR < 4 and (high % SECTOR < 4 or high == end):
