@@ -94,6 +94,25 @@ def test_denied_writes_stay_out_and_lost_users_come_back(etcd, tmp_path):
     assert [reason.code for reason in report.warning_reasons] == ["salvage-auth-uncertain"]
 
 
+def test_denied_write_does_not_discredit_the_replay_before_it(etcd, tmp_path):
+    etcd.puts("open", 90)
+    etcd.call("auth/user/add", name="root", password="root")
+    etcd.call("auth/role/add", name="root")
+    etcd.call("auth/user/grant", user="root", role="root")
+    etcd.call("auth/enable")
+    with pytest.raises(RequestFailed):
+        etcd.call("kv/put", key=b64("/denied"))
+    etcd.log_in("root")
+    etcd.puts("closed", 90)
+    etcd.save("closed")
+    db, wal = files_of(etcd.moments["closed"])
+    original, out = items(db), tmp_path / "out"
+    destroy(db, b"consistent_index")
+    db.write_bytes(db.read_bytes().replace(b"\n\x08/open/", bytes(8)))
+    combine.combine([db], [wal], out)
+    assert items(out) == original
+
+
 def test_suggested_rebuild_applies_the_tail_and_a_lost_root_is_reported(etcd, tmp_path, etcd_dir):
     etcd.puts("open", 90)
     etcd.save("open")

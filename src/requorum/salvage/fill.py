@@ -3,7 +3,7 @@
 import contextlib
 from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from requorum.etcdfiles.faults import EtcdFileError
@@ -63,7 +63,7 @@ class Filling:
     def __init__(
         self, db: DbRemains, take: Callable[[Filler], None], log: RaftLog, findings: Findings, mode: tail.Mode
     ) -> None:
-        self._mode = mode
+        self._mode, self._uncompacted = mode, False
         self.db, self.log, self.findings, self._take = db, log, findings, take
         self._withheld: dict[bytes, tuple[bytes, str]] = {}
         self._bases: list[Remains] = [Replayed()] if log.starts_empty else []
@@ -72,6 +72,7 @@ class Filling:
     def run(self, path: Path, donors: Mapping[str, DbRemains], *, with_tail: bool) -> None:
         """Repair the db at ``path`` with every donor and the log. ``with_tail`` also applies the entries after the db."""
         db = self.db
+        self._uncompacted = fill_log.own_wal(path) in self.log.dirs and self.log.never_compacted()
         if not is_sealed(db):
             self._check_values()
             self._check_end()
@@ -121,7 +122,7 @@ class Filling:
     def _fill(self, name: str, donor: Remains, proven: int, *, final: bool = False) -> None:
         db = self.db
         if db.gaps and proven:
-            filler = RecordFiller(name, db, donor, proven, final=final)
+            filler = RecordFiller(name, db, donor, proven, final=final, uncompacted=self._uncompacted)
             self._take(filler)
             self._withheld |= {key: (withheld, name) for key, withheld in filler.withheld.items()}
             db.revision = max(db.revision, main_of(db.tree.pieces.last))
@@ -224,6 +225,8 @@ class Filling:
         if not agreement.forked and (is_open_ended(db) or replayed.certain.revision <= db.revision):
             proven = max(proven, replayed.certain.revision)
             final = replayed.certain.entry == last and proven >= db.revision
+        elif agreement.forked and proven < replayed.certain.revision and self._forks_later(replayed):
+            proven = replayed.certain.revision
         self._settle(WAL, replayed, agreement, proven, trusted=isinstance(base, Replayed))
         if base is db:
             replayed.base, replayed.gaps = None, [Gap(b"", revision_key(start.revision + 1))]
@@ -232,6 +235,15 @@ class Filling:
             self._set_index(last)
             stale = {name: BucketState.STALE for name, state in db.states.items() if state.exact and name != "meta"}
             db.states = {**db.states, **stale, **({} if db.gaps else {"meta": BucketState.FILLED})}
+
+    def _forks_later(self, replayed: Replayed) -> bool:
+        """Return whether a replay contradicts the db only after its certain part, as it does after a denied write."""
+        revision, entry = replayed.certain
+        later = next((anchor for anchor in self.log.anchors(self.db) if anchor.revision > revision), None)
+        if not later or later.revision - revision > later.entry - entry:
+            return False
+        written = [record for record in replayed.written if main_of(record.key) <= revision]
+        return not compare(self.db, replace(replayed, written=written, revision=revision), replayed.start).forked
 
     def _replay_gaps(self) -> None:
         """Replay from the db's own state before each uncompacted gap, for as long as that closes the gap."""

@@ -96,6 +96,13 @@ class RaftLog:
         """Return whether no entry in (``after``, ``last``] is missing."""
         return all(index in self.entries for index in range(after + 1, last + 1))
 
+    def never_compacted(self) -> bool:
+        """Return whether this log is the cluster's whole history, and has no compaction."""
+        may_compact = any(
+            event is UNDECODABLE or isinstance(event, requests.Compaction) for event in self.events.values()
+        )
+        return self.starts_empty and not (self.end_lost or may_compact) and self.has_all(0, self.last)
+
     def may_enable_auth(self, index: int) -> bool:
         """Return whether an entry asks etcd to turn authentication on."""
         return self.events.get(index) == AUTH_CHANGE and any(

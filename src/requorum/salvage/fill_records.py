@@ -10,17 +10,19 @@ from requorum.salvage.model import END, START, Gap, Record, Remains, main_of, re
 class RecordFiller:
     """A filler that supplies the records of ``donor``, which has the history of ``db`` up to revision ``proven``.
 
-    ``final`` says that the db has no later revision.
+    ``final`` says that the db has no later revision, and ``uncompacted`` that its WAL rules out any compaction.
     """
 
-    def __init__(self, name: str, db: Remains, donor: Remains, proven: int, *, final: bool = False) -> None:
+    def __init__(
+        self, name: str, db: Remains, donor: Remains, proven: int, *, final: bool = False, uncompacted: bool = False
+    ) -> None:
         self.name, self._donor, self._high = name, donor, revision_key(proven + 1)
         self.withheld: dict[bytes, bytes] = {}
         """The etcd keys, by revision key, of the puts that the db may have deleted and compacted."""
         self._skipped: dict[bytes, bytes] = {}
         compact, unknown = db.compact_revision, list(donor.gaps)
         later_gap = proven < db.revision and ranges.intersects(db.gaps, self._high, revision_key(db.revision))
-        if later_gap and not db.buckets["meta"]:
+        if later_gap and not db.buckets["meta"] and not uncompacted:
             # A later gap may be the work of a compaction that nothing records any more.
             compact, unknown = db.revision, [Gap(START, END)]
         if donor.compact_revision > db.compact_revision or (donor.compact_revision and not _is_compacted(db)):
