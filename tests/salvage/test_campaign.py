@@ -36,6 +36,15 @@ def test_sample_of_api_server_dbs_passes(store, tmp_path):
     assert report.outcomes["lossless"]
     assert report.outcomes["lossy"]
     assert report.surgery["cases"] == 1
+    assert report.surgery_worked["cases"] == 1 - report.surgery["bbolt_failed"]
+    assert report.surgery_worked["bbolt"] == report.surgery["bbolt"]
+
+
+@pytest.mark.etcd
+@pytest.mark.parametrize("role", ["newest meta", "older meta", "root", "leaf"])
+def test_surgery_repairs_a_zeroed_page(store, tmp_path, role):
+    scene, _, _ = salvage_without(store, role, tmp_path)
+    assert tools.surgery(scene, tmp_path / "surgery") > len(store.written) * 0.8
 
 
 @pytest.mark.etcd

@@ -7,6 +7,7 @@ import os
 import shutil
 import struct
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 from lab import bbolt
@@ -82,7 +83,8 @@ def _compare(snapshot: Path, gateway: Gateway, etcdctl: list) -> str:
 def surgery(scene: Scene, work: Path) -> int:
     """Return the most original records in a db that passes ``bbolt check`` after surgery.
 
-    This tries no change, reverting the meta page, and clearing the damaged pages, which it knows from the original.
+    This tries the trees of both meta pages, with and without clearing their damaged pages. Surgery needs valid meta
+    pages and page headers, so it gets those from the original, which also shows the damaged pages.
     """
     work.mkdir()
 
@@ -91,26 +93,32 @@ def surgery(scene: Scene, work: Path) -> int:
         result = run([bbolt.binary(), "surgery", *args, source, "--output", target], check=False)
         return source if result.returncode else target
 
-    original, raw = rawdisk.open_db(scene.original), scene.db.read_bytes()
-    roles, size = contents.layout(original), original.size
-    padded = work / "padded.db"
-    padded.write_bytes(raw := raw.ljust(len(original.raw), b"\0"))
+    def repairs(original: rawdisk.Pages) -> Iterator[Path]:
+        roles, size, prepared = contents.layout(original), original.size, work / f"root-{original.root}.db"
+        raw = bytearray(scene.db.read_bytes().ljust(len(original.raw), b"\0"))
+        raw[: 2 * size], damaged = original.raw[: 2 * size], {}
+        for page in [original.root, *roles.get("leaf", []), *roles.get("branch", []), *roles.get("small bucket", [])]:
+            start = page * size
+            end = start + (1 + struct.unpack_from("<I", original.raw, start + 12)[0]) * size
+            raw[start : start + 16] = original.raw[start : start + 16]
+            if raw[start:end] != original.raw[start:end] and page != original.root:
+                damaged[page] = slice(start, end)
+        prepared.write_bytes(raw)
+        yield operate(prepared, "freelist", "abandon")
+        for span in damaged.values():  # clear-page cannot clear a malformed page
+            raw[span] = original.raw[span]
+        prepared.write_bytes(raw)
+        path = operate(prepared, "freelist", "abandon")
+        for page in damaged:
+            path = operate(path, "clear-page", f"--pageId={page}")
+        yield path
 
-    def span(page: int) -> slice:
-        return slice(page * size, (page + 1 + struct.unpack_from("<I", original.raw, page * size + 12)[0]) * size)
-
-    pages = [page for role in ("leaf", "branch", "small bucket") for page in roles.get(role, [])]
-    damaged = [page for page in pages if raw[span(page)] != original.raw[span(page)]]
-    model = next(
-        (page for page in pages if page not in damaged and span(page).stop == (page + 1) * size), original.root
-    )
-    cleared = padded
-    for page in damaged:  # clear-page needs a valid header
-        cleared = operate(cleared, "copy-page", f"--from-page={model}", f"--to-page={page}")
-        cleared = operate(cleared, "clear-page", f"--pageId={page}")
-    cleared = operate(cleared, "freelist", "abandon")
-    truth, best = contents.buckets(scene.original)["key"], 0
-    for path in {padded, cleared, operate(padded, "revert-meta-page"), operate(cleared, "revert-meta-page")}:
+    truth, best, candidates = contents.buckets(scene.original)["key"], 0, set()
+    for path in (scene.original, operate(scene.original, "revert-meta-page")):
+        with contextlib.suppress(rawdisk.Unreadable):  # an unfinished commit may have reused the older tree's pages
+            contents.buckets(path)
+            candidates.update(repairs(rawdisk.open_db(path)))
+    for path in candidates:
         with contextlib.suppress(rawdisk.Unreadable, LabError):
             count = len(contents.buckets(path)["key"].items() & truth.items())
             run([bbolt.binary(), "check", path], seconds=10)

@@ -37,6 +37,7 @@ class Salvages(Tally):
     records: Counter[str] = field(default_factory=Counter)
     excused_records: Counter[str] = field(default_factory=Counter)
     surgery: Counter[str] = field(default_factory=Counter)
+    surgery_worked: Counter[str] = field(default_factory=Counter)
     versions: Counter[str] = field(default_factory=Counter)
     traits: Counter[str] = field(default_factory=Counter)
     damage: Counter[str] = field(default_factory=Counter)
@@ -138,6 +139,8 @@ class Trial:
             report.surgery.update(cases=1, original=len(truth), salvage=recovered, bbolt=repaired)
             report.surgery.update(salvage_ahead=int(recovered > repaired), bbolt_ahead=int(repaired > recovered))
             report.surgery.update(bbolt_failed=int(not repaired))
+            if repaired:
+                report.surgery_worked.update(cases=1, original=len(truth), salvage=recovered, bbolt=repaired)
         return judgment.failures
 
 
