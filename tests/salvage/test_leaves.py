@@ -34,6 +34,12 @@ def test_zeroed_sector_at_the_end_of_a_value_is_damage(file, end):
     assert leaves.read(file, bytes(raw), 2)[0].verdict == values.DAMAGED
 
 
+def test_last_page_of_another_leaf_inside_a_value_is_damage(file):
+    raw = leaf(12000)
+    raw[4096:8192] = leaf(7000, 8000)[4096:].ljust(4096, b"\0")
+    assert leaves.read(file, bytes(raw), 2)[0].verdict == values.DAMAGED
+
+
 def test_zeros_that_fill_no_sector_are_data(file):
     raw = leaf(1100, 2000)
     raw[592:1100] = bytes(508)

@@ -14,7 +14,6 @@ _VARINT = rb"([\x80-\xff]{0,9}[\x01-\x7f])"
 _NAME = re.compile(rb"\x0a" + _VARINT)
 _PUT = re.compile(rb"\x10%b\x18%b\x20%b(?:\x2a%b)?" % ((_VARINT,) * 4))
 _LEASE = re.compile(rb"\x30" + _VARINT)
-_SEPARATOR = re.compile(rb"_\0{5}...t?\x0a", re.DOTALL)
 
 Fields = tuple[bytes, int, int, int, int, int, int]
 """A KeyValue's key, create_revision, version (0 in a deletion) and lease, its value's start and end, and its own end."""
@@ -109,7 +108,7 @@ def read(file: pages.PageFile, raw: bytes, pgid: int | None) -> list[Item]:
 def carve(file: pages.PageFile, raw: bytes, pgid: int) -> Iterator[Item]:
     """Yield the records in ``raw`` that are directly followed by another record or by a leaf's padding."""
     position = 8
-    while found := _SEPARATOR.search(raw, position):
+    while found := values.RECORD_START.search(raw, position):
         start, middle, position = found.start() - 8, found.end() - 1, found.end()
         key = raw[start:middle]
         fields = parse(raw, key, middle) if KEY.fullmatch(key) else None

@@ -19,6 +19,8 @@ _ASCII = bytes(range(128))
 _PAGE_HEADER = re.compile(rb"....\0{4}(?:[\x01\x02\x10]\0....\0\0|\x04\0{7}\xed\xda\x0c\xed)", re.DOTALL)
 _PRINTABLE = bytes(range(32, 127))
 _LENGTH = re.compile(rb"[\x0a\x12\x1a]([\x80-\xff]{1,2}[\x01-\x7f])")
+RECORD_START = re.compile(rb"_\0{5}...t?\x0a", re.DOTALL)
+"""The part of a record from its revision's separator to its first field tag."""
 _EDGE = 32
 
 
@@ -26,6 +28,8 @@ def assess(raw: bytes, start: int, end: int, page_size: int) -> int:
     """Return SOUND, ODD or DAMAGED for the value ``raw[start:end]``. ``raw`` begins on a page boundary."""
     for offset in range(start + -start % page_size, end, page_size):
         if offset + 16 <= end and _PAGE_HEADER.match(raw, offset) and _is_header(raw, offset):
+            return DAMAGED
+        if not raw[offset - 1] and offset - page_size >= start and _is_leaf_end(raw, offset - page_size, offset):
             return DAMAGED
     sample = raw[start:end:_STEP]
     if not sample.isascii() and _may_mix_text_and_noise(raw, start, sample) and _has_noise(raw, start, end):
@@ -43,6 +47,11 @@ def _is_header(raw: bytes, offset: int) -> bool:
     flags, count = raw[offset + 8], int.from_bytes(raw[offset + 10 : offset + 12], "little")
     position = offset + (16 if flags == 1 else 20)
     return flags > 2 or (count > 0 and int.from_bytes(raw[position : position + 4], "little") == count * 16)
+
+
+def _is_leaf_end(raw: bytes, low: int, high: int) -> bool:
+    """Return whether a page has a record, and padding that stops exactly at its end, like another leaf's last page."""
+    return bool(raw[high] and not any(raw[high - 8 : high]) and RECORD_START.search(raw, low, high))
 
 
 def _assess_blanks(raw: bytes, start: int, end: int) -> int:
