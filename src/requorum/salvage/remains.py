@@ -54,7 +54,7 @@ class DbRemains:
         )
         """Whether a root page that may be newer has authentication on."""
         self._rolled_back: set[bytes] = set()
-        if self.basis.rolled_back and self._has_newer(scan):
+        if self.basis.rolled_back and (self._has_newer(scan) or file.suspects):
             high = max(ranges.after(self.tree.pieces.last), revision_key(root.compact + 1))
             self._rolled_back = {item.key for _, _, run, _ in scan.runs() for item in run if item.key >= high}
             self._rolled_back |= {key for key in file.suspects if key >= high}
