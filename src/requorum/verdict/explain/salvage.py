@@ -41,7 +41,7 @@ def warnings(salvage: SalvageSummary | None) -> Iterator[Reason]:
         )
         if salvage.omitted.count:
             text += f"; they may have changed {_list(salvage.omitted.names, salvage.omitted.count)}"
-            text += "; `requorum salvage --apply-uncertain` includes the writes that depend only on lost keys"
+            text += "; `requorum salvage DIR -o FILE --apply-uncertain` includes writes that depend only on lost keys"
         yield Reason(code="salvage-entries-omitted", text=text)
     for name in salvage.buckets:
         text = f"the {name} bucket may be incomplete or out of date"
