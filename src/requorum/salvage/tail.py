@@ -41,6 +41,8 @@ class Tail:
     written: list[Record] = field(default_factory=list)
     skipped: list[int] = field(default_factory=list)
     """The entries before ``last`` that may have written something, and were not applied."""
+    skipped_revisions: list[tuple[int, int]] = field(default_factory=list)
+    """The inclusive ranges of revisions that those entries wrote."""
     skipped_keys: set[bytes] = field(default_factory=set)
     guessed_keys: set[bytes] = field(default_factory=set)
     uncounted_keys: set[bytes] = field(default_factory=set)
@@ -203,8 +205,9 @@ def _bridge(
         _guess(likely, stretch, target, tail)
         store.keys = likely.keys
         store.guessed |= touched
-    elif target != store.revision:
+    elif target is not None and target != store.revision:
         tail.skipped += writes
+        tail.skipped_revisions.append((store.revision + 1, target))
         tail.skipped_keys |= touched
         tail.undecided = True
     if target is not None:

@@ -174,6 +174,7 @@ def _summarize(combined: combine.Combined, merged: MergedWal | None, omitted: in
     for gap in result.gaps:
         first = gaps.pop()[0] if gaps and gap.first <= gaps[-1][1] + 1 else gap.first
         gaps.append((first, max(gap.first, gap.last or result.newest_revision_seen)))
+    gaps += [(first, last) for first, last in combined.findings.applied.skipped_revisions if last <= result.revision]
     caught_up = merged is not None and not omitted and merged.tail.revision >= result.newest_revision_seen
     return SalvageSummary(
         sha256=result.sha256,
