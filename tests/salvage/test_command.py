@@ -12,8 +12,16 @@ import pyrage
 import pytest
 
 from requorum.operations import rebuild
+from tests.cli.process import Requorum
+from tests.cli.terminal import Terminal
 from tests.fixtures import kubernetes, store
 from tests.salvage.test_fill import destroy, items
+
+PAUSED_BEFORE_RENAME = """
+import os, runpy, sys
+sys.addaudithook(lambda event, args: event == "os.rename" and str(args[1]) == sys.argv[-1] and os.read(0, 1))
+runpy.run_module("requorum", run_name="__main__")
+"""
 
 
 @pytest.fixture
@@ -53,6 +61,17 @@ def test_loss_is_listed_as_kubernetes_objects(salvage, tmp_path):
     shutil.copy(stored.snapshot, backups)
     assert "Service default/kubernetes" in salvage(db, backups, code=3)
     assert db.read_bytes() == before
+
+
+def test_terminal_shows_a_progress_bar(tmp_path):
+    snapshot, out = kubernetes.unpack(tmp_path / "cluster").snapshot, tmp_path / "out"
+    destroy(snapshot, b"/registry/services/specs/default/kubernetes")
+    command = [sys.executable, "-c", PAUSED_BEFORE_RENAME, "salvage", snapshot, "-o", out]
+    with Terminal(command, Requorum(tmp_path).env) as terminal:
+        terminal.expect(r"salvage \[#+\] 100% of")
+        terminal.type("")
+        assert terminal.end()[0] == 3
+    assert out.exists()
 
 
 def test_failures_write_nothing(salvage, tmp_path):

@@ -16,6 +16,7 @@ from tests.cli.process import Requorum
 from tests.damage import cli_claims, rawdisk
 from tests.replay.recording import record
 from tests.replay.scene import Scene, codes, corrupt, purge
+from tests.salvage.test_fill import items
 
 DB = "member/snap/db"
 LOST = "/old/100"
@@ -105,6 +106,8 @@ def test_creates_that_later_entries_confirm_are_recovered(tmp_path_factory, tmp_
     assert keys.items() <= end.states[end.revision].items()
     assert [key[-1] for key in sorted(keys) if "/pods/" in key] == ["b", "c", "d"]
     assert (source.salvage.omitted_entries, source.salvage.omitted.names) == (2, (LOST, "Pod shop/a"))
+    assert source.salvage.lost_revisions >= len(etcd.keys) - len(keys)
+    assert source.salvage.gaps[-1] == (etcd.keys["/registry/pods/shop/a"][1],) * 2
 
 
 def test_older_backup_keeps_its_claim_but_is_not_chosen_silently(scene, moments):
@@ -196,6 +199,16 @@ def test_lost_root_user_has_a_source_without_authentication(tmp_path_factory, et
         shutil.copy(etcd.moments["end"].root / "m1" / DB, data / DB)
         purge(data, etcd.moments["end"].index - 3)
         lose_page(data / DB, "user29")
+        target = etcd.root / "out.db"
+        (offered,) = (
+            source
+            for source in survey.assess(survey.survey_dirs([data], [], in_full=True)).verdict.sources
+            if source.salvage.auth_disabled
+        )
+        built = rebuild.rebuild([data], target, etcd_dir, source=offered.id).report
+        assert ("salvage-auth-uncertain", "disabled") in {reason.key for reason in built.warning_reasons}
+        assert items(target, b"auth")[b"authEnabled"] == b"\0"
+        assert {item.key: (item.value, item.revision, item.lease) for item in rawdisk.read_keys(target)} == etcd.keys
         options, source = ("-i", etcd.root / "live/inventory.yaml"), "m1: salvaged db without authentication"
         assert source in requorum.fails("undecided", "plan", *options).hint
         plan = requorum.json("plan", *options, "--source", "m1: salvaged db")
