@@ -78,8 +78,9 @@ def test_run_stops_if_a_repeated_salvage_differs(etcd):
     assert db.read_bytes() == before
 
 
-@pytest.mark.parametrize("readable", [True, False])
-def test_entries_that_a_later_leader_replaced_are_not_applied(tmp_path_factory, tmp_path, etcd_dir, readable):
+@pytest.mark.parametrize("unreadable", [0, 1, 2])
+def test_entries_that_a_later_leader_replaced_are_not_applied(tmp_path_factory, tmp_path, etcd_dir, unreadable):
+    """``unreadable`` is the position of a damaged entry in the new term. Nothing shows the term of the first."""
     with record(tmp_path_factory, etcd_dir, members=3) as etcd:
         for name, count in (("old", 200), ("middle", 60)):
             etcd.puts(name, count)
@@ -98,11 +99,11 @@ def test_entries_that_a_later_leader_replaced_are_not_applied(tmp_path_factory, 
     rewrite_wal(deposed / "member/wal", log, [*log.entries.values(), *uncommitted], middle.index)
     for data in scene.dirs:
         purge(data, old.index)
-    if not readable:
-        corrupt(other, middle.index + 2)
+    if unreadable:
+        corrupt(other, middle.index + unreadable)
     lose_page(deposed / DB)
     source = scene.assess().verdict.source
     rebuild.rebuild(scene.dirs, tmp_path / "out.db", etcd_dir, source=source.id)
     keys = {item.key: (item.value, item.revision, item.lease) for item in rawdisk.read_keys(tmp_path / "out.db")}
     assert keys.items() <= end.states[end.revision].items()
-    assert (source.revision, source.loss.known) == ((end if readable else middle).revision, False)
+    assert (source.revision, source.loss.known) == ((middle if unreadable else end).revision, False)

@@ -156,7 +156,9 @@ def _plan_replay(
             continue
         slices, locate = timeline.slices_after(fit.index), merge.locator([*timeline.disks, *timeline.rivals], open_path)
         raw = [entry for batch in merge.fetch_batches(slices, locate) for entry in batch]
-        safe = count_for_etcd(result, map(messages.decode_entry, raw))
+        # A later leader may have replaced an unproven entry.
+        proven = next((s.first - fit.index - 1 for s in slices if not s.proven), len(raw))
+        safe = count_for_etcd(result, map(messages.decode_entry, raw[:proven]))
         if not safe:
             return fit, None, len(raw)
         tail = data_dir.replay(base.db.path, "", (), tuple(raw[:safe]), fit.index)
