@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from requorum.evidence.model import Unknown
 from requorum.evidence.store_search import StoreSearch
 from requorum.history.rewind.finder import Finder
-from requorum.shellwords import requorum
 from requorum.survey.snapshots import candidates, found, supplied
 from requorum.survey.snapshots.candidates import BackupReader, Candidate
 from requorum.survey.snapshots.disks import Disks
@@ -24,7 +23,6 @@ def choose(finder: Finder, places: Sequence[str], search: StoreSearch) -> str:
         listed += [candidates.from_file(pattern.host, file) for file in listing.files]
     stored = StoredBackups(search, finder.connections, refresh=True)
     finder.obstacles += [f"cannot read the backup store {item.subject}: {item.text}" for item in stored.failures]
-    unproven = ""
     for candidate in _shortlist([*listed, *stored.candidates(disks)], disks, finder):
         (snapshot,), location = reader.read([candidate]), str(candidate.location)
         if (db := snapshot.sound_db) is None:
@@ -34,11 +32,8 @@ def choose(finder: Finder, places: Sequence[str], search: StoreSearch) -> str:
             if finder.from_snapshot(snapshot, named=False):
                 return location
             if db.compact_revision <= revision <= db.revision:
-                unproven = unproven or location
+                finder.unproven = finder.unproven or location
         reader.release(candidate.location)
-    if unproven:
-        command = requorum("restore", unproven, "--at", str(revision), "--dry-run")
-        finder.alternative = f"a db that may be from another timeline has this revision; to use it, run `{command}`"
     return ""
 
 

@@ -34,7 +34,7 @@ FIRST_WRITE = 2
 
 
 class Finder:
-    """A search for one revision. ``reachable``, ``obstacles`` and ``alternative`` explain a failure.
+    """A search for one revision. ``reachable``, ``obstacles`` and ``unproven`` explain a failure.
 
     ``trusted`` names the members with a trusted db. Set ``clear`` if it is known which data is the cluster's latest.
     """
@@ -53,7 +53,7 @@ class Finder:
         self._verdict, self._trusted = verdict, trusted
         self.reachable: list[IndexRange] = []
         self.obstacles: list[str] = []
-        self.alternative = ""
+        self.unproven = ""  # a db that has the revision, but is not known to be on the cluster's timeline
         self._serving = {
             member.name: member.status.revision for member in survey.members if member.status and member.status.leader
         }

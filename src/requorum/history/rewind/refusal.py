@@ -1,5 +1,7 @@
 """Explain why a revision is out of reach, and name the nearest ones that are not."""
 
+from collections.abc import Iterator
+
 from requorum.errors import Refused
 from requorum.evidence import revision_bumps
 from requorum.evidence.model import DbEvidence, Unknown
@@ -15,28 +17,37 @@ def out_of_reach(finder: Finder, location: str = "", snapshot: DbEvidence | None
     above = min((span.first for span in finder.reachable if span.first > revision), default=0)
     nearest = [str(number) for number in (below, above) if number]
     reasons = [*dict.fromkeys([_cause(finder, snapshot), *finder.obstacles])]
-    hints = [finder.alternative]
+    if finder.unproven:
+        reasons.append(f"{finder.unproven} has revision {revision}, but is not proven to match the cluster that far")
     if nearest:
         reasons.append(f"the nearest reachable revision{'s are' if below and above else ' is'} {join_names(nearest)}")
-        commands = (requorum("restore", *filter(None, [location]), "--at", number, "--dry-run") for number in nearest)
-        hints.append(f"to preview the nearest, run {' or '.join(f'`{command}`' for command in commands)}")
-    if not finder.clear:
-        hints.append("run `requorum survey` to compare the members' data")
-    if location:
-        hints.append("omit the snapshot to search the members' files and the other backups")
-    else:
-        hints.append(f"to start from another backup, run `requorum restore FILE --at {revision}`")
     return Refused(
         f"cannot reach revision {revision}: {'; '.join(reasons)}",
         code="revision-out-of-reach",
         changed="nothing was changed",
-        hint="; ".join(filter(None, hints)),
+        hint="; ".join(_hints(finder, location, below or above)),
     )
+
+
+def _hints(finder: Finder, location: str, nearest: int) -> Iterator[str]:
+    def preview(snapshot: str, revision: int) -> str:
+        return requorum("restore", *filter(None, [snapshot]), "--at", str(revision), "--dry-run")
+
+    if finder.unproven:
+        yield f"to use that db anyway, run `{preview(finder.unproven, finder.revision)}`"
+    if nearest:
+        yield f"to preview revision {nearest}, run `{preview(location, nearest)}`"
+    if not finder.clear:
+        yield "run `requorum survey` to compare the members' data"
+    if location:
+        yield "omit the snapshot to search the members' files and the other backups"
+    elif not finder.unproven:
+        yield f"to start from another backup, run `requorum restore FILE --at {finder.revision}`"
 
 
 def _cause(finder: Finder, snapshot: DbEvidence | None) -> str:
     revision = finder.revision
-    dbs, subject = ([snapshot], "snapshot") if snapshot else ([base.db for base in finder.dbs], "cluster")
+    dbs = [snapshot] if snapshot else [base.db for base in finder.dbs]
     if not dbs and not finder.clear:
         return "it is unclear which data is the cluster's latest"
     if not dbs:
@@ -51,4 +62,5 @@ def _cause(finder: Finder, snapshot: DbEvidence | None) -> str:
         for run in revision_bumps.member_rebuild_records(member):
             if run.bumped_from < revision < run.bumped_to:
                 return f"run {run.run} skipped it with a revision bump from {run.bumped_from} to {run.bumped_to}"
-    return f"the {subject}'s history before revision {min(compacted)} was compacted"
+    subject = "the snapshot was" if snapshot else "the members' dbs were"
+    return f"{subject} compacted at revision {min(compacted)}"
