@@ -85,7 +85,7 @@ def _complete_source(verdict: Verdict) -> Source | None:
 
 def _cross_check(loss: Loss, survey: Survey, verdict: Verdict, snapshot: Source) -> Loss:
     missed = count_missed_writes(survey, replace(snapshot, loss=loss), verdict.cluster_id) if loss.known else 0
-    return _widen(loss, missed, "an independent count found more writes")
+    return _widen(loss, missed, "an independent count gives a higher bound")
 
 
 def _count_up_to(revision: int, survey: Survey, verdict: Verdict, snapshot: Source, lineage: Lineage) -> Loss:
