@@ -67,6 +67,8 @@ def _queries(plan: Plan, survey: Survey, records: Kept | None, budget: int) -> I
         member.wal and member.wal.auth_enabled_at for member in members
     )
     kept, index = _kept_wal(plan, survey)
+    # The member whose data is kept may itself be a deposed leader.
+    heads = [member for member in members if not kept or timelines.is_on_timeline(kept, member, survey.forks)]
     served = plan.restore.counted_to if plan.restore else 0
     revision = records.after if records else _extent(plan)[2]
     common = Query(db="", wal_dir="", revision=revision, kept=records, guarded=guarded, budget=budget)
@@ -81,7 +83,7 @@ def _queries(plan: Plan, survey: Survey, records: Kept | None, budget: int) -> I
                 query = replace(query, db=db.path, applied=db.applied_index)
             yield member.host, query
         elif plan.source:
-            if any(timelines.is_superseded(member, other, survey.forks) for other in ([kept] if kept else members)):
+            if any(timelines.is_superseded(member, other, survey.forks) for other in heads):
                 query = replace(query, wal_dir="")  # a deposed leader's last entries never took effect
             if db and not db.reapplied:
                 yield member.host, replace(query, db=db.path, index=index, applied=db.applied_index)
