@@ -10,7 +10,7 @@ import pytest
 from lab import etcds
 from requorum.etcdfiles.mvcc.rewind import LEASE_SECONDS
 from requorum.rehearsal import cluster as members
-from requorum.rehearsal.gateway import Gateway, b64
+from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
 from requorum.survey.readers import lost_keys
 
 from . import clusters, history, secured
@@ -134,6 +134,23 @@ def test_bump_is_out_of_reach_but_backups_on_both_sides_are_found(shop, requorum
     report = requorum.json(*at(live, bumped + 13), *history.confirmation(requorum, live))
     assert report["restore"]["snapshot"].startswith("live/")
     assert (count(report), state(live)) == ((2, True), live.seen[bumped + 13])
+
+
+@slow
+def test_refusal_after_a_restore_leads_to_the_earlier_db(shop, requorum):
+    live = shop()
+    requorum(*at(live, 13), *live.yes, code=0)
+    for key in ("/plain/10", "/plain/11"):  # nothing that was written at revisions 12 and 13 is left to compare
+        live.call("/v3/kv/deleterange", key=b64(key))
+    text = refusal(requorum, live, 12)
+    assert "the members' dbs were compacted at revision 1000000023" in text
+    assert "has revision 12, but is not proven to match" in text
+    assert "are 11 and 1000000023" in text
+    anyway, nearest = (command.split() for command in text.split("`")[1::2])
+    assert nearest[2:4] == ["--at", "11"]
+    requorum(*at(live, 11), "--dry-run", code=0)
+    requorum(*at(live, 12, anyway[2]), *history.confirmation(requorum, live), code=(0, 3))
+    assert state(live) == live.seen[12]
 
 
 @slow
@@ -289,6 +306,35 @@ def test_discarded_side_of_a_fork_is_described(shop, requorum):
 
 
 @slow
+def test_last_entries_of_a_deposed_leader_are_not_described(shop, requorum):
+    live = shop(3)
+
+    def leads(member):
+        with closing(Gateway(member.client_url)) as gateway:
+            status = gateway.call("/v3/maintenance/status", {})
+        return status["leader"] == status["header"]["member_id"]
+
+    wait_until(lambda: all(clusters.db_revision(member) == 23 for member in live.members), "every db is saved")
+    leader = next(filter(leads, live.members))
+    members.kill_at_once([etcd for etcd, member in zip(live.running, live.members, strict=True) if member != leader])
+    with closing(Gateway(leader.client_url, timeout=0.5)) as gateway, pytest.raises(RequestFailed):
+        gateway.call("/v3/kv/put", {"key": b64("/unacknowledged")})
+    wal = clusters.Cluster(live.root, live.etcd_dir, [leader]).wal
+    wait_until(lambda: b"/unacknowledged" in wal.read_bytes(), "the leader has logged the write")
+    live.kill()
+    pair = clusters.Cluster(live.root, live.etcd_dir, [member for member in live.members if member != leader])
+    pair.start()
+    create(pair, "/acknowledged")
+    pair.kill()
+    for member in pair.members:  # the deposed leader now seems to have the fullest account of the loss
+        (member.data_dir / "member/snap/db").unlink()
+    lost = requorum.json(*at(live, 22), "--dry-run")["lost_writes"]
+    assert "shop/tls" in lost["text"]
+    assert "/acknowledged" in lost["text"]
+    assert "/unacknowledged" not in json.dumps(lost)
+
+
+@slow
 def test_fork_that_reuses_revisions_is_compared_with_the_snapshot(shop, requorum):
     live = shop()
     live.save_snapshot()
@@ -300,7 +346,9 @@ def test_fork_that_reuses_revisions_is_compared_with_the_snapshot(shop, requorum
     live.start()
     for key in ("/plain/0", SECRET, "/plain/2"):
         put(live, key)
-    lost = requorum.json("restore", live.saved, "-i", live.inventory, "--dry-run")["lost_writes"]
+    preview = "restore", live.saved, "-i", live.inventory, "--dry-run"
+    assert "The number may rise" in " ".join(requorum(*preview, code=0).out.split())
+    lost = requorum.json(*preview)["lost_writes"]
     assert [item["name"] for item in lost["objects"]] == ["tls"]
 
 
