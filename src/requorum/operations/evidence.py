@@ -17,6 +17,7 @@ from requorum.kubernetes import redaction
 from requorum.operations import recover
 from requorum.operations.hosts import HostSelection
 from requorum.procedures.model import Plan, PlanMember, work_dir_of
+from requorum.run.history import key_names
 from requorum.run.state.journal import Journal
 from requorum.survey import gather
 from requorum.survey.member import status
@@ -66,7 +67,7 @@ def collect(run: str, at: HostSelection, target: Path) -> EvidenceArchive:
                 missing.append(f"{host}: {part}")
                 continue
             parts.update({f"{host}/{name}": raw for name, raw in part.items()})
-    if not files.create_exclusively(target.absolute(), _pack(run, parts)):
+    if not files.create_exclusively(target.absolute(), _pack(run, key_names.remove(parts))):
         raise UsageError(f"{target} already exists")
     return EvidenceArchive(path=str(target), files=len(parts), missing=tuple(missing))
 

@@ -24,7 +24,7 @@ class Replayed:
     base: Remains | None = None
     start: int = 1
     written: list[Record] = field(default_factory=list)
-    certain: Anchor = Anchor(1, 0)  # noqa: RUF009
+    certain: Anchor = Anchor(1, 0)  # noqa: RUF009 - immutable
     """The point up to which no entry can have been denied or rejected unnoticed."""
     revision: int = 1
     compact_revision: int = 0

@@ -1,5 +1,6 @@
 """Describe what a salvaged db lacks."""
 
+import re
 from collections.abc import Iterator, Sequence
 
 from requorum.evidence.bases import WITHOUT_AUTH
@@ -8,6 +9,8 @@ from requorum.grammar import format_count
 from requorum.reasons import Reason
 
 _MAX_LISTED = 20
+KEY_LIST = re.compile(r"(\d keys? may be [a-z, ]+: |; they may have changed ).*", re.DOTALL)
+"""Matches a message from where a warning starts to name keys. Evidence archives remove that part."""
 
 
 def warnings(salvage: SalvageSummary | None) -> Iterator[Reason]:
@@ -36,8 +39,8 @@ def warnings(salvage: SalvageSummary | None) -> Iterator[Reason]:
         yield Reason(code="salvage-end-unknown", text="the db's newest writes may be lost")
     if salvage.omitted_entries:
         text = (
-            f"the replay leaves out {salvage.omitted_entries} of the WAL's entries, because they may have a "
-            "different outcome on the salvaged db; any change to authentication among them is lost too"
+            f"the replay leaves out {salvage.omitted_entries} of the WAL's entries, because they are unproven "
+            "or may have a different outcome on the salvaged db; any change to authentication among them is lost too"
         )
         if salvage.omitted.count:
             text += f"; they may have changed {_list(salvage.omitted.names, salvage.omitted.count)}"
