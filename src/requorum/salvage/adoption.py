@@ -167,9 +167,12 @@ class Adoption:
             yield from tree.gaps
 
     def _breaks(self) -> Iterator[Gap]:
-        """Yield the places where the sequence of revisions shows that records are missing."""
-        previous = START
-        for piece in self.tree.pieces.between():
-            if not ranges.follows(previous, piece.first, self.root.compact):
-                yield Gap(ranges.after(previous), piece.first)
-            previous = piece.last
+        """Yield the places around the gaps where the sequence of revisions shows that records are missing."""
+        for gap in self.tree.gaps:
+            previous = self.tree.pieces.last_before(gap.low)
+            for piece in self.tree.pieces.between(gap.low):
+                if not ranges.follows(previous, piece.first, self.root.compact):
+                    yield Gap(ranges.after(previous), piece.first)
+                if piece.first >= gap.high:
+                    break
+                previous = piece.last

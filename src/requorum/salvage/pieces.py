@@ -66,6 +66,13 @@ class Pieces:
             if piece.last >= low[:17]:
                 yield piece
 
+    def last_before(self, low: bytes) -> bytes:
+        """Return the last key of the piece that precedes ``between(low)``, or START if there is none."""
+        packed = self._ordered()
+        position = bisect_left(packed, low[:17])
+        ends = (Piece._make(_PACKED.unpack(raw)).last for raw in packed[max(position - 2, 0) : position])
+        return max((last for last in ends if last < low[:17]), default=START)
+
     def remove(self, low: bytes, high: bytes) -> None:
         """Remove the pieces that start in [low, high)."""
         packed = self._ordered()
