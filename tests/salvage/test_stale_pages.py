@@ -123,3 +123,38 @@ def test_freed_pages_of_a_compacted_member_fill_an_older_backup(tmp_path):
     db.write_bytes(pages.raw.replace(lost + original[lost], lost + bytes(len(original[lost]))))
     combine.combine([member], [], out, primary=db)
     assert items(out)[lost] == original[lost]
+
+
+def append_page(db, page):
+    pgid = db.stat().st_size // PAGE
+    overwrite(db, pgid * PAGE, pgid.to_bytes(8, "little") + page[8:PAGE])
+    return pgid
+
+
+def root_with_index(db, change):
+    pages, index = rawdisk.open_db(db), items(db, b"meta")[b"consistent_index"]
+    changed = (int.from_bytes(index) + change).to_bytes(8)
+    return pages.raw[pages.root * PAGE :][:PAGE].replace(b"_index" + index, b"_index" + changed)
+
+
+def test_tree_that_was_rewritten_without_a_change_may_lack_its_end(stored, tmp_path):
+    db, out = stored.compacted / DB, tmp_path / "out"
+    original, pages, root = items(db), rawdisk.open_db(db), root_with_index(db, -1)
+    with engine.examine(db) as remains:
+        top, older = remains.basis.root.buckets["key"].root, remains.file.metas[1].root
+    overwrite(db, older * PAGE + 8, root[8:])
+    assert engine.salvage(db, out).lossless
+    copy = append_page(db, pages.raw[top * PAGE :])
+    overwrite(db, older * PAGE + 8, root[8:].replace(*(b"key" + pgid.to_bytes(8, "little") for pgid in (top, copy))))
+    assert engine.salvage(db, out).revision_may_be_lower
+    assert items(out) == original
+
+
+def test_root_that_is_two_commits_old_gives_no_index(stored, tmp_path):
+    db, out = stored.compacted / DB, tmp_path / "out"
+    with engine.examine(db) as remains:
+        top, slot = remains.basis.root.buckets["key"].root, remains.file.metas[1].slot
+    for change in (1, 2):  # the later trees are lost
+        append_page(db, root_with_index(db, change).replace(b"key" + top.to_bytes(4, "little"), b"key\xff\xff\0\0"))
+    overwrite(db, slot * PAGE, bytes(PAGE))
+    assert not engine.salvage(db, out).consistent_index

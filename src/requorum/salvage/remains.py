@@ -120,6 +120,7 @@ class DbRemains:
         short = self._has_newer(scan) and not (later or tail_lost or self.basis.rolled_back)
         if older and older.last and 0 < root.index - older.index == main_of(last) - main_of(older.last):
             short = False  # each entry of the last transaction has its revision
+        short = short or (not later and self._rewritten_without_change())
         if later and self._root_may_be_stale(scan):
             self.damage |= tree.damage | {root.pgid: "the root page may be older than its tree"}
             self.basis = replace(self.basis, rolled_back=True, loose=True)
@@ -152,17 +153,27 @@ class DbRemains:
         A stale root can point to a page that the newest tree has reused, so that the records are ahead of its index.
         """
         file, root = self.file, self.basis.root
-        if self.basis.older or file.is_snapshot or len(file.metas) < 2 or root.pgid != file.metas[0].root:
+        if self.basis.older or file.is_snapshot or not file.metas or root.pgid != file.metas[0].root:
             return False
         members = buckets.read(file, root, "members").items
-        return any(
-            other.index > root.index
-            and (
-                other.last is None or other.last < self.tree.pieces.last or other.buckets["key"] == root.buckets["key"]
-            )
-            and buckets.read(file, other, "members").items == members
+        later = [
+            other
             for other in (scan.roots if root.whole else ())
-        )
+            if other.index > root.index and buckets.read(file, other, "members").items == members
+        ]
+        if any(other.last is not None and other.last < self.tree.pieces.last for other in later):
+            return True
+        if len(file.metas) < 2:  # the lost meta page explains one commit, but a second one may have reused pages
+            return len({other.index for other in later}) > 1
+        return any(other.last is None or other.buckets["key"] == root.buckets["key"] for other in later)
+
+    def _rewritten_without_change(self) -> bool:
+        """Return whether the last transaction rewrote the tree, although it shows no new record and no compaction."""
+        root, older = self.basis.root, self.basis.older
+        if not older or not root.last or older.last != root.last or older.index >= root.index:
+            return False
+        compacting = len({root.compact, root.finished, older.compact, older.finished}) > 1
+        return not compacting and root.buckets["key"].root != older.buckets["key"].root
 
     def _predates_compaction(self) -> bool:
         """Return whether the tree has two records of a key where a finished compaction leaves at most one."""
