@@ -158,3 +158,15 @@ def test_root_that_is_two_commits_old_gives_no_index(stored, tmp_path):
         append_page(db, root_with_index(db, change).replace(b"key" + top.to_bytes(4, "little"), b"key\xff\xff\0\0"))
     overwrite(db, slot * PAGE, bytes(PAGE))
     assert not engine.salvage(db, out).consistent_index
+
+
+def test_freed_root_that_points_to_one_leaf_closes_no_earlier_gap(stored, tmp_path):
+    db, out = stored.compacted / DB, tmp_path / "out"
+    pages = rawdisk.open_db(db)
+    first, *_, last = sorted(contents.layout(pages)["leaf"], key=lambda n: next(iter(rawdisk.items(pages, n))).key)
+    with engine.examine(db) as remains:
+        top = remains.basis.root.buckets["key"].root
+    append_page(db, root_with_index(db, -5).replace(*(b"key" + pgid.to_bytes(8, "little") for pgid in (top, last))))
+    db.write_bytes(db.read_bytes().replace(bytes(PAGE), b"x" * PAGE))
+    overwrite(db, first * PAGE, b"x" * PAGE)
+    assert engine.salvage(db, out).gaps

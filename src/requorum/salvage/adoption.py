@@ -74,7 +74,7 @@ class Adoption:
         if named and other.root.index == self.root.index and not self.basis.loose:
             high = END
         # A freed root can point to a reused page, which may be only a part of some tree.
-        low = START if named or not self._has_orphans_below(first.first) else first.first
+        low = START if named or first.first <= revision_key(2) else first.first
         left = ranges.subtract(
             self.tree.gaps, ranges.subtract([Gap(low, high if named else min(high, limit))], other.gaps)
         )
@@ -86,13 +86,6 @@ class Adoption:
                         self.tree.pieces.add(part._replace(origin=pieces.OLDER_TREE))
         self.tree.odd |= other.odd
         self.tree.gaps = left
-
-    def _has_orphans_below(self, key: bytes) -> bool:
-        if key <= max(revision_key(2), self.tree.gaps[0].low):
-            return False
-        return bool(self.scan.blank - self.tree.damage.keys()) or any(
-            run[0].key < key for _, _, run, _ in self.scan.runs()
-        )
 
     def _take_orphans(self, limit: bytes) -> None:
         tree, size = self.tree, self.file.page_size
