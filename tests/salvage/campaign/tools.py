@@ -115,7 +115,8 @@ def surgery(scene: Scene, work: Path) -> int:
 
     truth, best, candidates = contents.buckets(scene.original)["key"], 0, set()
     for path in (scene.original, operate(scene.original, "revert-meta-page")):
-        with contextlib.suppress(rawdisk.Unreadable):  # an unfinished commit may have reused the older tree's pages
+        # An unfinished commit may have reused the older tree's pages.
+        with contextlib.suppress(rawdisk.Unreadable, OverflowError, struct.error):
             contents.buckets(path)
             candidates.update(repairs(rawdisk.open_db(path)))
     for path in candidates:
