@@ -71,7 +71,9 @@ class Adoption:
         if first is None or other.root.last is None:
             return
         high = revision_key(main_of(other.root.last) + 1) if named else ranges.after(other.root.last)
-        if named and other.root.index == self.root.index and not self.basis.loose:
+        # etcd 3.4, which stores no term, can delete the keys of a lease without advancing the index.
+        has_term = main_of(self.root.meta.get(b"term", b"")) > 1
+        if named and has_term and other.root.index == self.root.index and not self.basis.loose:
             high = END
         # A freed root can point to a reused page, which may be only a part of some tree.
         low = START if named or first.first <= revision_key(2) else first.first
