@@ -170,3 +170,16 @@ def test_freed_root_that_points_to_one_leaf_closes_no_earlier_gap(stored, tmp_pa
     db.write_bytes(db.read_bytes().replace(bytes(PAGE), b"x" * PAGE))
     overwrite(db, first * PAGE, b"x" * PAGE)
     assert engine.salvage(db, out).gaps
+
+
+def test_records_of_another_leaf_inside_a_torn_leaf_are_recovered(stored, tmp_path):
+    db, out = stored.data_dir / DB, tmp_path / "out"
+    original, pages = items(db), rawdisk.open_db(db)
+    key = min((key for key in original if len(key) == 17), key=lambda key: len(original[key]))
+    record = key + original[key]
+    torn = next(n for n in contents.layout(pages)["leaf"] if min(item.key for item in rawdisk.items(pages, n)) > key)
+    db.write_bytes(pages.raw.replace(record, key + bytes(len(original[key]))))
+    overwrite(db, torn * PAGE + 512, (record + revision_key(1000)).ljust(PAGE - 512, b"\0"))
+    engine.salvage(db, out)
+    assert key in items(out)
+    assert items(out).items() <= original.items()

@@ -1,7 +1,7 @@
 """Scan the pages that no tree reaches: children of lost branches, freed pages, and pages that were never committed."""
 
 from array import array
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import pairwise
 
 from requorum.etcdfiles.bolt import bbolt
@@ -15,8 +15,9 @@ Run = tuple[int, bytes, list[leaves.Item], bool]
 class Orphans:
     """The page ids of the unreached pages, by what they hold."""
 
-    def __init__(self, file: pages.PageFile, reached: bytearray) -> None:
+    def __init__(self, file: pages.PageFile, reached: bytearray, damaged: Iterable[int] = ()) -> None:
         self.file = file
+        self._torn = sorted(pgid for pgid in damaged if pgid < file.pages and reached[pgid])
         self.roots: list[buckets.Root] = []
         self.leaves, self.branches, self.others = array("Q"), array("Q"), array("Q")
         self.unexplained = array("Q")
@@ -97,6 +98,12 @@ class Orphans:
             raw = self.file.read(first * size, (stop - first) * size)
             for run in _neighbors(list(leaves.carve(self.file, raw, first))):
                 yield first, raw, run, False
+        for pgid in self._torn:  # the rest of a torn leaf can be a part of another leaf
+            raw = self.file.node(pgid)
+            own = {start for start, _, _ in pages.elements(raw) or ()}
+            foreign = [item for item in leaves.carve(self.file, raw, pgid) if item.start not in own] if own else []
+            for run in _neighbors(foreign):
+                yield pgid, raw, run, False
 
     def links(self, whole: dict[int, bytes]) -> Iterator[Gap]:
         """Yield the ranges between leaves that a branch lists as neighbors, which therefore hold no record.

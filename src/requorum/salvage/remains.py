@@ -95,7 +95,7 @@ class DbRemains:
         for found in contents.values():
             for pgid in found.pgids:
                 self.tree.reached[pgid] = 1
-        return Orphans(self.file, self.tree.reached)
+        return Orphans(self.file, self.tree.reached, self.tree.damage)
 
     def _note_damage(self, contents: Mapping[str, buckets.Contents]) -> None:
         file = self.file
