@@ -18,7 +18,7 @@ KeyProblem = Literal[
 ]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)  # a frozen class is slow to create, and a report can have millions
 class AffectedKey:
     """A key that the damage affects. ``title`` names its Kubernetes object, if it has one.
 

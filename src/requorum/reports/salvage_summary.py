@@ -67,7 +67,7 @@ def _affected_keys(combined: Combined, names: dict[str, str]) -> Iterator[Affect
         "write-omitted": findings.omitted_keys,
         "write-guessed": findings.applied.guessed_keys,
         "recounted": findings.applied.uncounted_keys,
-        "stale": set(result.stale_keys) - set(result.resurrected_keys),
+        "stale": set(result.stale_keys).difference(result.resurrected_keys),
         "resurrected": result.resurrected_keys,
         "corrected": findings.corrected,
     }

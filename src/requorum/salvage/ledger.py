@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from requorum.etcdfiles.protowire import signed
 from requorum.salvage import leaves, ranges
 from requorum.salvage.keytree import KeyTree
-from requorum.salvage.model import Gap, main_of, revision_key
+from requorum.salvage.model import Gap, revision_key
 
 _MASK = (1 << 64) - 1
 
@@ -35,7 +35,7 @@ class Ledger:
         if not fields:
             raise OSError(errno.EBUSY, "the db changed during the salvage")
         name, create, version, lease, _, _, _ = fields
-        main, before = main_of(key), self.live.get(name, 0)
+        main, before = int.from_bytes(key[:8]), self.live.get(name, 0)
         if before:
             self.leases.pop(name, None)
             self._maybe_compacted.discard(name)

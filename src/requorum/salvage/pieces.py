@@ -3,6 +3,7 @@
 import struct
 from bisect import bisect_left
 from collections.abc import Iterator
+from functools import partial
 from typing import NamedTuple
 
 from requorum.salvage.leaves import Item
@@ -55,6 +56,10 @@ class Pieces:
         """Add the pieces of ``other``."""
         self._packed += other._packed
         self._sorted = False
+
+    def __iter__(self) -> Iterator[Piece]:
+        """Yield every piece. This runs no Python code per piece, unlike :meth:`between`."""
+        return map(partial(tuple.__new__, Piece), map(_PACKED.unpack, self._ordered()))
 
     def between(self, low: bytes = START, high: bytes = END) -> Iterator[Piece]:
         """Yield the pieces that overlap [low, high)."""

@@ -75,7 +75,7 @@ def _stream(output: BinaryIO, pages: Iterable[bytes]) -> str:
 
 
 def _leaves(pieces: Pieces, page_size: int) -> Iterator[list[Piece]]:
-    for whole, run in groupby(pieces.between(), key=lambda piece: piece.elements > 0):
+    for whole, run in groupby(pieces, key=lambda piece: piece.elements > 0):
         if whole:
             yield from ([piece] for piece in run)
         else:
