@@ -49,26 +49,29 @@ class Orphans:
             self.root_like.add(pgid)
         keys, _ = pages.branch(raw, pgid)
         items = leaves.read(file, raw, pgid) if kind == bbolt.LEAF else []
+        explained, used = True, 0
         if good := [item for item in items if item.verdict != values.DAMAGED]:
             self.leaves.append(pgid)
             self.newest = max([self.newest, *(item.key[:17] for item in good if item.name or _is_plausible(good))])
             if len(good) == len(items):
                 return -(-items[-1].end // file.page_size)
+            explained = False
         elif keys[:1] == [b"alarm"] or (kind == bbolt.LEAF and pages.elements(raw, 1)):
             root = buckets.read_root(file, pgid)
             if root.whole and "auth" in root.buckets:  # otherwise it may be one leaf of a larger root
                 self.roots.append(root)
-            return 1
+            own = pages.elements(raw, 1) if root.whole else None
+            used = own[-1][2] if own else 0
         elif keys:
             self.branches.append(pgid)
-            return 1
         elif kind == bbolt.LEAF and (found := pages.elements(raw)):
             self.others.append(pgid)
-            if not leaves.KEY.match(raw, found[0][0]):
-                return 1
-        elif kind == bbolt.FREELIST:
-            return 1
-        self.unexplained.append(pgid)
+            explained, used = not leaves.KEY.match(raw, found[0][0]), found[-1][2]
+        else:
+            explained = kind == bbolt.FREELIST
+        # A torn write leaves the end of the leaf that the page held before.
+        if not explained or values.RECORD_START.search(head, used):
+            self.unexplained.append(pgid)
         return 1
 
     def runs(self) -> Iterator[Run]:
