@@ -1,9 +1,12 @@
 """Well-formed pages and records that are outdated or altered are never taken on trust."""
 
+import hashlib
+
 import pytest
 
 from lab import bbolt, etcds
 from lab.programs import run
+from requorum.etcdfiles import checksum
 from requorum.rehearsal import cluster
 from requorum.salvage import combine, engine
 from requorum.salvage.model import revision_key
@@ -74,13 +77,13 @@ def test_writes_before_etcd_3_4_enabled_auth_do_not_count_as_denied(tmp_path):
     assert items(out) == original
 
 
-@pytest.mark.parametrize("slot", [0, 1])
-def test_lost_meta_page_of_a_snapshot_hides_no_altered_value(stored, tmp_path, slot):
+@pytest.mark.parametrize(("slot", "count"), [(0, 1), (1, 1), (0, 2)])
+def test_lost_meta_pages_of_a_snapshot_hide_no_altered_value(stored, tmp_path, slot, count):
     db, out = stored.snapshot, tmp_path / "out"
     record = items(db)[revision_key(78)]
-    overwrite(db, slot * PAGE, bytes(PAGE))
+    overwrite(db, slot * PAGE, bytes(count * PAGE))
     assert engine.salvage(db, out).lossless
-    overwrite(out, slot * PAGE, bytes(PAGE))
+    overwrite(out, slot * PAGE, bytes(count * PAGE))
     assert engine.salvage(out, tmp_path / "again").lossless
     flip(db, record, -20)
     assert engine.salvage(db, out).checksum_mismatch
@@ -172,14 +175,56 @@ def test_freed_root_that_points_to_one_leaf_closes_no_earlier_gap(stored, tmp_pa
     assert engine.salvage(db, out).gaps
 
 
+def erase_smallest_put(db):
+    key, value = min((item for item in items(db).items() if len(item[0]) == 17), key=lambda item: len(item[1]))
+    db.write_bytes(db.read_bytes().replace(key + value, key + bytes(len(value))))
+    return key
+
+
 def test_records_of_another_leaf_inside_a_torn_leaf_are_recovered(stored, tmp_path):
     db, out = stored.data_dir / DB, tmp_path / "out"
     original, pages = items(db), rawdisk.open_db(db)
-    key = min((key for key in original if len(key) == 17), key=lambda key: len(original[key]))
+    key = erase_smallest_put(db)
     record = key + original[key]
     torn = next(n for n in contents.layout(pages)["leaf"] if min(item.key for item in rawdisk.items(pages, n)) > key)
-    db.write_bytes(pages.raw.replace(record, key + bytes(len(original[key]))))
     overwrite(db, torn * PAGE + 512, (record + revision_key(1000)).ljust(PAGE - 512, b"\0"))
     engine.salvage(db, out)
     assert key in items(out)
     assert items(out).items() <= original.items()
+
+
+@pytest.mark.parametrize("tear", [512, 2048])
+def test_records_of_a_leaf_inside_a_torn_root_are_recovered(stored, tmp_path, tear):
+    db, out = stored.data_dir / DB, tmp_path / "out"
+    original, pages = items(db), rawdisk.open_db(db)
+    key = erase_smallest_put(db)
+    overwrite(db, pages.root * PAGE + tear, (key + original[key]).ljust(PAGE - tear, b"\0"))
+    engine.salvage(db, out)
+    assert key in items(out)
+    assert items(out).items() <= original.items()
+
+
+def test_record_across_freed_pages_without_a_header_is_compared(stored, tmp_path):
+    db, out, key = stored.data_dir / DB, tmp_path / "out", revision_key(78)
+    record, end = items(db)[key], db.stat().st_size
+    freed = b"x" * (PAGE - 100) + key + record
+    freed += bytes(-len(freed) % PAGE)
+    overwrite(db, end, freed)
+    assert engine.salvage(db, out).lossless
+    flip(db, record, -20)
+    overwrite(db, end, freed)
+    assert engine.salvage(db, out).unverified_keys == (contents.field(record, contents.NAME),)
+
+
+def test_snapshot_with_a_high_transaction_id_is_confirmed_only_if_the_id_survives(stored, tmp_path):
+    db, out = stored.snapshot, tmp_path / "out"
+    original, raw = items(db), bytearray(db.read_bytes()[:-32])
+    for slot in (0, 1):
+        meta = raw[16:64] + (10**9 - slot).to_bytes(8, "little")
+        raw[slot * PAGE + 16 : slot * PAGE + 80] = meta + checksum.fnv1a64(meta).to_bytes(8, "little")
+    db.write_bytes(raw + hashlib.sha256(raw).digest())
+    overwrite(db, 0, bytes(PAGE + 32))
+    assert engine.salvage(db, out).lossless
+    overwrite(db, PAGE, bytes(PAGE))
+    assert engine.salvage(db, out).checksum_mismatch
+    assert items(out) == original

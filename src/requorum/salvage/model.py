@@ -130,7 +130,10 @@ class SalvageResult:
     newest_revision_seen: int = 0
     """The highest revision on any page that was read, committed or not."""
     checksum_mismatch: bool = False
-    """Whether the input is a snapshot with a wrong SHA-256 that no damaged page explains, so any value may be altered."""
+    """Whether the input is a snapshot with a wrong SHA-256 that no damaged page explains, so any value may be altered.
+
+    Lost meta pages explain it only if rebuilding them makes it match.
+    """
 
     @property
     def leases(self) -> BucketState:

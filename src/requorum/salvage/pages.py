@@ -1,16 +1,14 @@
 """Read the pages of a bbolt file in which anything may be damaged, including both meta pages."""
 
 import contextlib
-import hashlib
 import os
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from requorum.etcdfiles import checksum, faults
+from requorum.etcdfiles import faults
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import BRANCH, ELEMENT_SIZE, FREELIST, HEADER, HEADER_SIZE, LEAF
-from requorum.etcdfiles.bolt.layout import encode_page
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.salvage import ranges
 from requorum.salvage.model import END, START, Gap, NothingToSalvage
@@ -21,7 +19,6 @@ MAX_NODE_BYTES = 64 << 20
 _CHUNK = 1 << 20
 _WINDOW = 120 << 10
 _ENOUGH_VOTES = 16
-_TXID_OFFSET = 48
 
 Element = tuple[int, int, int]
 """The offsets of a leaf item's key, its value and its end."""
@@ -119,26 +116,6 @@ class PageFile:
         keys, children = branch(self.node(root), root)
         keys = [key for child in children for key in branch(self.node(child), child)[0]] or keys
         return keys[len(keys) // 2] if keys else START
-
-    def checksum_matches(self) -> bool:
-        """Return whether the file ends with the SHA-256 of the rest, once a single lost meta page is rebuilt."""
-        if len(self.metas) != 1:
-            return self._matches_with(b"")
-        # Page 1 has the lower transaction id in etcd's snapshots, and the higher one in ours.
-        return any(self._matches_with(self._meta_page(0, step) + self._meta_page(1, step)) for step in (-1, 1))
-
-    def _matches_with(self, head: bytes) -> bool:
-        digest, end = hashlib.sha256(head), self.size - dbfile.TRAILER
-        for offset in range(len(head), end, _CHUNK):
-            digest.update(self.read(offset, min(_CHUNK, end - offset)))
-        return digest.digest() == self.read(end, dbfile.TRAILER)
-
-    def _meta_page(self, slot: int, step: int) -> bytes:
-        """Rebuild a snapshot's meta page. Page 1 is page 0 with ``step`` added to its transaction id."""
-        valid = self.metas[0]
-        txid = (valid.txid + step * (slot - valid.slot)) % (1 << 64)
-        meta = self.read(valid.slot * self.page_size + HEADER_SIZE, _TXID_OFFSET) + txid.to_bytes(8, "little")
-        return encode_page(slot, bbolt.META, 0, meta + checksum.fnv1a64(meta).to_bytes(8, "little"), self.page_size)
 
     def _metas(self) -> Iterator[bbolt.Meta]:
         for offset in (0, *PAGE_SIZES):

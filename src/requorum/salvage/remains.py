@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from requorum.etcdfiles.bolt import bbolt
-from requorum.salvage import basis, buckets, leaves, pages, pieces, ranges, values
+from requorum.salvage import basis, buckets, leaves, pages, pieces, ranges, trailer, values
 from requorum.salvage.adoption import Adoption
 from requorum.salvage.keytree import KeyTree
 from requorum.salvage.model import END, START, BucketState, Gap, NothingToSalvage, Record, main_of, revision_key
@@ -27,8 +27,9 @@ class DbRemains:
         contents = {name: buckets.read(file, root, name) for name in sorted({*buckets.NAMES, *root.buckets} - {"key"})}
         scan = self._scan(contents)
         self._note_damage(contents)
-        checked = file.is_snapshot and bool(file.metas) and self.damage.keys() <= {0, 1} and not self.tree.damage
-        self.checksum_mismatch = checked and not file.checksum_matches()
+        intact = self.damage.keys() <= {0, 1} and not self.tree.damage
+        checked = file.is_snapshot and intact and (bool(file.metas) or root.whole)
+        self.checksum_mismatch = checked and not self._trailer_matches(scan)
         sealed = checked and not self.checksum_mismatch
         if self.basis.rolled_back:
             scan.search_fragments()
@@ -107,6 +108,11 @@ class DbRemains:
                 self.damage[file.size // file.page_size] = f"the file is truncated to {file.size} of {meta.size} bytes"
             if meta.freelist < meta.hwm and pages.kind_of(file.node(meta.freelist), meta.freelist) != bbolt.FREELIST:
                 self.damage[meta.freelist] = "the freelist is damaged"
+
+    def _trailer_matches(self, scan: Orphans) -> bool:
+        root = self.basis.root
+        equal = [other for other in scan.roots if (other.meta, other.last) == (root.meta, root.last)]
+        return trailer.matches(self.file, [root.pgid, *(other.pgid for other in equal if other.pgid != root.pgid)])
 
     def _has_newer(self, scan: Orphans) -> bool:
         return scan.newest > self.tree.pieces.last and main_of(scan.newest) > self.basis.root.compact
@@ -189,16 +195,13 @@ class DbRemains:
         """Mark the records that differ from their copy outside the tree. Either one may be the damaged one."""
         size = self.file.page_size
         for _, raw, run, whole in scan.runs():
-            # Unless the leaf is sound, the next page may have been reused.
             sound = whole and all(item.verdict == values.SOUND for item in run)
-            copies = {
-                item.key: raw[item.start + len(item.key) : item.end]
-                for item in run
-                if sound or (item.verdict == values.SOUND and item.start // size == item.end // size)
-            }
-            if copies:
-                for key, value in self.records(run[0].key, ranges.after(run[-1].key)):
-                    if copies.get(key, value) != value:
+            items = {item.key: item for item in run}
+            for key, value in self.records(run[0].key, ranges.after(run[-1].key)):
+                if (item := items.get(key)) and (copy := raw[item.start + len(key) : item.end]) != value:
+                    # Unless the leaf is sound, the next page may have been reused, which changes more than a bit.
+                    reliable = sound or (item.verdict == values.SOUND and item.start // size == item.end // size)
+                    if reliable or values.differ_by_one_bit(value, copy):
                         self.tree.odd.add(key)
 
     def _recover(self, name: str, found: buckets.Contents, scan: Orphans) -> tuple[dict[bytes, bytes], BucketState]:

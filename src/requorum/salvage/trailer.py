@@ -1,0 +1,75 @@
+"""Check the SHA-256 trailer of a snapshot whose meta pages may be lost."""
+
+import hashlib
+import struct
+from collections.abc import Iterator, Sequence
+from itertools import chain, count, islice
+
+from requorum.etcdfiles import checksum
+from requorum.etcdfiles.bolt import bbolt
+from requorum.etcdfiles.bolt.bbolt import HEADER_SIZE
+from requorum.etcdfiles.bolt.layout import encode_page
+from requorum.etcdfiles.mvcc import dbfile
+from requorum.salvage.pages import PageFile, kind_of
+
+_CHUNK = 1 << 20
+_FIELDS = struct.Struct("<IIIIQQQQ")
+"""The fields of a meta page that precede its transaction id."""
+_NO_FREELIST = (1 << 64) - 1
+_OUR_FREELIST, _OUR_TXID = 2, 2
+"""What ``Layout.finish`` writes to meta page 0."""
+_ETCD_STEP, _OUR_STEP = -1, 1
+"""The transaction id of page 1 minus that of page 0."""
+_GUESS_BYTES = 256 << 20
+_MIN_GUESSES, _MAX_GUESSES = 2, 1024
+
+
+def matches(file: PageFile, roots: Sequence[int]) -> bool:
+    """Return whether the file ends with the SHA-256 of the rest, once its lost meta pages are rebuilt.
+
+    If both are lost, ``roots`` lists one or more root pages that they may have named. Each guess at their contents
+    costs a pass over the file, so the search can give up on a snapshot that has no other damage.
+    """
+    if len(file.metas) == 2:
+        return _matches_with(file, b"")
+    heads: Iterator[bytes]
+    if file.metas:
+        valid = file.metas[0]
+        fields = file.read(valid.slot * file.page_size + HEADER_SIZE, _FIELDS.size)
+        heads = (_meta_pages(file, fields, valid.txid - step * valid.slot, step) for step in (_ETCD_STEP, _OUR_STEP))
+    else:
+        heads = islice(_guesses(file, roots), min(max(_GUESS_BYTES // file.size, _MIN_GUESSES), _MAX_GUESSES))
+    return any(_matches_with(file, head) for head in heads)
+
+
+def _guesses(file: PageFile, roots: Sequence[int]) -> Iterator[bytes]:
+    """Yield pairs of meta pages without end, the likeliest first. No other page stores the transaction id."""
+
+    def fields(root: int, freelist: int) -> bytes:
+        return _FIELDS.pack(bbolt.MAGIC, bbolt.VERSION, file.page_size, 0, root, 0, freelist, file.pages)
+
+    if kind_of(file.node(_OUR_FREELIST), _OUR_FREELIST) == bbolt.FREELIST:
+        yield _meta_pages(file, fields(roots[0], _OUR_FREELIST), _OUR_TXID, _OUR_STEP)
+    remnants = {
+        int.from_bytes(file.read(slot * file.page_size + HEADER_SIZE + _FIELDS.size, 8), "little") - _ETCD_STEP * slot
+        for slot in (0, 1)
+    }
+    for txid in chain(sorted(remnants - {0, 1}), count(2)):
+        for root in roots:
+            yield _meta_pages(file, fields(root, _NO_FREELIST), txid, _ETCD_STEP)
+
+
+def _meta_pages(file: PageFile, fields: bytes, txid: int, step: int) -> bytes:
+    """Encode both meta pages. ``txid`` is the transaction id of page 0."""
+    head = b""
+    for slot in (0, 1):
+        meta = fields + ((txid + step * slot) % (1 << 64)).to_bytes(8, "little")
+        head += encode_page(slot, bbolt.META, 0, meta + checksum.fnv1a64(meta).to_bytes(8, "little"), file.page_size)
+    return head
+
+
+def _matches_with(file: PageFile, head: bytes) -> bool:
+    digest, end = hashlib.sha256(head), file.size - dbfile.TRAILER
+    for offset in range(len(head), end, _CHUNK):
+        digest.update(file.read(offset, min(_CHUNK, end - offset)))
+    return digest.digest() == file.read(end, dbfile.TRAILER)
