@@ -9,7 +9,7 @@ from pathlib import Path
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.replay.provenance import puts_of
-from requorum.salvage import fill_buckets, fill_log, fill_past, fill_values, keytree, ranges, tail
+from requorum.salvage import fill_buckets, fill_end, fill_log, fill_past, fill_values, keytree, ranges, tail
 from requorum.salvage.fill_compare import Agreement, compare, is_open_ended, name_of, tracks_raft
 from requorum.salvage.fill_freed import Freed
 from requorum.salvage.fill_log import AUTH_CHANGE, Anchor, RaftLog, request_of
@@ -166,7 +166,11 @@ class Filling:
             if start.entry < db.consistent_index and start.revision >= db.compact_revision:
                 replayed = replay(db, start, db.consistent_index, self.log, db)
                 if replayed.certain.revision > db.revision and not compare(db, replayed, start.revision).forked:
-                    db.gaps = ranges.union([*db.gaps, Gap(revision_key(db.revision + 1), END)])
+                    self._open_end()
+
+    def _open_end(self) -> None:
+        db = self.db
+        db.gaps = ranges.union([*db.gaps, Gap(revision_key(main_of(db.tree.pieces.last) + 1), END)])
 
     def _settle(self, name: str, donor: Remains, agreement: Agreement, proven: int, *, trusted: bool) -> None:
         """Take the donor's version of disputed records if a checksum covers it, or else mark them as unverified."""
@@ -182,6 +186,9 @@ class Filling:
     def _use_donor(self, name: str, donor: DbRemains) -> None:
         db, agreement = self.db, compare(self.db, donor)
         proven, final = agreement.revision, False
+        comparable = proven and not (agreement.forked or donor.checksum_mismatch or is_sealed(db))
+        if comparable and fill_end.ends_early(db, donor, self.log):
+            self._open_end()
         twin = bool(proven) and is_same_state(db, donor)
         if not agreement.forked and donor.consistent_index and (twin or self.log.wrote(donor)):
             self._bases += [] if donor.checksum_mismatch or donor in self._bases else [donor]

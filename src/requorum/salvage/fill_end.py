@@ -1,0 +1,44 @@
+"""Detect a stale last leaf from another db that has later records, but has applied no later entry."""
+
+from collections.abc import Sequence
+
+from requorum.etcdfiles import messages
+from requorum.salvage.fill_compare import is_open_ended, is_put, tracks_raft
+from requorum.salvage.fill_log import RaftLog, fingerprint
+from requorum.salvage.model import Remains, revision_key
+
+
+def ends_early(db: Remains, other: Remains, log: RaftLog) -> bool:
+    """Return whether ``other``, which shares records with ``db`` and contradicts none, puts the db's end in doubt.
+
+    This does not prove that the later records are of the db's timeline, because a restore resets the index.
+    """
+    if other.revision <= db.revision or not 0 < other.consistent_index <= db.consistent_index or is_open_ended(db):
+        return False
+    later = filter(is_put, other.records(revision_key(db.revision + 1)))
+    marks = [fingerprint(messages.decode_key_value(record.value)) for record in later]
+    if other.consistent_index == db.consistent_index and not (marks or tracks_raft(db)):
+        return False  # etcd 3.4 deletes the keys of a lease without saving the index
+    if _is_refuted(db, other, marks, log):
+        return False
+    wrote = log.wrote(other)
+    return _may_be_peer(db, other) if wrote is None else wrote
+
+
+def _is_refuted(db: Remains, other: Remains, marks: Sequence[int], log: RaftLog) -> bool:
+    """Return whether the entries that ``db`` applied cannot have written the later records, whose puts are ``marks``."""
+    indexes = [log.puts[mark][0] for mark in marks if mark in log.puts]
+    for revision, entry in log.anchors(db)[-1:]:
+        if other.revision - revision > other.consistent_index - entry:
+            return True  # an entry adds at most one revision
+        if marks and not indexes and log.has_all(entry, db.consistent_index):
+            return True
+    return max(indexes, default=0) > db.consistent_index
+
+
+def _may_be_peer(db: Remains, other: Remains) -> bool:
+    # Only a restore leaves more revisions than entries.
+    restored_since = other.consistent_index < other.revision and db.consistent_index >= db.revision
+    ours, theirs = db.buckets["members"].keys(), other.buckets["members"].keys()
+    other_cluster = bool(ours and theirs) and ours.isdisjoint(theirs)
+    return not (restored_since or other_cluster) and other.term <= db.term
