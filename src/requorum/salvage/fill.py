@@ -97,8 +97,10 @@ class Filling:
         self._confirm_auth_off()
         related = [donor for name, donor in donors.items() if self.findings.shared[name]]
         disputed = [] if is_sealed(db) else [name for donor in related for name in fill_buckets.disputed(db, donor)]
-        if with_tail or not db.consistent_index:  # without an index, no later replay can apply the entries
-            self._apply_tail()
+        if not (with_tail and db.consistent_index and self._mode is tail.Mode.PREFER_ETCD and tail.is_replayable(db)):
+            if with_tail or not db.consistent_index:  # without an index, no later replay can apply the entries
+                self._apply_tail()
+            disputed += fill_buckets.awaiting_replay(db, self.log)
         self._add_leases(related)
         for name in disputed:
             self._set_bucket(name, db.buckets[name], BucketState.STALE)
@@ -289,6 +291,8 @@ class Filling:
             for name in [name for name, state in db.states.items() if not state.exact and name != "meta"]:
                 if (items := fill_buckets.at(base, name, db.consistent_index, self.log)) is not None:
                     current = tracks_raft(db) or fill_buckets.is_settled(name, db.consistent_index, self.log)
+                    if name == "lease" and fill_buckets.may_have_revoked_after(base, db.consistent_index, self.log):
+                        current = False
                     if current or not db.buckets[name]:
                         self._set_bucket(name, items, BucketState.FILLED if current else BucketState.STALE)
 
@@ -315,8 +319,6 @@ class Filling:
         db, log, after = self.db, self.log, self.db.consistent_index
         if not after or is_open_ended(db):
             after = max((anchor.entry for anchor in log.anchors(db)), default=after or min(log.entries, default=1) - 1)
-        elif self._mode is tail.Mode.PREFER_ETCD and tail.is_replayable(db):
-            return
         elif after < log.last:
             peers = [base for base in self._bases if base.consistent_index > after]
             named = {key: name for key, (name, _) in self._withheld.items()}

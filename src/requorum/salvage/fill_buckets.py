@@ -6,7 +6,7 @@ from requorum.etcdfiles import protowire
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.salvage.fill_compare import tracks_raft
 from requorum.salvage.fill_log import UNDECODABLE, RaftLog
-from requorum.salvage.model import AUTH_BUCKETS, Remains
+from requorum.salvage.model import AUTH_BUCKETS, BucketState, Remains
 from requorum.salvage.values import differ_by_one_bit
 
 
@@ -47,8 +47,34 @@ def is_settled(name: str, index: int, log: RaftLog) -> bool:
     """Return whether the log shows that a bucket lacks no change that a db at entry ``index`` may have had."""
     if log.end_lost or log.last < index or not log.has_all(index, log.last):
         return False
-    later = (event for position, event in log.events.items() if position > index)
-    return name not in AUTH_BUCKETS or not any(_changes(event, name) for event in later)  # a replay restores the rest
+    return name not in AUTH_BUCKETS or not _changes_after(name, index, log)  # a replay restores the rest
+
+
+def awaiting_replay(db: Remains, log: RaftLog) -> list[str]:
+    """Return the filled buckets that a later entry changes. etcd 3.4 may have applied it without saving the index."""
+    filled = [name for name, state in db.states.items() if state is BucketState.FILLED and not tracks_raft(db)]
+    return [
+        name
+        for name in filled
+        if name not in ("meta", *AUTH_BUCKETS) and _changes_after(name, db.consistent_index, log)
+    ]
+
+
+def may_have_revoked_after(db: Remains, index: int, log: RaftLog) -> bool:
+    """Return whether an etcd 3.4 db may lack a lease that existed at entry ``index``. A replay would keep its keys."""
+    if tracks_raft(db) or db.consistent_index < index:
+        return False
+    known = set(db.buckets["lease"])
+    for position, event in log.events.items():
+        if isinstance(event, requests.Revoke) and position > index and lease_key(event.lease) not in known:
+            return True
+        if isinstance(event, requests.Grant) and position > index:
+            known.add(lease_key(event.lease))
+    return False
+
+
+def _changes_after(name: str, index: int, log: RaftLog) -> bool:
+    return any(_changes(event, name) for position, event in log.events.items() if position > index)
 
 
 def _changes(event: requests.Request, name: str) -> bool:
