@@ -16,7 +16,7 @@ from requorum.survey.salvage_paths import Inputs
 
 _MAX_RANGES = 8
 _REPLACEABLE = ("alarm", "cluster", "members", "members_removed")
-"""The buckets that a restore or the restored cluster writes anew."""
+"""The buckets that a restore or the restored cluster rewrites."""
 
 
 def summarize(combined: Combined, inputs: Inputs, target: Path, rebuild_command: str) -> Salvage:

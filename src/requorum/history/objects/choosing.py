@@ -1,4 +1,4 @@
-"""Choose the versions to extract, and report each selected object that is passed over."""
+"""Choose the versions to extract, and report each selected object that is skipped."""
 
 from collections.abc import Collection, Iterable
 

@@ -32,7 +32,7 @@ _ACCOUNT_UID = "kubernetes.io/service-account.uid"
 
 
 def strip(original: Object, live_uids: Collection[str]) -> Object:
-    """Return a copy that can be created anew. It refers to no owner outside ``live_uids``."""
+    """Return a copy that can be created as a new object. It refers to no owner outside ``live_uids``."""
     obj = copy.deepcopy(original)
     metadata, spec = mapping(obj, "metadata"), mapping(obj, "spec")
     annotations = mapping(metadata, "annotations")

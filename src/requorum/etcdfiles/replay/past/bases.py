@@ -1,4 +1,4 @@
-"""Decide whether a backup belongs to a db's past, and where it stands in the WAL."""
+"""Decide whether a backup belongs to a db's past, and find its position in the WAL."""
 
 from bisect import bisect_right
 from dataclasses import replace
