@@ -105,7 +105,8 @@ def test_uncommitted_entries_are_only_counted(shop, tmp_path):
 
 
 def test_overwritten_entries_are_ignored(shop, mixed, tmp_path):
-    ours, theirs = (list(waldir.read_log(str(one.root / "full" / WAL)).entries.values()) for one in (shop, mixed))
+    logs = (waldir.read_log(str(history.root / "full" / WAL)) for history in (shop, mixed))
+    ours, theirs = (list(log.entries.values()) for log in logs)
     entries = ours[:50] + theirs[50:90] + [replace(entry, term=9) for entry in ours[50:]]
     state = HardState(9, 0, ours[-1].index)
     writing.write_wal(str(tmp_path / "wal"), member_id=1, cluster_id=1, marks=(), entries=entries, state=state)
