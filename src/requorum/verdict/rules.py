@@ -6,6 +6,7 @@ must not change.
 """
 
 from dataclasses import dataclass, fields
+from functools import partial
 from typing import Literal
 
 from requorum.verdict import model
@@ -104,6 +105,10 @@ class Rule:
 
 
 _HAS_LEADER = "led|quorum|all"
+_no_source_rule = partial(
+    Rule, clusters="one", alive="none", data="same", histories="one|decided", start="cannot", sources="none"
+)
+"""A rule for a dead cluster that can neither start nor be rebuilt."""
 
 RULES = (
     Rule(
@@ -410,69 +415,39 @@ RULES = (
         sources="some",
         audit="agrees",
     ),
-    Rule(
+    _no_source_rule(
         letter="K",
         code="nothing-usable",
         outcome=model.NOTHING,
         why="all disks were read and none is usable",
-        clusters="one",
-        alive="none",
-        data="same",
-        histories="one|decided",
-        start="cannot",
-        sources="none",
         read="all",
     ),
-    Rule(
+    _no_source_rule(
         letter="L",
         code="disks-not-read",
         outcome=model.UNDECIDED,
         why="no usable data was found, but some files could not be read",
-        clusters="one",
-        alive="none",
-        data="same",
-        histories="one|decided",
-        start="cannot",
-        sources="none",
         read="not disks",
     ),
-    Rule(
+    _no_source_rule(
         letter="L",
         code="data-set-aside",
         outcome=model.UNDECIDED,
         why="no usable data was found, but an unfinished run has set data aside",
-        clusters="one",
-        alive="none",
-        data="same",
-        histories="one|decided",
-        start="cannot",
-        sources="none",
         read="not set aside",
     ),
-    Rule(
+    _no_source_rule(
         letter="L",
         code="leftovers-not-read",
         outcome=model.UNDECIDED,
         why="no usable data was found, but some leftover files could not be read and may contain data",
-        clusters="one",
-        alive="none",
-        data="same",
-        histories="one|decided",
-        start="cannot",
-        sources="none",
         read="not leftovers",
     ),
-    Rule(
+    _no_source_rule(
         letter="L",
         code="db-not-salvaged",
         outcome=model.UNDECIDED,
         why="no intact data was found, but a damaged db has not been salvaged yet",
-        clusters="one",
-        alive="none",
-        data="same",
-        histories="one|decided",
-        start="cannot",
-        sources="none",
         read="not salvaged",
     ),
     Rule(
