@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 F = TypeVar("F", bound=Callable[..., Any])
 JSONPATH = "jsonpath="
+REPORT_FORMATS = ("table", "json", "yaml")
 _EXCLUDE_FROM_RECOVERY = (
     "Exclude a host from the recovery and leave it unchanged. The survey still reads its disk. The host must "
     "not be running etcd, and the remaining members must form a majority."
@@ -54,6 +55,18 @@ def output(
         help=f"The output format: {', '.join(formats)}TEMPLATE (default: table).{name_help} Progress messages "
         "are written to standard error.",
     )
+
+
+def snapshot_target(note: str = "") -> Callable[[F], F]:
+    """Return a decorator that adds ``-o`` as the snapshot to write. ``note`` is appended to the help text."""
+    text = f"Write the snapshot to this file, which must not exist yet. {note}".rstrip()
+    return click.option("-o", "--output", "target", required=True, type=click.Path(path_type=Path), help=text)
+
+
+def report_format(func: F) -> F:
+    """Add ``--format`` to a command whose ``-o`` names a file."""
+    text = "The format of the report (default: table)."
+    return click.option("--format", "how", type=click.Choice(REPORT_FORMATS), default="table", help=text)(func)
 
 
 def is_machine_readable(output: str) -> bool:

@@ -17,14 +17,7 @@ if TYPE_CHECKING:
 
 @click.command()
 @click.argument("dirs", nargs=-1, type=click.Path(path_type=Path))
-@click.option(
-    "-o",
-    "--output",
-    "target",
-    required=True,
-    type=click.Path(path_type=Path),
-    help="Write the snapshot to this file, which must not exist yet. For OpenShift, it is a directory.",
-)
+@options.snapshot_target("For OpenShift, it is a directory.")
 @click.option(
     "--for",
     "distribution",
@@ -52,13 +45,7 @@ if TYPE_CHECKING:
 @options.identities
 @options.seen_revision
 @options.etcd_dir
-@click.option(
-    "--format",
-    "how",
-    type=click.Choice(["table", "json", "yaml"]),
-    default="table",
-    help="The format of the report (default: table).",
-)
+@options.report_format
 def rebuild(
     dirs: tuple[Path, ...],
     target: Path,

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from requorum.reports.salvage import AffectedKey, Salvage
 
 _MAX_LISTED = 20
-_FORMATS = ("table", "json", "yaml")
 _ORIGINS = {
     "tree": "the db's intact pages",
     "older-tree": "the db's earlier commits",
@@ -40,14 +39,7 @@ _HEADINGS = {
 
 @click.command()
 @click.argument("paths", nargs=-1, required=True, type=click.Path(path_type=Path))
-@click.option(
-    "-o",
-    "--output",
-    "target",
-    required=True,
-    type=click.Path(path_type=Path),
-    help="Write the snapshot to this file, which must not exist yet.",
-)
+@options.snapshot_target()
 @options.identities
 @click.option(
     "--disable-auth", is_flag=True, help="Turn authentication off in the snapshot, for when the root user is lost."
@@ -57,13 +49,7 @@ _HEADINGS = {
     is_flag=True,
     help="Also apply the WAL entries whose outcome depends on lost keys. etcd may have rejected some of them.",
 )
-@click.option(
-    "--format",
-    "how",
-    type=click.Choice(_FORMATS),
-    default="table",
-    help="The format of the report (default: table).",
-)
+@options.report_format
 def salvage(
     paths: tuple[Path, ...],
     target: Path,
@@ -83,7 +69,7 @@ def salvage(
     from requorum.cli.terminal import console, text
     from requorum.operations import salvage as operation
 
-    if str(target) in _FORMATS:
+    if str(target) in options.REPORT_FORMATS:
         raise errors.UsageError("`-o` names the snapshot to write", hint=f"pass `-o FILE --format {target}`")
     report = operation.salvage(
         paths, target, identities=identities, disable_auth=disable_auth, apply_uncertain=apply_uncertain
