@@ -228,3 +228,17 @@ def test_snapshot_with_a_high_transaction_id_is_confirmed_only_if_the_id_survive
     overwrite(db, PAGE, bytes(PAGE))
     assert engine.salvage(db, out).checksum_mismatch
     assert items(out) == original
+
+
+def test_donor_is_used_again_after_another_proves_more_of_it(stored, tmp_path):
+    source, out = stored.data_dir / DB, tmp_path / "out"
+    original, raw = items(source), source.read_bytes()
+    db, first, second = (tmp_path / name for name in ("db", "first", "second"))
+    for path, lost in ((db, range(50, 200)), (first, ()), (second, (78,))):
+        damaged = raw.replace(b"consistent_index", bytes(16)) if path == first else raw
+        for key in (key for key in original if contents.number(key) in lost):
+            damaged = damaged.replace(key + original[key], key + bytes(len(original[key])))
+        path.write_bytes(damaged)
+    # The first donor has no index, so only shared records relate it to the db.
+    combine.combine([first, second], [], out, primary=db)
+    assert revision_key(78) in items(out)

@@ -91,8 +91,9 @@ class Filling:
             for name, donor in donors.items():
                 if donor.compact_revision > db.compact_revision or donor.newest_seen > donor.revision:
                     self._use_freed(name, donor)
-                if db.gaps and any(holder == name for _, holder in self._withheld.values()):
-                    self._use_donor(name, donor)  # the records added since may settle what it withheld
+                unproven = self.findings.shared[name] < min(db.revision, donor.revision)
+                if db.gaps and (unproven or any(holder == name for _, holder in self._withheld.values())):
+                    self._use_donor(name, donor)  # the records added since may prove more, or settle what it withheld
         self._fill_buckets()
         self._confirm_auth_off()
         related = [donor for name, donor in donors.items() if self.findings.shared[name]]
