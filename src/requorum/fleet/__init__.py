@@ -1,0 +1,1 @@
+"""Run operations on many clusters, in local processes or as Kubernetes Jobs."""

@@ -1,0 +1,1 @@
+"""Read and write fleet.yaml, and select clusters from it."""

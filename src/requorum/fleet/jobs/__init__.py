@@ -1,0 +1,1 @@
+"""The engine that runs each task as a Kubernetes Job."""

@@ -1,0 +1,1 @@
+"""The engine that runs each task in a process on this machine."""

@@ -1,0 +1,1 @@
+"""The workflows of ``requorum fleet``, for any engine."""

@@ -1,0 +1,114 @@
+"""The report of the ``requorum fleet`` commands, and the stored results behind it. Times are RFC 3339, in UTC."""
+
+from dataclasses import dataclass
+from typing import Literal
+
+Operation = Literal["check", "survey", "backup", "plan", "recover"]
+ClusterState = Literal[
+    "unfinished",  # a run stopped partway
+    "failed",
+    "unreachable",
+    "timed-out",
+    "refused",
+    "locked",
+    "needs-approval",  # a plan is saved for `fleet approve`
+    "not-started",  # a plan needs no approval, but has not run
+    "down",
+    "critical",
+    "overdue",
+    "warning",
+    "running",
+    "recovered",
+    "ok",
+]
+"""The states of a cluster, worst first."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PlanSummary:
+    """A saved recovery plan.
+
+    - ``digest``: ``sha256:HEX`` of the plan and the state of the disks that it was made for
+    - ``loss_at_most``: the most writes that it can lose, or None if unknown
+    - ``loss``: the loss, in one line
+    - ``automatic``: whether it starts the cluster as is, and provably loses nothing
+    """
+
+    digest: str
+    run: str
+    verdict: str
+    loss_at_most: int | None
+    loss: str
+    automatic: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Approval:
+    """Who allowed the plan with this digest to run, and when."""
+
+    digest: str
+    by: str
+    at: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterResult:
+    """The result of one operation on one cluster.
+
+    - ``batch``: the ID of the fleet command that asked for it
+    - ``code``: the error code, if the operation failed
+    - ``next_args``: the arguments of the next ``requorum`` command, without the inventory, fleet file or engine
+    - ``finished``: empty while the operation runs
+    - ``succeeded``: when this operation last did its job for the cluster, in this or an earlier batch
+    """
+
+    schema: Literal["requorum/FleetResult/v1"] = "requorum/FleetResult/v1"
+    cluster: str
+    operation: Operation
+    batch: str
+    state: ClusterState
+    exit_code: int
+    summary: str
+    details: tuple[str, ...] = ()
+    code: str = ""
+    hint: str = ""
+    next_args: tuple[str, ...] = ()
+    started: str = ""
+    finished: str = ""
+    succeeded: str = ""
+    verdict: str = ""
+    revision: int | None = None
+    plan: PlanSummary | None = None
+    approval: Approval | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FleetRow:
+    """One cluster's state, and the ``results`` that it comes from. ``next_command`` can be run as printed."""
+
+    name: str
+    labels: dict[str, str]
+    priority: int
+    state: ClusterState
+    exit_code: int
+    summary: str
+    next_command: str
+    last_check: str = ""
+    last_backup: str = ""
+    overdue: tuple[Operation, ...] = ()
+    results: tuple[ClusterResult, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FleetReport:
+    """The selected clusters, worst first. ``periods`` gives the expected seconds between checks and between backups."""
+
+    schema: str = "requorum/FleetReport/v1"
+    fleet: str
+    command: str
+    engine: str
+    at: str
+    exit_code: int
+    periods: dict[str, int]
+    clusters: tuple[FleetRow, ...]
+    notes: tuple[str, ...] = ()
