@@ -14,15 +14,15 @@ from requorum.errors import Refused
 from requorum.shellwords import quote
 
 
-def require_trusted(path: Path) -> None:
-    """Raise Refused if a user other than the operator or root could have written the inventory file."""
+def require_trusted(path: Path, option: str = "-i") -> None:
+    """Raise Refused if a user other than the operator or root could have written the default file of ``option``."""
     if reason := distrust_reason(path):
         raise Refused(
             f"./{path.name} was not loaded automatically: {reason}; an untrusted inventory can run commands "
             "on this machine",
             code="inventory-not-trusted",
             changed="nothing was changed",
-            hint=f"review the file; if you trust it, pass it explicitly with `-i {quote(path.name)}`",
+            hint=f"review the file; if you trust it, pass it explicitly with `{option} {quote(path.name)}`",
         )
 
 

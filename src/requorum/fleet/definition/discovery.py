@@ -1,0 +1,99 @@
+"""Search a directory for inventories, without running Ansible or an inventory script."""
+
+import os
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from requorum import input_files
+from requorum.errors import UsageError
+from requorum.fleet.definition import globs, names
+from requorum.inventory import detect, find, kubespray, native_yaml
+from requorum.inventory import inventory as native
+from requorum.inventory.ansible import files
+from requorum.inventory.ansible import inventory as ansible
+from requorum.inventory.ansible.directories import Lister
+from requorum.inventory.fields import CONTROL_CHARS, Field
+from requorum.inventory.yaml_tree import Node
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """An inventory, with the cluster ``name`` that it sets and the ``others`` that run on the same hosts."""
+
+    path: Path
+    name: str = ""
+    others: tuple[str, ...] = ()
+
+
+def search(directory: Path, fleet_path: Path) -> tuple[list[Found], list[str]]:
+    """Return the inventories under ``directory``, and notes on the files that are invalid or were skipped."""
+    notes: list[str] = []
+    found: dict[tuple[str, str], Found] = {}
+    with input_files.parsing(directory):
+        paths = list(_candidates(directory, notes))
+    for path in sorted(paths, key=lambda path: os.path.realpath(path) != str(path)):  # originals before links
+        if (target := os.path.realpath(path)) == str(fleet_path):
+            continue
+        variables = path.parent / "group_vars"  # these can make a shared hosts file describe another cluster
+        identity = target, os.path.realpath(variables) if os.path.isdir(variables) else ""
+        if identity in found:
+            notes.append(f"skipped {path}: the same file as {found[identity].path}")
+            continue
+        try:
+            found[identity] = _read(path, notes)
+        except UsageError as err:
+            notes.append(f"skipped {err.message}")
+    return sorted(found.values(), key=lambda inventory: inventory.path), notes
+
+
+def _candidates(directory: Path, notes: list[str]) -> Iterator[Path]:
+    def include(path: Path) -> bool:
+        if not globs.is_searched(path):
+            return False
+        if CONTROL_CHARS.search(path.name):
+            notes.append(f"skipped {str(path)!r}: the name contains a control character")
+            return False
+        if not os.path.isdir(path):
+            static = path.suffix.lower() in ("", *names.SUFFIXES) and path.name != "ansible.cfg"
+            return static or files.is_dynamic_inventory(path)
+        if not os.access(path, os.R_OK | os.X_OK):
+            notes.append(f"skipped {path}: Permission denied")
+            return False
+        return not os.path.isdir(path / "member" / "snap")  # an etcd data dir
+
+    return Lister().walk(directory, include)
+
+
+def _read(path: Path, notes: list[str]) -> Found:
+    if reason := globs.distrust_reason(path):
+        raise UsageError(f"{path}: not trusted, because {reason}")
+    tree = None
+    try:
+        tree = detect.parse_if_native(path)
+        found = tree and _native(path, tree)
+    except UsageError as err:
+        if tree is None and path.name not in find.DEFAULT_FILES:
+            raise
+        notes.append(f"{err.message}; the cluster is listed, but fails until this is corrected")
+        return Found(path)
+    if tree and not found:
+        raise UsageError(f"{path}: not an inventory of a whole cluster")
+    return found or _ansible(path)
+
+
+def _native(path: Path, tree: Node) -> Found | None:
+    """Read a ``requorum.yaml``. Return None for another kind of document, or an inventory that is for backups only."""
+    with input_files.parsing(path):
+        root = Field(native_yaml.value_of(tree))
+    if not isinstance(root["hosts"].value, dict) and root["schema"].value != native.SCHEMA:
+        return None
+    inventory = native.from_tree(tree, path)
+    return None if inventory.backups_only else Found(path, root["cluster"].text(), tuple(inventory.others))
+
+
+def _ansible(path: Path) -> Found:
+    hosts = kubespray.kubespray_hosts(ansible.load_with_groups(path, kubespray.DERIVED_GROUPS, use_ansible=False))
+    if not any(kubespray.ETCD in host.roles for host in hosts):
+        raise UsageError(f"{path}: no host is in the 'etcd' group")
+    return Found(path, others=("events",) if any(host.etcd_events_cluster_enabled for host in hosts) else ())

@@ -1,0 +1,136 @@
+"""Turn the ``clusters`` list of a fleet file into clusters."""
+
+import os
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from requorum.abridge import abridged
+from requorum.errors import Refused
+from requorum.fleet.definition import globs, names
+from requorum.fleet.model import Cluster
+from requorum.inventory import limits
+from requorum.inventory.ansible.directories import Lister
+from requorum.inventory.fields import Field
+
+_EXAMPLE = "list inventories or globs, as in `clusters: [sites/*/requorum.yaml]`"
+_Matches = dict[tuple[Path, str], tuple[Field, Cluster]]
+"""Each cluster that a glob matches, with the glob's entry, by inventory and ``--cluster`` value."""
+
+
+def clusters(section: Field, fleet_path: Path) -> tuple[Cluster, ...]:
+    """Return the clusters by priority, and then in the order of the file. Raises Invalid for a bad entry."""
+    entries = section.entries(_EXAMPLE)
+    if not entries:
+        raise section.invalid("at least one cluster is required", _EXAMPLE)
+    limits.FLEET_CLUSTERS.check(len(entries))
+    found = sorted(_expand([_as_mapping(entry) for entry in entries], fleet_path), key=lambda pair: pair[0].keys)
+    limits.FLEET_CLUSTERS.check(len(found))
+    by_name: dict[str, Cluster] = {}
+    for entry, cluster in found:
+        if (first := by_name.setdefault(cluster.name, cluster)) is not cluster:
+            raise entry.invalid(
+                f"two clusters are named {cluster.name!r}: {first.inventory} and {cluster.inventory}",
+                "remove one, or list it as {inventory: PATH, name: NAME} with another name",
+            )
+    return tuple(sorted(by_name.values(), key=lambda cluster: -cluster.priority))
+
+
+def duplicate_notes(listed: Sequence[Cluster]) -> tuple[str, ...]:
+    """Return a note for each inventory that is listed under several names."""
+    groups: dict[tuple[str, str], list[str]] = {}
+    for cluster in listed:
+        groups.setdefault((os.path.realpath(cluster.inventory), cluster.select), []).append(cluster.name)
+    return tuple(
+        f"these clusters have the same inventory: {abridged(group)}" for group in groups.values() if len(group) > 1
+    )
+
+
+def _as_mapping(entry: Field) -> Field:
+    if not isinstance(entry.value, dict):
+        entry = Field({"inventory": entry.name()}, entry.keys)
+    entry.allow("inventory", "name", "cluster", "labels", "priority", "management")
+    if not entry["inventory"].name().strip():
+        raise entry.invalid("an entry must have an `inventory`", _EXAMPLE)
+    return entry
+
+
+def _expand(entries: Sequence[Field], fleet_path: Path) -> Iterator[tuple[Field, Cluster]]:
+    """Yield each cluster with its entry. An entry with a plain path refines what the globs set for that path."""
+    matches: _Matches = {}
+    plain: list[tuple[Field, Path]] = []
+    lister = Lister()
+    for entry in entries:
+        path = Path(os.path.expanduser(entry["inventory"].name()))
+        if globs.WILDCARD.search(entry["inventory"].name()) and not os.path.lexists(fleet_path.parent / path):
+            for inventory, name in _glob(entry, path, fleet_path, lister).items():
+                cluster = _cluster(entry, inventory, name, matches)
+                matches[inventory, cluster.select] = entry, cluster
+        else:
+            plain.append((entry, globs.normalize(fleet_path.parent / path)))
+    listed = [(entry, _cluster(entry, path, names.of_inventory(path), matches)) for entry, path in plain]
+    yield from listed
+    for _, cluster in listed:
+        matches.pop((cluster.inventory, cluster.select), None)
+    for entry, cluster in matches.values():
+        _require_trusted(cluster.inventory, fleet_path)
+        yield entry, cluster
+
+
+def _glob(entry: Field, pattern: Path, fleet_path: Path, lister: Lister) -> dict[Path, str]:
+    if not entry["name"].unset:
+        raise entry["name"].invalid("a glob cannot have a name", "add an entry with the cluster's path and its name")
+    matched = globs.expand(fleet_path.parent, pattern, lister)
+    inventories = {path: name for path, name in matched.items() if os.path.realpath(path) != str(fleet_path)}
+    if not inventories:
+        raise entry["inventory"].invalid(
+            f"no inventory matches {str(pattern)[:200]!r}",
+            f"correct or remove the entry; paths are relative to {fleet_path.parent}",
+        )
+    return inventories
+
+
+def _cluster(entry: Field, inventory: Path, default_name: str, matches: _Matches) -> Cluster:
+    select = names.parse(entry["cluster"])
+    _, main = matches.get((inventory, ""), (entry, Cluster(name=default_name, inventory=inventory)))
+    _, base = matches.get((inventory, select), (entry, replace(main, name=names.join(main.name, select))))
+    return Cluster(
+        name=names.parse(entry["name"]) or base.name,
+        inventory=inventory,
+        select=select,
+        labels=base.labels | _labels(entry["labels"]),
+        priority=base.priority if entry["priority"].unset else _priority(entry["priority"]),
+        management=base.management if entry["management"].unset else entry["management"].boolean(),
+    )
+
+
+def _priority(field: Field) -> int:
+    if abs(priority := field.integer()) > 10**9:
+        raise field.invalid("the priority must be between -1000000000 and 1000000000")
+    return priority
+
+
+def _labels(section: Field) -> dict[str, str]:
+    labels = section.named_entries()
+    limits.FLEET_LABELS.check(len(labels))
+    for key, label in labels.items():
+        if not names.LABEL_KEY.fullmatch(key):
+            raise label.invalid(
+                "a label's key must consist of letters, digits, hyphens, underscores, periods and slashes",
+                "write labels as {site: berlin}, with a space after the colon",
+            )
+        if max(len(key), len(label.text())) > names.MAX_LENGTH:
+            raise label.invalid(f"a label's key or value cannot be longer than {names.MAX_LENGTH} characters")
+    # A label may be an unquoted boolean, which `name` rejects unless it is converted to text first.
+    return {key: Field(label.text(), label.keys).name() for key, label in labels.items()}
+
+
+def _require_trusted(inventory: Path, fleet_path: Path) -> None:
+    if reason := globs.distrust_reason(inventory):
+        raise Refused(
+            f"{fleet_path}: a glob matches {inventory}, but {reason}; an untrusted inventory can run commands on this "
+            "machine",
+            code="inventory-not-trusted",
+            changed="nothing was changed",
+            hint="review the inventory; if you trust it, add its path to `clusters`, or correct the owner and mode",
+        )
