@@ -3,11 +3,15 @@
 import os
 import shlex
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 import click
 
 from requorum.errors import RequorumError
 from requorum.state import cached_names, state_directory
+
+if TYPE_CHECKING:
+    from requorum.fleet.model import Cluster
 
 
 def runs(_ctx: click.Context, _param: click.Parameter, prefix: str) -> list[str]:
@@ -35,6 +39,26 @@ def hosts(ctx: click.Context, _param: click.Parameter, prefix: str) -> list[str]
         names = cached_names("hosts")
     before = prefix[: prefix.rfind(",") + 1]
     return _matching((before + name for name in names), prefix)
+
+
+def clusters(ctx: click.Context, _param: click.Parameter, prefix: str) -> list[str]:
+    """Complete cluster names from the fleet file."""
+    return _matching((cluster.name for cluster in _fleet_clusters(ctx)), prefix)
+
+
+def labels(ctx: click.Context, _param: click.Parameter, prefix: str) -> list[str]:
+    """Complete ``KEY=VALUE`` selectors from the fleet file."""
+    pairs = {f"{key}={value}" for cluster in _fleet_clusters(ctx) for key, value in cluster.labels.items()}
+    return _matching(pairs, prefix)
+
+
+def _fleet_clusters(ctx: click.Context) -> "tuple[Cluster, ...]":
+    from requorum.fleet.definition import fleet_file
+
+    try:
+        return fleet_file.load(ctx.params.get("fleet_path")).clusters
+    except (RequorumError, OSError):
+        return ()
 
 
 def _matching(names: Iterable[str], prefix: str) -> list[str]:

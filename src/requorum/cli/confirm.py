@@ -19,20 +19,23 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def options(func: F) -> F:
-    """Add ``--yes`` and ``--confirm`` to a command."""
-    name = click.option(
-        "--confirm",
-        default="",
-        metavar="NAME",
-        help="The name of the cluster that --yes applies to, as shown in the plan or prompt. It consists of "
+    """Add ``--yes`` and ``--confirm`` to a command that acts on one inventory."""
+    return options_for(
+        "The name of the cluster that --yes applies to, as shown in the plan or prompt. It consists of "
         "the inventory's name and the first eight hex digits of the cluster ID. With --cluster all, "
-        "separate the names with commas.",
-    )
-    return click.option(
+        "separate the names with commas."
+    )(func)
+
+
+def options_for(name_help: str) -> Callable[[F], F]:
+    """Return a decorator that adds ``--yes``, and ``--confirm`` with this help text."""
+    yes = click.option(
         "--yes",
         is_flag=True,
         help="Skip the confirmation prompts, for example when there is no terminal. Requires --confirm.",
-    )(name(func))
+    )
+    name = click.option("--confirm", default="", metavar="NAME", help=name_help)
+    return lambda func: yes(name(func))
 
 
 def make_operator(yes: bool, confirm: str, output: str = "json", *, explain: bool = False) -> Operator:
@@ -79,20 +82,20 @@ def ask_name(text: str, name: str) -> bool:
     return ask_any_name(text, (name,))
 
 
-def ask_any_name(text: str, names: Sequence[str]) -> bool:
+def ask_any_name(text: str, names: Sequence[str], noun: str = "cluster") -> bool:
     """Print ``text``, and return whether the operator types one of ``names``. The prompt asks for ``names[0]``."""
     from requorum.cli.terminal import console as terminal_console
 
     terminal_console.console(err=True).print("", *text.split("\n"), sep="\n")
     previous_handler = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
-        question = terminal_console.printable(f"Type the cluster's name ({names[0]}) to continue")
+        question = terminal_console.printable(f"Type the {noun}'s name ({names[0]}) to continue")
         for _ in range(MAX_ATTEMPTS):
             answer = click.prompt(question, err=True, default="", show_default=False).strip()
             if answer in ("", *names):
                 return bool(answer)
             terminal_console.print_lines(
-                f"{answer!r} is not the cluster's name; try again, or press Enter to cancel", err=True
+                f"{answer!r} is not the {noun}'s name; try again, or press Enter to cancel", err=True
             )
     except click.Abort:
         return False

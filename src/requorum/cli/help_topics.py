@@ -55,7 +55,11 @@ _CODES = """
 Once a run has changed something, a failure exits with 7, never with 1 or 5.
 The survey command exits with 0 regardless of the verdict. The check command
 exits with 3 for warnings and 1 for a critical problem; with --nagios, it uses
-the standard exit codes of monitoring plugins."""
+the standard exit codes of monitoring plugins.
+
+A fleet command exits with the code of its worst cluster, even if it changed
+other clusters. A cluster that is down counts as 1, an overdue one as 3, one
+that needs approval as 4, and one that timed out as 5."""
 
 _INVENTORY = """\
 An inventory lists the cluster's hosts. etcd's configuration is read from the

@@ -146,7 +146,7 @@ def selection_args(where: HostSelection, powered_off: Sequence[str] = ()) -> lis
     )
     args += auth_options.credential_args(where.etcd_auth)
     args += _nonempty_args(*(("--identity", str(path)) for path in where.identities))
-    return [*args, "-K"] if where.password is _prompt_sudo_password else args
+    return [*args, "-K"] if where.password is prompt_sudo_password else args
 
 
 def source_args(
@@ -184,9 +184,7 @@ def cluster_selection(func: F) -> F:
         with scope.keeping_backups(identities):
             return func(*args, where=where, **kwargs)
 
-    command: Any = identities(wrapped)
-    for option in reversed(auth_options.OPTIONS):
-        command = option(command)
+    command: Any = stack(*auth_options.OPTIONS, identities)(wrapped)
     command = click.option(
         "--cluster",
         default="",
@@ -232,7 +230,7 @@ def host_selection(func: F) -> F:
             etcd_dir=etcd_dir,
             wait=wait,
             typed=source is ParameterSource.COMMANDLINE,
-            password=_prompt_sudo_password if ask_become_pass else str,
+            password=prompt_sudo_password if ask_become_pass else str,
             accept=_confirm_host_keys if sys.stdin.isatty() and sys.stderr.isatty() else None,
             tell=functools.partial(terminal_console.print_lines, err=True),
             for_backups=context.find_root().invoked_subcommand == "backup",
@@ -241,21 +239,8 @@ def host_selection(func: F) -> F:
 
     command: Any = wrapped
     for option in (
-        duration(
-            "--wait", "0", "How long to wait for hosts that are still booting, such as 90s, 10m or 1h (default: 0)."
-        ),
-        etcd_dir,
-        click.option(
-            "-K", "--ask-become-pass", is_flag=True, help="Prompt once for the sudo password to use on the hosts."
-        ),
-        click.option("-b", "--become", is_flag=True, hidden=True),
-        click.option(
-            "--private-key",
-            default="",
-            metavar="FILE",
-            help="The ssh private key to use if the inventory does not specify one.",
-        ),
-        click.option("-u", "--user", default="", help="The ssh user for hosts that have no user in the inventory."),
+        wait,
+        login,
         click.option(
             "--hosts",
             default="",
@@ -279,6 +264,35 @@ def host_selection(func: F) -> F:
     return result
 
 
+def wait(func: F) -> F:
+    """Add ``--wait`` to a command."""
+    text = "How long to wait for hosts that are still booting, such as 90s, 10m or 1h (default: 0)."
+    return duration("--wait", "0", text)(func)
+
+
+def login(func: F) -> F:
+    """Add the ssh and sudo options, and ``--etcd-dir``, to a command."""
+    return stack(
+        click.option("-u", "--user", default="", help="The ssh user for hosts that have no user in the inventory."),
+        click.option(
+            "--private-key",
+            default="",
+            metavar="FILE",
+            help="The ssh private key to use if the inventory does not specify one.",
+        ),
+        click.option("-b", "--become", is_flag=True, hidden=True),
+        click.option(
+            "-K", "--ask-become-pass", is_flag=True, help="Prompt once for the sudo password to use on the hosts."
+        ),
+        etcd_dir,
+    )(func)
+
+
+def stack(*decorators: Callable[[Any], Any]) -> Callable[[F], F]:
+    """Combine option decorators into one. The help lists the options in this order."""
+    return lambda func: functools.reduce(lambda command, add: add(command), reversed(decorators), func)
+
+
 def _confirm_host_keys(text: str) -> bool:
     """Show ssh host keys, and return whether the operator trusts them."""
     from requorum.cli.terminal import console
@@ -288,7 +302,8 @@ def _confirm_host_keys(text: str) -> bool:
 
 
 @functools.cache  # prompt only once
-def _prompt_sudo_password() -> str:
+def prompt_sudo_password() -> str:
+    """Ask for the sudo password."""
     return str(click.prompt("sudo password for the hosts", hide_input=True, err=True))
 
 

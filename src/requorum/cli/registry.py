@@ -45,6 +45,17 @@ COMMANDS = {
     "Undo (CHANGES the hosts)": {
         "rollback": ("rollback", "Restore the data and configuration from before a run."),
     },
+    "Many clusters (recover and approve CHANGE the hosts)": {
+        "fleet init": ("fleet", "Write fleet.yaml from a directory of inventories."),
+        "fleet check": ("fleet", "Check every cluster, and list the worst first."),
+        "fleet survey": ("fleet", "Read every cluster's disks, and show each verdict."),
+        "fleet backup": ("fleet", "Take, test and store a backup of every cluster."),
+        "fleet recover": ("fleet", "Start the clusters that lose nothing; plan the others."),
+        "fleet approve": ("fleet", "Run the plan that was saved for one cluster."),
+        "fleet status": ("fleet", "Show the latest results, and what is overdue."),
+        "fleet schedule": ("fleet", "Create Kubernetes CronJobs for checks and backups."),
+        "fleet manifests": ("fleet", "Print the fleet's Kubernetes objects, for GitOps."),
+    },
     "Find objects (read-only)": {
         "diff": ("objects", "List the objects that differ between two sources."),
         "history": ("objects", "List the surviving versions and deletions of objects."),
@@ -67,7 +78,10 @@ COMMANDS = {
 
 _BY_NAME = {
     name.split()[0]: (module, summary) for group in COMMANDS.values() for name, (module, summary) in group.items()
-} | {"backup": ("backup", "Take backups, prove that they restore, and delete old ones.")}
+} | {
+    "backup": ("backup", "Take backups, prove that they restore, and delete old ones."),
+    "fleet": ("fleet", "Check, back up and recover many clusters at once."),
+}
 _SYNONYMS = {
     "doctor": "check --ready",
     "replace": "member replace",

@@ -1,5 +1,6 @@
 """Print the plan and the outcome of a recovery, restore or member replacement."""
 
+from collections.abc import Iterator
 from dataclasses import replace
 
 from requorum import errors
@@ -60,9 +61,8 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
         screen.print(
             f"run {plan.run} for {plan.cluster} (etcd {plan.etcd_version}); use `{preview_command}` to see every command"
         )
-        for number, phase in enumerate(plan.phases if explain or wide or plan.kind == "replace member" else (), 1):
-            targets = ", ".join(step.who for step in phase.steps if step.who)
-            screen.print(f"{number:2}. {phase.title}" + (f" ({targets})" if targets else ""))
+        for line in phase_lines(plan) if explain or wide or plan.kind == "replace member" else ():
+            screen.print(line)
         for line in runbook.hook_lines(plan):
             console.print_lines(line)
     _print_notes(plan)
@@ -92,11 +92,21 @@ def _print_restore_plan(proposal: PlanReport, *, wide: bool, explain: bool, comm
         screen.print("", *restore.statement(plan).split("\n"), "This was a dry run; nothing was changed.", sep="\n")
 
 
+def phase_lines(plan: Plan) -> Iterator[str]:
+    """Yield a numbered line for each phase, with the members or hosts that it acts on."""
+    for number, phase in enumerate(plan.phases, 1):
+        targets = ", ".join(step.who for step in phase.steps if step.who)
+        yield f"{number:2}. {phase.title}" + (f" ({targets})" if targets else "")
+
+
+def plan_notes(plan: Plan) -> list[str]:
+    """Return the notes about a full db and about the copies that the run makes."""
+    return [note for note in (QUOTA_NOTE if plan.full else "", mirrors.note(plan)) if note]
+
+
 def _print_notes(plan: Plan) -> None:
-    if plan.full:
-        console.console().print(f"note: {QUOTA_NOTE}")
-    if copies := mirrors.note(plan):
-        console.print_lines(f"note: {copies}")
+    for note in plan_notes(plan):
+        console.print_lines(f"note: {note}")
 
 
 def report_recovery(report: Recovery, output: str) -> int:

@@ -54,7 +54,7 @@ class Screen(Console):
             lines = [part if isinstance(part, Text) else self.render_str(part) for part in objects]
             separator = kwargs.pop("sep", " ")
             lines = lines if separator == "\n" else [Text(separator).join(lines)]
-            plain, columns = [line.plain for line in lines], self._columns()
+            plain, columns = [line.plain for line in lines], self.columns()
             layouts = (
                 wrapping.wrap_script(plain, columns)
                 if soft_wrap
@@ -67,10 +67,10 @@ class Screen(Console):
         """Print ``text`` after a label, with a hanging indent on a terminal."""
         line = Text.assemble(mark, text if isinstance(text, Text) else _display_text(text))
         if self.is_terminal:
-            line = _apply_layout(line, wrapping.wrap_message(line.plain, self._columns(), len(mark)))
+            line = _apply_layout(line, wrapping.wrap_message(line.plain, self.columns(), len(mark)))
         super().print(line, soft_wrap=True)
 
-    def _columns(self) -> int:
+    def columns(self) -> int:
         """Return the terminal width. Measure a dumb terminal directly, because rich assumes that it has 80 columns."""
         if self.is_dumb_terminal:
             with contextlib.suppress(OSError, ValueError):

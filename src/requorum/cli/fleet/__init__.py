@@ -1,0 +1,1 @@
+"""The ``requorum fleet`` commands."""

@@ -1,0 +1,97 @@
+"""The options that the fleet commands share."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import click
+
+from requorum.cli import auth_options, completion, options
+from requorum.cli.options import F
+
+fleet_file = click.option(
+    "-f",
+    "--fleet",
+    "fleet_path",
+    type=click.Path(path_type=Path, readable=False),
+    envvar="REQUORUM_FLEET",
+    metavar="FILE",
+    help="The fleet file (default: ./fleet.yaml).",
+)
+_names = click.argument("names", nargs=-1, metavar="[CLUSTER]...", shell_complete=completion.clusters)
+_selector = click.option(
+    "-l",
+    "--selector",
+    "selectors",
+    multiple=True,
+    metavar="SELECTOR",
+    shell_complete=completion.labels,
+    help="Select clusters by label, as in kubectl: site=berlin, tier!=test or 'site in (a,b)'. If repeated, all must "
+    "match.",
+)
+namespace = click.option(
+    "-n", "--namespace", default="", metavar="NAME", help="The namespace of the Jobs (default: as in the fleet file)."
+)
+_kubeconfig = click.option(
+    "--kubeconfig",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="The kubeconfig of the management cluster (default: KUBECONFIG, then ~/.kube/config).",
+)
+_context = click.option(
+    "--context",
+    default="",
+    metavar="NAME",
+    help="The kubeconfig context (default: as in the fleet file, then the current context).",
+)
+_engine = click.option(
+    "--engine",
+    type=click.Choice(["local", "kubernetes"]),
+    envvar="REQUORUM_FLEET_ENGINE",
+    help="Where the work runs and its results are kept: on this machine (the default), or on a management cluster.",
+)
+_parallel = click.option(
+    "-j",
+    "--parallel",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Work on at most N clusters at once.",
+)
+_logins = click.option(
+    "--logins",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Start at most N ssh logins at once through each bastion. Local engine only.",
+)
+_restart = click.option("--restart", is_flag=True, help="Start over instead of continuing an interrupted command.")
+_textfile = click.option(
+    "--textfile",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Also write metrics to this file for the Prometheus node exporter.",
+)
+no_wait = click.option(
+    "--no-wait", is_flag=True, help="Create the Jobs, and exit without their results. Kubernetes engine only."
+)
+
+
+def selection(func: F) -> F:
+    """Add the fleet file, the selectors and the cluster names to a command."""
+    return options.stack(_names, fleet_file, _selector)(func)
+
+
+def management_cluster(func: F) -> F:
+    """Add the options that locate the management cluster."""
+    return options.stack(_kubeconfig, _context, namespace)(func)
+
+
+def engine(func: F) -> F:
+    """Add the options of both engines, and those of the report."""
+    report = (options.output("prometheus", "html"), _textfile)
+    return options.stack(
+        *report, _engine, management_cluster, options.login, *auth_options.OPTIONS, options.identities
+    )(func)
+
+
+def batch(work: str, timeout: str) -> Callable[[F], F]:
+    """Return a decorator that adds the options for many clusters. ``timeout`` is the default limit for ``work``."""
+    text = f"Give up on a cluster's {work} after this time, or never if it is 0 (default: {timeout})."
+    limit = options.duration("--timeout", timeout, text)
+    return options.stack(selection, _parallel, _logins, limit, options.wait, _restart)

@@ -1,0 +1,70 @@
+"""Describe a fleet's rows in the same words on the terminal and on the HTML page."""
+
+from collections import Counter
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Literal, get_args
+
+from requorum.grammar import format_duration
+from requorum.reports.fleet import ClusterState, FleetRow
+
+Severity = Literal["problem", "attention", "running", "good"]
+_SEVERITIES: dict[ClusterState, Severity] = {
+    "needs-approval": "attention",
+    "not-started": "attention",
+    "overdue": "attention",
+    "warning": "attention",
+    "running": "running",
+    "recovered": "good",
+    "ok": "good",
+}
+_STYLES = {"problem": "bold red", "attention": "yellow", "running": "cyan", "good": "green"}
+
+
+def severity(state: ClusterState) -> Severity:
+    """Return the group of states that share a color."""
+    return _SEVERITIES.get(state, "problem")
+
+
+def style(state: ClusterState) -> str:
+    """Return a state's terminal style."""
+    return _STYLES[severity(state)]
+
+
+def count_states(states: Iterable[ClusterState]) -> dict[ClusterState, int]:
+    """Count the clusters in each state that occurs, worst first."""
+    counts = Counter(states)
+    return {state: counts[state] for state in get_args(ClusterState) if counts[state]}
+
+
+def format_states(states: Iterable[ClusterState]) -> str:
+    """Return a phrase such as "1 down, 19 ok"."""
+    return ", ".join(f"{count} {state}" for state, count in count_states(states).items())
+
+
+def age(time: str, now: str) -> str:
+    """Return the age of a stored time, such as "3 h"."""
+    if not time:
+        return "never"
+    try:
+        seconds = (datetime.fromisoformat(now) - datetime.fromisoformat(time)).total_seconds()
+    except (ValueError, TypeError):
+        return "unknown"
+    return "future" if seconds < -60 else format_duration(max(seconds, 0))
+
+
+def hint(row: FleetRow) -> str:
+    """Return the hint of the result that determined the row's state."""
+    return next((result.hint for result in row.results if result.state == row.state), "")
+
+
+def details(row: FleetRow) -> list[tuple[str, str]]:
+    """Return labeled lines with what the row's summary omits."""
+    lines: list[tuple[str, str]] = []
+    for result in row.results:
+        lines += [(result.operation, text) for text in (result.summary, *result.details) if text != row.summary]
+        if result.plan:
+            lines += [("run", result.plan.run), ("digest", result.plan.digest)]
+        if result.approval:
+            lines.append(("approved", f"by {result.approval.by} at {result.approval.at}"))
+    return list(dict.fromkeys(lines))

@@ -1,0 +1,71 @@
+"""``requorum fleet schedule`` and ``manifests``."""
+
+from typing import Any
+
+import click
+
+from requorum import shellwords
+from requorum.cli.fleet import options
+
+_engine = click.option("--engine", type=click.Choice(["kubernetes"]), default="kubernetes", hidden=True)
+"""Lets a script pass ``--engine kubernetes`` to every fleet command."""
+
+
+@click.command()
+@options.selection
+@click.option("--remove", is_flag=True, help="Delete the CronJobs instead. Results and backups are kept.")
+@options.management_cluster
+@_engine
+def schedule(remove: bool, **values: Any) -> None:
+    """Create Kubernetes CronJobs for checks and backups.
+
+    The periods come from `every` in the fleet file. Run the command again after you change that file or an inventory.
+    It also deletes the CronJobs of clusters that have left the fleet.
+
+    Without a management cluster, run `requorum fleet check` and `requorum fleet backup` from cron instead.
+    """
+    from requorum.cli.fleet import scope
+    from requorum.cli.terminal import console
+    from requorum.fleet.jobs import schedule as cron_jobs
+
+    fleet, clusters = scope.select(values)
+    _print_notes(fleet.notes)
+    console.print_lines(*cron_jobs.apply(fleet, clusters, scope.target(fleet, values), remove=remove))
+    if not remove:
+        console.print_lines(f"next: {shellwords.requorum('fleet', 'status', *scope.repeated_args(values))}")
+
+
+@click.command()
+@options.selection
+@options.namespace
+@click.option(
+    "-o", "--output", type=click.Choice(["yaml", "json"]), default="yaml", help="The output format (default: yaml)."
+)
+@_engine
+def manifests(output: str, **values: Any) -> None:
+    """Print the fleet's Kubernetes objects, for GitOps.
+
+    Prints the namespace, the service account with its role, and the CronJobs. The output contains no secret, and the
+    command contacts no cluster. You create the Secrets that the pods mount.
+    """
+    from requorum.cli.fleet import scope
+    from requorum.cli.render import common as render
+    from requorum.cli.terminal import console
+    from requorum.fleet.jobs.manifests import everything
+
+    fleet, clusters = scope.select(values)
+    _print_notes(fleet.notes)
+    objects = everything(fleet, clusters)
+    if output == "json":
+        render.print_data({"apiVersion": "v1", "kind": "List", "items": objects}, output)
+        return
+    for manifest in objects:
+        console.print_document("---\n")
+        render.print_data(manifest, output)
+
+
+def _print_notes(notes: tuple[str, ...]) -> None:
+    from requorum.cli.terminal import console
+
+    for note in notes:
+        console.print_lines(f"note: {note}", err=True)

@@ -1,0 +1,110 @@
+"""Turn the options of a fleet command into its fleet, clusters and engine."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.core import ParameterSource
+
+from requorum.cli import auth_options, options
+from requorum.cli.fleet.progress import FleetProgress
+from requorum.errors import UsageError
+from requorum.fleet.definition import fleet_file, selection
+from requorum.fleet.engine import Engine, Scope
+from requorum.fleet.model import Cluster, Fleet
+from requorum.operations.hosts import HostSelection
+
+if TYPE_CHECKING:
+    from requorum.fleet.jobs.client import Target
+
+Values = Mapping[str, Any]
+"""The values of a command's options from :mod:`.options`, by parameter name."""
+
+_KUBERNETES_ONLY = ("--kubeconfig", "--context", "--namespace", "--no-wait")
+_LOCAL_ONLY = (
+    "--user",
+    "--private-key",
+    "--ask-become-pass",
+    "--etcd-dir",
+    "--identity",
+    "--logins",
+    *auth_options.NAMES,
+)
+_REPEATED = {
+    "fleet_path": "-f",
+    "engine": "--engine",
+    "kubeconfig": "--kubeconfig",
+    "context": "--context",
+    "namespace": "-n",
+}
+
+
+def select(values: Values) -> tuple[Fleet, tuple[Cluster, ...]]:
+    """Load the fleet file, and return the fleet and its selected clusters."""
+    fleet = fleet_file.load(values["fleet_path"])
+    if values["namespace"]:
+        fleet = replace(fleet, kubernetes=replace(fleet.kubernetes, namespace=values["namespace"]))
+    return fleet, selection.select(fleet, values.get("selectors", ()), values["names"])
+
+
+def target(fleet: Fleet, values: Values) -> Target:
+    """Return the location of the management cluster."""
+    from requorum.fleet.jobs.client import Target
+
+    return Target(kubeconfig=values["kubeconfig"], context=values["context"] or fleet.kubernetes.context)
+
+
+def repeated_args(values: Values) -> tuple[str, ...]:
+    """Return the options that select the same fleet file and engine in another command."""
+    return tuple(word for name, flag in _REPEATED.items() if values.get(name) for word in (flag, str(values[name])))
+
+
+@contextlib.contextmanager
+def open_scope(values: Values) -> Iterator[Scope]:
+    """Yield what the command acts on. Raises UsageError for an option of the other engine."""
+    with contextlib.ExitStack() as stack:
+        engine: Engine
+        login_args: tuple[str, ...] = ()
+        fleet, clusters = select(values)
+        if values["engine"] == "kubernetes":
+            from requorum.fleet.jobs.engine import JobEngine
+
+            _reject(_LOCAL_ONLY, "local", "omit it; Jobs get their settings from the inventories and the Secrets")
+            jobs = JobEngine(
+                fleet, target(fleet, values), parallel=values.get("parallel"), wait=not values.get("no_wait")
+            )
+            engine = stack.enter_context(jobs)
+        else:
+            from requorum.fleet.local.engine import LocalEngine
+
+            _reject(_KUBERNETES_ONLY, "Kubernetes", "add `--engine kubernetes`")
+            where = _connection(values)
+            login_args = tuple(options.selection_args(where))
+            engine = LocalEngine(fleet, where, parallel=values.get("parallel"), logins=values.get("logins"))
+        progress = FleetProgress()
+        stack.callback(progress.end)
+        args = (*repeated_args(values), *login_args)
+        yield Scope(fleet=fleet, clusters=clusters, engine=engine, progress=progress, args=args)
+
+
+def _reject(flags: tuple[str, ...], engine: str, hint: str) -> None:
+    context = click.get_current_context()
+    for param in context.command.params:
+        if context.get_parameter_source(param.name or "") is ParameterSource.COMMANDLINE:
+            for flag in set(flags).intersection(param.opts):
+                raise UsageError(f"{flag} applies only to the {engine} engine", hint=hint)
+
+
+def _connection(values: Values) -> HostSelection:
+    return HostSelection(
+        user=values["user"],
+        key=values["private_key"],
+        etcd_dir=values["etcd_dir"],
+        password=options.prompt_sudo_password if values["ask_become_pass"] else str,
+        etcd_auth=auth_options.pop_credentials(dict(values)),
+        identities=values["identities"],
+    )

@@ -1,0 +1,75 @@
+"""``requorum fleet check``, ``survey``, ``backup`` and ``status``."""
+
+from typing import Any, Literal
+
+import click
+
+from requorum.cli.fleet import options
+
+
+@click.command()
+@options.batch("check", "5m")
+@options.no_wait
+@options.engine
+def check(**values: Any) -> int:
+    """Check every cluster, and list the worst first.
+
+    Runs `requorum check` on each selected cluster, and changes nothing on the hosts. After an interruption, the same
+    command continues with the remaining clusters.
+
+    Exits with the code of the worst cluster: 3 for warnings, 1 for a critical problem, and 5 if it is unreachable.
+    """
+    return _sweep("check", values)
+
+
+@click.command()
+@options.batch("survey", "10m")
+@options.no_wait
+@options.engine
+def survey(**values: Any) -> int:
+    """Read every cluster's disks, and show each verdict.
+
+    Changes nothing on the hosts. Exits with the code of the worst cluster. Unlike in `requorum survey`, a cluster that
+    is down counts as 1.
+    """
+    return _sweep("survey", values)
+
+
+@click.command()
+@options.batch("backup", "1h")
+@options.no_wait
+@options.engine
+def backup(**values: Any) -> int:
+    """Take, test and store a backup of every cluster.
+
+    Each backup goes to the stores in the cluster's inventory. If the inventory has a retention policy, the backups
+    that it does not keep are then deleted. Exits with the code of the worst cluster.
+    """
+    return _sweep("backup", values)
+
+
+@click.command()
+@options.selection
+@options.engine
+def status(**values: Any) -> int:
+    """Show the latest results, and what is overdue.
+
+    Reads the results that the engine has stored, and contacts no etcd host. A cluster is overdue if it has had no
+    check or no backup for two periods, as set by `every` in the fleet file.
+
+    Exits with the code of the worst cluster. An overdue cluster counts as 3.
+    """
+    from requorum.cli.fleet import output, scope
+    from requorum.fleet.workflows import status as workflow
+
+    with scope.open_scope(values) as selected:
+        return output.report(workflow.status(selected), values)
+
+
+def _sweep(operation: Literal["check", "survey", "backup"], values: dict[str, Any]) -> int:
+    from requorum.cli.fleet import output, scope
+    from requorum.fleet.workflows.sweep import sweep
+
+    with scope.open_scope(values) as selected:
+        report = sweep(selected, operation, timeout=values["timeout"], wait=values["wait"], restart=values["restart"])
+    return output.report(report, values)

@@ -1,0 +1,84 @@
+"""Print a fleet report as a table. Each next command has its own line, so that it can be copied."""
+
+from collections.abc import Sequence
+
+from rich.text import Text
+
+from requorum.abridge import abridged
+from requorum.cli.fleet import rows
+from requorum.cli.terminal import console, text
+from requorum.grammar import format_count
+from requorum.reports.fleet import FleetReport, FleetRow
+
+_SCREEN_ROWS = 20
+"""The number of rows after which a terminal omits the clusters that are ok."""
+_MAX_CELL_COLUMNS = 28
+_MIN_SUMMARY_COLUMNS = 30
+_GAP = "  "
+
+
+def print_report(report: FleetReport, *, wide: bool) -> None:
+    """Print the table, the notes and the totals. ``wide`` adds each cluster's labels and details."""
+    screen = console.console()
+    _print_table(screen, report, wide=wide, advice=True)
+    screen.print()
+    for note in report.notes:
+        screen.print(f"note: {note}")
+    states = [row.state for row in report.clusters]
+    totals = f"fleet {report.fleet}, {format_count(len(states), 'cluster')}: {rows.format_states(states)}"
+    screen.print(console.styled((totals, "bold")))
+    if len(states) > _SCREEN_ROWS and report.exit_code:  # the first rows may have scrolled away
+        screen.print(f"{states[0]}: {abridged([row.name for row in report.clusters if row.state == states[0]])}")
+
+
+def print_preview(report: FleetReport) -> None:
+    """Print the plans to standard error, ahead of the prompt."""
+    screen = console.console(err=True)
+    screen.print()
+    _print_table(screen, report, wide=False, advice=False)
+    for note in report.notes:
+        screen.print(f"note: {note}")
+
+
+def _print_table(screen: console.Screen, report: FleetReport, *, wide: bool, advice: bool) -> None:
+    limit = _SCREEN_ROWS if screen.is_terminal and not wide else len(report.clusters)
+    shown = [row for number, row in enumerate(report.clusters) if number < limit or row.state != "ok"]
+    header = ["cluster", "state", *(("check", "backup") if report.command == "status" else ())]
+    cells = [
+        [text.printable(row.name), row.state, rows.age(row.last_check, report.at), rows.age(row.last_backup, report.at)]
+        for row in shown
+    ]
+    widths = [
+        max(width for width in map(text.width, column) if width <= _MAX_CELL_COLUMNS)
+        for column in zip(header, *cells, strict=False)
+    ]
+    _print_row(screen, console.styled(("".join(_padded(header, widths)), "bold")), Text("summary", "bold"))
+    for row, line in zip(shown, cells, strict=True):
+        name, state, *ages = _padded(line, widths)
+        _print_row(screen, console.styled(name, (state, rows.style(row.state)), *ages), console.styled(row.summary))
+        for label, value in _extra_lines(row, wide=wide) if advice else ():
+            screen.print(console.styled((f"{_GAP}{label}:", "cyan" if label == "next" else "dim"), f" {value}"))
+    if omitted := len(report.clusters) - len(shown):
+        screen.print(f"... and {omitted} more in state ok; -o wide lists them")
+
+
+def _padded(cells: Sequence[str], widths: Sequence[int]) -> list[str]:
+    return [cell + " " * (width - text.width(cell)) + _GAP for cell, width in zip(cells, widths, strict=False)]
+
+
+def _print_row(screen: console.Screen, cells: Text, summary: Text) -> None:
+    """Print a row. On a terminal, wrap the summary in its column, or put it below if that is too narrow."""
+    room = screen.columns() - cells.cell_len
+    if not screen.is_terminal or summary.cell_len <= room:
+        screen.print(cells + summary)
+    elif room < _MIN_SUMMARY_COLUMNS:
+        screen.print(cells, Text(_GAP) + summary, sep="\n")
+    else:
+        first, *rest = summary.wrap(screen, room)
+        screen.print(cells + first, *(Text(" " * cells.cell_len) + line for line in rest), sep="\n")
+
+
+def _extra_lines(row: FleetRow, *, wide: bool) -> list[tuple[str, str]]:
+    labels = ",".join(f"{key}={value}" for key, value in row.labels.items())
+    details = [("labels", labels), ("priority", str(row.priority or "")), *rows.details(row)] if wide else []
+    return [line for line in (*details, ("hint", rows.hint(row)), ("next", row.next_command)) if line[1]]
