@@ -98,3 +98,5 @@ class Scope:
     engine: Engine
     progress: Progress
     args: tuple[str, ...] = ()
+    login_args: tuple[str, ...] = ()
+    """The connection options among ``args``, which commands for a single cluster need too."""

@@ -88,7 +88,7 @@ def open_scope(values: Values) -> Iterator[Scope]:
         progress = FleetProgress()
         stack.callback(progress.end)
         args = (*repeated_args(values), *login_args)
-        yield Scope(fleet=fleet, clusters=clusters, engine=engine, progress=progress, args=args)
+        yield Scope(fleet=fleet, clusters=clusters, engine=engine, progress=progress, args=args, login_args=login_args)
 
 
 def _reject(flags: tuple[str, ...], engine: str, hint: str) -> None:
