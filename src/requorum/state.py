@@ -17,11 +17,26 @@ def state_directory() -> Path:
     return Path(base) / "requorum"
 
 
+def replace_file(path: Path, content: bytes, *, sync: bool = True) -> None:
+    """Write a private file atomically, even if other processes write it at the same time. The last writer wins."""
+    part = path.with_name(f".{path.name}.{os.urandom(6).hex()}.part")
+    try:
+        with open(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            file.write(content)
+            if sync:
+                file.flush()
+                os.fsync(file.fileno())
+        part.replace(path)
+    except BaseException:
+        part.unlink(missing_ok=True)
+        raise
+
+
 def cache_names(names: Mapping[str, Sequence[str]]) -> None:
     """Cache host, member and source names for shell completion. Ignore write errors, because the cache is optional."""
     with contextlib.suppress(OSError, RuntimeError):
         state_directory().mkdir(mode=0o700, parents=True, exist_ok=True)
-        (state_directory() / "names.json").write_text(json.dumps(names))
+        replace_file(state_directory() / "names.json", json.dumps(names).encode(), sync=False)
 
 
 def cached_names(kind: str) -> list[str]:

@@ -17,7 +17,7 @@ from requorum.evidence.model import MemberEvidence
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files, net
-from requorum.state import file_key, state_directory
+from requorum.state import file_key, replace_file, state_directory
 
 HOUR, RETENTION_SECONDS = 3600, 14 * 86400
 SERVER_LOG_LINES = 2000
@@ -75,7 +75,7 @@ def take_sample(host: Connection, member: MemberEvidence, db_in_use: int) -> His
         with contextlib.suppress(OSError, ValueError, msgspec.DecodeError):
             samples[:0] = _downsample(decoding.from_json(files.read_file(path), list[Sample]))
         files.make_dir(path.parent)
-        files.write_durably(path, msgspec.json.encode(samples))
+        replace_file(path, msgspec.json.encode(samples))
     return History(samples=tuple(samples), log=server_logs.get("etcd.log", ""))
 
 
