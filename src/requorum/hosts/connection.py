@@ -279,7 +279,9 @@ class SshConnection:
         return self._start_master(argv, command)
 
     def _start_master(self, argv: list[str], command: str) -> client.Session:
-        return logins.start(lambda: client.Session(argv, command, self.password, self._on_error_line), self.control)
+        return logins.start(
+            self.address, lambda: client.Session(argv, command, self.password, self._on_error_line), self.control
+        )
 
     def _open(self) -> tuple[client.Session, bool]:
         """Log in, and return the session and whether the agent started."""

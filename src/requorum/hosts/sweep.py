@@ -86,7 +86,9 @@ def _connect(name: str, address: Address, settings: _Settings, cleanup: contextl
             timeout = math.ceil(max(settings.connect_seconds, logins.LIMITER.overdue_seconds))
             argv = client.client_args(address, control, master=True, overrides=[f"ConnectTimeout={timeout}"])
             trace.log_command("this machine", argv)
-            session = logins.start(lambda: client.Session(argv, command, settings.password), control, settings.deadline)
+            session = logins.start(
+                address, lambda: client.Session(argv, command, settings.password), control, settings.deadline
+            )
             attempt.callback(session.end)
             attempt.callback(_kill, session)
             if math.isfinite(settings.deadline):

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from requorum.hosts import activity
 from requorum.hosts.parallel import parallel_map, process_limit
-from requorum.hosts.ssh import client, logins
+from requorum.hosts.ssh import client, config, logins
 from requorum.hosts.ssh.address import Address
 
 COMMAND_SECONDS = 20.0
@@ -75,11 +75,7 @@ def _find_unknown(named_address: tuple[str, Address]) -> _UnknownHost | None:
     Return None if the key is known, if ssh does not require a known_hosts entry, or if ssh's settings cannot be read.
     """
     name, address = named_address
-    ssh, *args = client.client_args(address, Path("none"), master=False)
-    settings: dict[str, str] = {}
-    for line in _run([ssh, "-G", *args]).splitlines():
-        key, _, value = line.partition(" ")
-        settings.setdefault(key, value)
+    settings = config.settings_for(address)
     files = [Path(word).expanduser() for word in settings.get("userknownhostsfile", "").split()]
     if not files or settings.get("stricthostkeychecking") in UNCHECKED or "knownhostscommand" in settings:
         return None

@@ -14,7 +14,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TypeVar
 
-from requorum.hosts.ssh import client
+from requorum.hosts.ssh import client, shared_slots
+from requorum.hosts.ssh.address import Address
 from requorum.hosts.ssh.client import LoginDropped, Session
 
 T = TypeVar("T")
@@ -98,12 +99,13 @@ class Limiter:
 LIMITER = Limiter()
 
 
-def start(launch: Callable[[], Session], control: Path, deadline: float = math.inf) -> Session:
+def start(address: Address, launch: Callable[[], Session], control: Path, deadline: float = math.inf) -> Session:
     """Start an ssh control master once the limit on concurrent logins allows it.
 
     The login is considered finished when ssh creates the socket ``control``.
     """
     with contextlib.ExitStack() as slot:
+        slot.enter_context(shared_slots.SLOTS.hold(address, deadline))
         slot.enter_context(LIMITER.slot(deadline))
         session = launch()
         threading.Thread(target=_await_login, args=(session, control, slot.pop_all()), daemon=True).start()
