@@ -164,7 +164,7 @@ def _limited_output(
 
 def _kill_session(child: subprocess.Popen[bytes]) -> None:
     """Kill a program and its descendants, and reap it."""
-    _kill_with_children(child.pid)
+    kill_with_children(child.pid)
     with contextlib.suppress(subprocess.TimeoutExpired):
         child.communicate(timeout=5)
 
@@ -173,29 +173,46 @@ def kill_all() -> int:
     """Kill all programs that this process is waiting for, including their descendants. Return the number of programs."""
     running = [*_RUNNING]
     for pid in running:
-        _kill_with_children(pid)
+        kill_with_children(pid)
     return len(running)
 
 
-def _kill_with_children(leader: int) -> None:
-    """Kill every process in the session of ``leader``, and all their descendants, even those in other sessions."""
-    if not capabilities.has_proc():
-        with contextlib.suppress(OSError):
-            os.killpg(leader, signal.SIGKILL)
-        return
-    parents: dict[int, tuple[int, int]] = {}
-    for entry in os.listdir("/proc"):
-        with contextlib.suppress(OSError, ValueError, IndexError):
-            fields = Path(f"/proc/{int(entry)}/stat").read_text().rsplit(")", 1)[1].split()
-            parents[int(entry)] = int(fields[1]), int(fields[3])
+def kill_with_children(leader: int) -> None:
+    """Kill every process in the session of ``leader``, and all their descendants, even those in other sessions.
+
+    The calling process is never killed.
+    """
+    parents = _parents_from_proc() if capabilities.has_proc() else _parents_from_ps()
     pids = {leader}
     while (
         descendants := {pid for pid, (parent, session) in parents.items() if parent in pids or session in pids} - pids
     ):
         pids |= descendants
-    for pid in pids:
+    if leader != os.getpid():
+        with contextlib.suppress(OSError):
+            os.killpg(leader, signal.SIGKILL)  # first, so that it cannot react to the death of its children
+    for pid in pids - {os.getpid()}:
         with contextlib.suppress(OSError):
             os.kill(pid, signal.SIGKILL)
+
+
+def _parents_from_proc() -> dict[int, tuple[int, int]]:
+    """Return the parent and the session of each process."""
+    parents = {}
+    for entry in os.listdir("/proc"):
+        with contextlib.suppress(OSError, ValueError, IndexError):
+            fields = Path(f"/proc/{int(entry)}/stat").read_text().rsplit(")", 1)[1].split()
+            parents[int(entry)] = int(fields[1]), int(fields[3])
+    return parents
+
+
+def _parents_from_ps() -> dict[int, tuple[int, int]]:
+    """Return the parent and the group of each process. On macOS, ps does not report sessions."""
+    try:
+        table = subprocess.check_output(["/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid="], timeout=10)
+        return {int(pid): (int(parent), int(group)) for pid, parent, group in map(bytes.split, table.splitlines())}
+    except (OSError, ValueError, subprocess.SubprocessError):
+        return {}
 
 
 def die_with_parent() -> None:
