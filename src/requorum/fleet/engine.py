@@ -91,7 +91,11 @@ class Engine(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scope:
-    """What a fleet command acts on. ``args`` are the options that select the same fleet file and engine again."""
+    """What a fleet command acts on.
+
+    - ``args``: the options that select the same fleet file and engine again
+    - ``host_args``: the connection options, such as ``-u``, to repeat in suggested commands
+    """
 
     fleet: Fleet
     clusters: tuple[Cluster, ...]
@@ -100,3 +104,4 @@ class Scope:
     args: tuple[str, ...] = ()
     login_args: tuple[str, ...] = ()
     """The connection options among ``args``, which commands for a single cluster need too."""
+    host_args: tuple[str, ...] = ()

@@ -60,6 +60,7 @@ class ClusterResult:
     - ``next_args``: the arguments of the next ``requorum`` command, without the inventory, fleet file or engine
     - ``finished``: empty while the operation runs
     - ``succeeded``: when this operation last did its job for the cluster, in this or an earlier batch
+    - ``backup_seen``: for a check, when the newest backup that it found in the stores was taken
     """
 
     schema: Literal["requorum/FleetResult/v1"] = "requorum/FleetResult/v1"
@@ -76,6 +77,7 @@ class ClusterResult:
     started: str = ""
     finished: str = ""
     succeeded: str = ""
+    backup_seen: str = ""
     verdict: str = ""
     revision: int | None = None
     plan: PlanSummary | None = None
