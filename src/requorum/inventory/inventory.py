@@ -247,7 +247,7 @@ def _snapshot(entry: Field, hosts: Collection[str], directory: Path) -> str:
 
 
 def _host(name: str, entry: Field, directory: Path) -> Host:
-    entry.allow("roles", "etcd", "address", "user", "port", "key", "ssh_args", "python", "local")
+    entry.allow("roles", "etcd", "address", "user", "port", "key", "ssh_args", "python", "local", "member")
     roles = tuple(dict.fromkeys(role.choice(ROLES) for role in entry["roles"].entries())) or ("etcd",)
     etcd, address = _deployment(entry["etcd"], directory), _address(name, entry)
     over_ssh = any((entry["address"].value, address.user, address.port, address.key, address.ssh_args))
@@ -255,7 +255,7 @@ def _host(name: str, entry: Field, directory: Path) -> Host:
         address = HERE
     elif address.host.startswith("-"):
         raise entry["address"].invalid(f"{address.host!r} is not a valid address")
-    return Host(name=name, roles=roles, etcd=etcd, address=address)
+    return Host(name=name, roles=roles, etcd=etcd, address=address, member=entry["member"].name())
 
 
 def _deployment(entry: Field, directory: Path) -> AnySpec:

@@ -13,7 +13,6 @@ from requorum.errors import RequorumError, UsageError
 from requorum.grammar import format_count
 
 if TYPE_CHECKING:
-    from requorum.deployments.values import AnySpec
     from requorum.evidence.model import HostEvidence, MemberEvidence
     from requorum.inventory.inventory import Host
     from requorum.operations.hosts import HostSelection
@@ -45,7 +44,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
     """
     from requorum.cli.terminal import console
     from requorum.hosts.system import files
-    from requorum.inventory import backup_section, hooks, native_yaml
+    from requorum.inventory import backup_section, entries, hooks, native_yaml
     from requorum.inventory.inventory import SCHEMA, from_tree
     from requorum.operations.hosts import open_cluster
     from requorum.operations.survey import survey_hosts
@@ -67,14 +66,10 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
         hosts = {
             host.name: _host_entry(host, surveyed[host.name], members.get(host.name)) for host in access.inventory.hosts
         }
-        hosts |= {
-            host.name: {"roles": [*host.roles], **_connection_settings(host)} for host in access.inventory.workers
-        }
+        hosts |= {host.name: {"roles": [*host.roles], **entries.connection(host)} for host in access.inventory.workers}
         name = cluster or access.inventory.cluster
-        others = {other: spec.to_inventory() | _settings(spec) for other, spec in access.inventory.others.items()}
-        accepted = {
-            warning.name: {"date": warning.date, "reason": warning.reason} for warning in access.inventory.accepted
-        }
+        others = {other: entries.deployment(spec) for other, spec in access.inventory.others.items()}
+        accepted = entries.accepted(access.inventory)
         after_recovery = [hooks.to_entry(hook) for hook in access.inventory.after_recovery.declared]
         if backups := backup_section.to_entry(access.inventory.backups):
             backups = {"name": access.inventory.backup_name} | backups
@@ -108,12 +103,8 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
     return errors.DONE_WITH_WARNINGS if omitted else errors.DONE
 
 
-def _settings(spec: AnySpec) -> dict[str, str]:
-    """Return the non-empty deployment settings in ``spec``, keyed by their names in the inventory."""
-    return {key: getattr(spec, key) for key in spec.keys if getattr(spec, key)}
-
-
 def _host_entry(host: Host, surveyed: HostEvidence, member: MemberEvidence | None) -> dict[str, Any]:
+    from requorum.inventory import entries
 
     roles = []
     runs_etcd = member is not None and member.known_deployment is not None and member.known_deployment.supervised
@@ -122,31 +113,8 @@ def _host_entry(host: Host, surveyed: HostEvidence, member: MemberEvidence | Non
     servers = {service.unit for service in surveyed.services} | {f"{pod.program}.service" for pod in surveyed.pods}
     if "kube-apiserver.service" in servers or ("control-plane" in host.roles and surveyed.services and not runs_etcd):
         roles.append("control-plane")
-    entry: dict[str, Any] = {"roles": roles, **_connection_settings(host)}
+    entry: dict[str, Any] = {"roles": roles, **entries.connection(host)}
     if runs_etcd and member is not None and member.known_deployment:
         spec = member.known_deployment.named.to_inventory()
         entry.update({"etcd": spec} if spec else {})
-    return entry
-
-
-def _connection_settings(host: Host) -> dict[str, Any]:
-    from requorum.hosts.ssh import client
-
-    entry: dict[str, Any] = {}
-    address = host.address
-    if address.local:
-        entry["local"] = True
-    elif address.host != host.name:
-        entry["address"] = address.host
-    for key, value in (
-        ("user", address.user),
-        ("port", address.port),
-        ("key", address.key),
-        ("python", address.python),
-    ):
-        if value:
-            entry[key] = value
-    proxy_args = ["-o", f"ProxyCommand={client.proxy_command(address.via)}"] if address.via else []
-    if proxy_args or address.ssh_args:
-        entry["ssh_args"] = [*proxy_args, *address.ssh_args]
     return entry

@@ -3,8 +3,7 @@
 from dataclasses import replace
 
 from requorum.backups.stores import aws_config
-from requorum.deployments.values import AnySpec
-from requorum.inventory import backup_section, native_yaml
+from requorum.inventory import backup_section, entries, native_yaml
 from requorum.inventory.backups import StoreSettings
 from requorum.inventory.inventory import BACKUPS_ONLY, SCHEMA, Host, Inventory
 from requorum.operations.backup.schedule.units import Paths
@@ -19,8 +18,8 @@ def inventory_text(inventory: Inventory, node: Host) -> str:
         BACKUPS_ONLY: True,
         "cluster": inventory.backup_name,
         "tools": str(inventory.tools) if inventory.tools and not node.etcd.supervised else None,
-        "clusters": {name: _deployment(spec) for name, spec in inventory.others.items()},
-        "hosts": {node.name: {"roles": [*node.roles], "local": True, "etcd": _deployment(node.etcd)}},
+        "clusters": {name: entries.deployment(spec) for name, spec in inventory.others.items()},
+        "hosts": {node.name: {"roles": [*node.roles], "local": True, "etcd": entries.deployment(node.etcd)}},
         backup_section.KEY: backup_section.to_entry(inventory.backups),
     }
     return _HEADER + native_yaml.dump({key: value for key, value in data.items() if value})
@@ -53,7 +52,3 @@ def _as_seen_from(node: Host, store: StoreSettings, inventory: Inventory) -> Sto
             address = f"[{host.address.host}]" if ":" in host.address.host else host.address.host
             return replace(store, url=f"{user or 'root'}@{address}:{path}")
     return store
-
-
-def _deployment(spec: AnySpec) -> dict[str, str]:
-    return spec.to_inventory() | {key: getattr(spec, key) for key in spec.keys if getattr(spec, key)}
