@@ -1,0 +1,130 @@
+"""Build a fleet's Kubernetes objects, without contacting any server."""
+
+import math
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from requorum.errors import Refused
+from requorum.fleet.engine import Task
+from requorum.fleet.jobs import arguments, cron, management, names, pod_spec
+from requorum.fleet.model import DAY_SECONDS, Cluster, Fleet
+from requorum.reports.fleet import Operation
+
+Manifest = dict[str, Any]
+Skipped = Callable[[str], object] | None
+
+_RBAC = "rbac.authorization.k8s.io"
+_RETRIES, _RECOVERY_RETRIES = 2, 6
+_START_SECONDS = 300
+"""The allowance for pulling the image and storing the result."""
+_QUEUE_SECONDS = 3600
+"""The allowance for waiting for a node, which counts toward a Job's deadline."""
+
+
+def base(fleet: Fleet) -> list[Manifest]:
+    """Return the Namespace, ServiceAccount, Role and RoleBinding. Fleets in one namespace share them."""
+    namespace = fleet.kubernetes.namespace
+
+    def named(version: str, kind: str, **fields: object) -> Manifest:
+        metadata = {"name": names.ACCOUNT, "namespace": namespace, "labels": {**names.MANAGED}}
+        return {"apiVersion": version, "kind": kind, "metadata": metadata, **fields}
+
+    rule = {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["get", "list", "create", "patch", "delete"]}
+    return [
+        # A Pod Security label would also apply to the other workloads of an existing namespace.
+        {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}},
+        named("v1", "ServiceAccount"),
+        named(f"{_RBAC}/v1", "Role", rules=[rule]),
+        named(
+            f"{_RBAC}/v1",
+            "RoleBinding",
+            roleRef={"apiGroup": _RBAC, "kind": "Role", "name": names.ACCOUNT},
+            subjects=[{"kind": "ServiceAccount", "name": names.ACCOUNT, "namespace": namespace}],
+        ),
+    ]
+
+
+def for_task(fleet: Fleet, task: Task) -> list[Manifest]:
+    """Return the objects that run a task, with the Job last. Raises RequorumError if a pod cannot run the task."""
+    management.require_unmarked(task)
+    return [_workload("Job", names.job_name(fleet.name, task), fleet, task, _job_spec(fleet, task))]
+
+
+def scheduled(fleet: Fleet, clusters: Iterable[Cluster], skipped: Skipped = None) -> list[Manifest]:
+    """Return the CronJobs for checks and backups.
+
+    One that cannot work in a pod is reported to ``skipped``, or else raises Refused. An unreadable inventory always
+    raises UsageError, because a GitOps tool would delete the CronJobs that are missing from the output.
+    """
+    timing: dict[Operation, tuple[int, int]] = {"check": (fleet.check_every, 900), "backup": (fleet.backup_every, 3600)}
+    objects = []
+    for cluster in sorted(clusters, key=lambda cluster: cluster.name):
+        for operation, (period, timeout) in timing.items():
+            if not period:
+                continue
+            task = Task(operation=operation, cluster=cluster, batch="", timeout=timeout)
+            try:
+                objects.append(_cron_job(fleet, task, period))
+            except Refused as err:
+                if skipped is None:
+                    raise
+                skipped(f"no {operation} is scheduled for {cluster.name}: {err.message}; {err.hint}")
+    return objects
+
+
+def everything(fleet: Fleet, clusters: Iterable[Cluster], skipped: Skipped = None) -> list[Manifest]:
+    """Return the objects of :func:`base` and :func:`scheduled`, in the order in which to apply them."""
+    return [*base(fleet), *scheduled(fleet, clusters, skipped)]
+
+
+def _cron_job(fleet: Fleet, task: Task, period: int) -> Manifest:
+    name = names.cron_name(fleet.name, task.cluster.name, task.operation)
+    spec = {
+        "schedule": cron.schedule(period, name),
+        "timeZone": "Etc/UTC",
+        "concurrencyPolicy": "Forbid",
+        "startingDeadlineSeconds": period,
+        "successfulJobsHistoryLimit": 1,
+        "failedJobsHistoryLimit": 1,
+        "jobTemplate": {"metadata": _metadata(fleet, task), "spec": _job_spec(fleet, task)},
+    }
+    return _workload("CronJob", name, fleet, task, spec)
+
+
+def _workload(kind: str, name: str, fleet: Fleet, task: Task, spec: Manifest) -> Manifest:
+    metadata = {"name": name, "namespace": fleet.kubernetes.namespace, **_metadata(fleet, task)}
+    return {"apiVersion": "batch/v1", "kind": kind, "metadata": metadata, "spec": spec}
+
+
+def _metadata(fleet: Fleet, task: Task) -> Manifest:
+    labels = names.labels(fleet.name, task.cluster.name, task.operation)
+    annotations = {names.CLUSTER_NAME: task.cluster.name}
+    if task.batch:
+        labels[names.BATCH] = task.batch
+    if task.approval:
+        annotations[names.DIGEST] = task.approval.digest
+    return {"labels": labels, "annotations": annotations}
+
+
+def _job_spec(fleet: Fleet, task: Task) -> Manifest:
+    pod, metadata = pod_spec.build(fleet, task), _metadata(fleet, task)
+    final = {"containerName": names.CONTAINER, "operator": "In", "values": [arguments.EXIT_NO_RETRY]}
+    spec = {
+        "backoffLimit": _RETRIES,
+        "podReplacementPolicy": "Failed",  # never start a pod while the previous one is terminating
+        "podFailurePolicy": {
+            "rules": [
+                {"action": "FailJob", "onExitCodes": final},
+                {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]},
+            ]
+        },
+        "ttlSecondsAfterFinished": DAY_SECONDS,
+    }
+    if task.operation == "recover":
+        spec["backoffLimit"] = _RECOVERY_RETRIES
+        metadata["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict"] = "false"
+    elif task.timeout:
+        attempt = min(math.ceil(task.timeout + task.wait) + _START_SECONDS, 365 * DAY_SECONDS)
+        pod["activeDeadlineSeconds"] = attempt
+        spec["activeDeadlineSeconds"] = attempt * (_RETRIES + 1) + _QUEUE_SECONDS
+    return spec | {"template": {"metadata": metadata, "spec": pod}}

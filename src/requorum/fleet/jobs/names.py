@@ -1,0 +1,28 @@
+"""The names, labels and annotations of a fleet's Kubernetes objects."""
+
+from requorum.fleet.engine import Task
+from requorum.fleet.model import key_of
+from requorum.state import file_key
+
+ACCOUNT = CONTAINER = "requorum"
+MANAGED = {"app.kubernetes.io/name": "requorum"}
+FLEET, CLUSTER, OPERATION, BATCH = (f"requorum/{name}" for name in ("fleet", "cluster", "operation", "batch"))
+CLUSTER_NAME, DIGEST = "requorum/cluster-name", "requorum/digest"
+"""Annotations. They can be edited, so a pod reads only its arguments."""
+
+
+def labels(fleet: str, cluster: str = "", operation: str = "") -> dict[str, str]:
+    """Return the labels that select a fleet's objects, or those of one cluster or operation."""
+    values = {FLEET: key_of(fleet), CLUSTER: cluster and key_of(cluster), OPERATION: operation}
+    return MANAGED | {label: value for label, value in values.items() if value}
+
+
+def job_name(fleet: str, task: Task) -> str:
+    """Return the name of a task's Job. A cluster's recoveries share one name, so only one can exist at a time."""
+    batch = "" if task.operation == "recover" else task.batch
+    return f"{task.operation}-{key_of(task.cluster.name)}-{file_key(fleet, batch)[:12]}"
+
+
+def cron_name(fleet: str, cluster: str, operation: str) -> str:
+    """Return the name of a CronJob, which Kubernetes limits to 52 characters."""
+    return f"{operation}-{key_of(cluster)}-{file_key(fleet)[:8]}"

@@ -1,0 +1,161 @@
+"""Convert any inventory to one that works in a pod and can be shown in a manifest."""
+
+import contextlib
+import json
+import re
+from dataclasses import asdict, dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from requorum.backups.stores import aws_config
+from requorum.errors import Refused, UsageError
+from requorum.fleet.engine import Task
+from requorum.fleet.jobs import layout, portable_ssh
+from requorum.inventory import backup_section, detect, entries, hooks
+from requorum.inventory.ansible.values import VAULT_HEADER
+from requorum.inventory.backups import StoreSettings
+from requorum.inventory.inventory import BACKUPS_ONLY, SCHEMA, Host, Inventory
+from requorum.operations.hosts import HostSelection
+
+_MAX_BYTES = 127 << 10
+"""Linux limits an environment variable to 128 KiB."""
+_MAY_BE_SECRET = re.compile(
+    r"://|[=@]|pass|pwd|token|secret|key|auth|bearer|credential|login|curl|wget|(?<!\S)-[apu]|\w:\S|[\w+]{20}"
+    r"|[0-9a-f-]{16}",
+    re.IGNORECASE,
+)
+_HARMLESS_OPTION = re.compile(r"--(kubeconfig|context|namespace|selector|timeout|for|replicas)=[\w./=,-]+")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PodInventory:
+    """An inventory, and what a pod needs to complete it.
+
+    - ``document``: the content of a requorum.yaml. A command that was left out is the name of a key in a Secret.
+    - ``keys``: the names of the private keys to try first
+    - ``certificates``: the content of the stores' CA files, by file name
+    - ``notes``: what the pod cannot use
+    """
+
+    document: dict[str, Any] = field(default_factory=dict)
+    keys: list[str] = field(default_factory=list)
+    certificates: dict[str, str] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+
+
+def encode(task: Task) -> str:
+    """Return a task's PodInventory as JSON. Raises UsageError if it is invalid, or Refused if a pod cannot use it."""
+    text = json.dumps(asdict(_convert(task)), separators=(",", ":"))
+    text = text.replace("$", r"\u0024")  # Kubernetes would expand $(NAME)
+    if len(text) > _MAX_BYTES:
+        raise _refusal("the inventory and its CA files exceed 127 KiB", "keep only the store's own CA in `ca_file`")
+    return text
+
+
+def _refusal(message: str, remedy: str) -> Refused:
+    return Refused(message, code="not-portable", hint=f"{remedy}, or use `--engine local`")
+
+
+def _convert(task: Task) -> PodInventory:
+    cluster, backup = task.cluster, task.operation == "backup"
+    selected = HostSelection(inventory_path=cluster.inventory, cluster=cluster.select, for_backups=backup).inventory()
+    inventory, pod = selected.main or selected, PodInventory(keys=[cluster.name])
+    declared = selected.after_recovery.hooks if task.operation in ("plan", "recover") else ()
+    snapshots = [path for path in selected.snapshots if not path.startswith("/")]
+    if len(snapshots) < len(selected.snapshots) and not backup:
+        pod.notes.append("a pod cannot read the inventory's local snapshots; `--engine local` uses them")
+    needed = {hook.run_on for hook in declared} | {path.partition(":")[0] for path in snapshots}
+    hosts = (*inventory.hosts, *(host for host in inventory.workers if host.name in needed))
+    encrypted = bool(declared) and _uses_vault(cluster.inventory)
+    document = {
+        "schema": SCHEMA,
+        "cluster": inventory.cluster,
+        BACKUPS_ONLY: inventory.backups_only,
+        "tools": not all(host.etcd.supervised for host in selected.hosts) and str(inventory.tools or ""),
+        "hosts": {host.name: _host(host, pod) for host in hosts},
+        "clusters": {name: entries.deployment(spec) for name, spec in inventory.others.items()},
+        "snapshots": snapshots,
+        "accepted": entries.accepted(inventory),
+        hooks.KEY: [_hook(hook, pod, encrypted=encrypted) for hook in declared],
+        backup_section.KEY: _backups(inventory, pod, required=backup),
+    }
+    document = {key: value for key, value in document.items() if value}
+    return replace(pod, document=document, keys=[*dict.fromkeys(pod.keys)])
+
+
+def _host(host: Host, pod: PodInventory) -> dict[str, object]:
+    try:
+        address = portable_ssh.rewrite(host.address, pod.keys)
+    except ValueError as err:
+        raise _refusal(
+            f"a pod cannot connect to {host.name}: {err}",
+            "give the host an ssh address, with any special options in the `config` key of the ssh Secret",
+        ) from err
+    return {
+        "roles": [*host.roles],
+        "address": address.host,
+        **entries.connection(replace(host, address=address)),
+        "etcd": entries.deployment(host.etcd),
+        **({"member": host.member} if host.member else {}),
+    }
+
+
+def _hook(hook: hooks.Hook, pod: PodInventory, *, encrypted: bool) -> dict[str, object]:
+    if not encrypted and not _MAY_BE_SECRET.search(_HARMLESS_OPTION.sub("", " ".join(hook.command))):
+        return hooks.to_entry(hook)
+    key = f"hook-{hook.name}"
+    pod.notes.append(f"hook {hook.name} may hold a secret, so a pod runs the key {key} of `files_secret` instead")
+    return hooks.to_entry(hook) | {"command": key}
+
+
+def _uses_vault(path: Path) -> bool:
+    """Return whether Ansible may have decrypted a file of an inventory. Its output does not mark such values."""
+    if detect.parse_if_native(path):
+        return False
+    patterns = ("**/*", "*_vars/*/**/*") if path.is_dir() else ("*_vars/*", "*_vars/*/**/*")
+    directory = path if path.is_dir() else path.parent
+    for file in filter(Path.is_file, (path, *(file for pattern in patterns for file in directory.glob(pattern)))):
+        with contextlib.suppress(OSError), file.open("rb") as content:
+            if content.read(len(VAULT_HEADER)) == VAULT_HEADER:
+                return True
+    return False
+
+
+def _backups(inventory: Inventory, pod: PodInventory, *, required: bool) -> dict[str, object]:
+    settings = inventory.backups
+    if required and settings.problem:  # dropping a bad recipient would turn encryption off
+        raise UsageError(settings.problem, hint="correct the inventory's backup settings")
+    stores = [_store(store, pod, required=required) for store in settings.stores if not store.url.startswith("/")]
+    if required and not stores:
+        raise _refusal(
+            "the inventory has no S3 or ssh store, and a backup on a pod's own disk would be deleted with the pod",
+            "add s3://BUCKET/PREFIX or HOST:/PATH to `backups.stores`",
+        )
+    if len(stores) < len(settings.stores):
+        pod.notes.append("a pod cannot use the inventory's directory stores; `--engine local` uses them")
+    section = backup_section.to_entry(replace(settings, stores=tuple(dict.fromkeys(stores)), heartbeat=()))
+    if required and settings.heartbeat:  # a monitor's URL is its credential
+        section["heartbeat"] = "heartbeat"
+    if settings.problem:  # an unknown key keeps the section invalid, without quoting the original value
+        section["invalid in the original inventory"] = True
+    return section
+
+
+def _store(store: StoreSettings, pod: PodInventory, *, required: bool) -> StoreSettings:
+    """Fill in an S3 store's endpoint and CA. Without this machine's endpoint, a pod would send the backup to AWS."""
+    if not store.url.startswith("s3://"):
+        return store
+    with contextlib.suppress(aws_config.ConfigError):  # the profile may exist only in the pod
+        config = aws_config.load(store)
+        aws_config.bucket_endpoint(store, config, "bucket")  # rejects an endpoint with a password
+        store = replace(store, endpoint=store.endpoint or config.custom_endpoint("s3"))
+    if not store.ca_file or store.ca_file.startswith(f"{layout.FILES_SECRET}/"):
+        return store
+    name = f"ca-{len(pod.certificates) + 1}.pem"
+    try:
+        pod.certificates[name] = aws_config.read_certificates(store.ca_file) + "\n"
+    except aws_config.ConfigError as err:
+        if required:
+            raise
+        pod.notes.append(f"{store.url}: {err.message}")  # one unusable store must not block a recovery
+    return replace(store, ca_file=name)
