@@ -1,0 +1,75 @@
+"""Back up one cluster of a fleet."""
+
+import contextlib
+import fcntl
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+
+from requorum import errors
+from requorum.fleet import results
+from requorum.fleet.engine import Records, Task
+from requorum.grammar import format_count
+from requorum.hosts.system import files
+from requorum.inventory.inventory import Inventory
+from requorum.operations.backup import targets
+from requorum.operations.backup.create import CreateOptions, create
+from requorum.operations.hosts import HostSelection, open_cluster
+from requorum.reports.backup_create import BackupCreate
+from requorum.reports.fleet import ClusterResult
+from requorum.state import file_key, state_directory
+
+
+def run(
+    task: Task, records: Records, where: HostSelection, working: Callable[[str], None], _interrupted: Callable[[], bool]
+) -> ClusterResult:
+    """Take, test and store a backup, and apply the inventory's retention policy."""
+    working("backing up")
+    with open_cluster(replace(where, for_backups=True)) as access:
+        inventory = access.inventory
+        with contextlib.nullcontext() if _has_backup(task, records) else _exclusive_name(inventory):
+            report = create(replace(access, inventory=inventory), CreateOptions(prune=bool(inventory.backups.keep)))
+    return _result(task, report)
+
+
+def _has_backup(task: Task, records: Records) -> bool:
+    try:
+        last = results.load(records, "backup", task.cluster.name)
+    except errors.RequorumError:
+        return False
+    return bool(last and last.succeeded)
+
+
+@contextlib.contextmanager
+def _exclusive_name(inventory: Inventory) -> Iterator[None]:
+    """Wait for this machine's other first backups under the same name.
+
+    A store refuses a second cluster under one name, but only once the first cluster's backup is complete.
+    """
+    directory = state_directory() / "backup-locks"
+    files.make_dir(directory)
+    with contextlib.ExitStack() as stack:
+        for url in sorted({store.url for store in targets.store_settings(inventory)}):
+            lock = stack.enter_context((directory / file_key(url, inventory.backup_name)).open("a"))
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def _result(task: Task, report: BackupCreate) -> ClusterResult:
+    details = [*report.warnings, *(note.text for note in report.notes)]
+    if error := report.error:
+        details += [f"{report.id} was stored, and is marked as damaged"] if report.id else []
+        state = results.error_state(error.exit_code)
+        return results.of_task(
+            task, state, error.exit_code, error.message, code=error.code, hint=error.hint, details=tuple(details)
+        )
+    assert report.manifest is not None
+    details += [f"stored in {upload.location}" for upload in report.stores if upload.location]
+    details += [f"pruned {format_count(len(item.removed), 'backup')} from {item.store}" for item in report.pruned]
+    return results.of_task(
+        task,
+        "warning" if report.warnings else "ok",
+        errors.DONE_WITH_WARNINGS if report.warnings else errors.DONE,
+        "; ".join([f"backed up revision {report.manifest.revision}", *report.warnings[:1]]),
+        details=tuple(details),
+        revision=report.manifest.revision,
+    )

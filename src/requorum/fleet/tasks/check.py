@@ -1,0 +1,43 @@
+"""Check one cluster of a fleet."""
+
+from collections.abc import Callable
+
+from requorum import errors
+from requorum.fleet import results
+from requorum.fleet.engine import Records, Task
+from requorum.fleet.tasks import diagnosis
+from requorum.operations.check import check
+from requorum.operations.hosts import HostSelection, open_cluster
+from requorum.reports.fleet import ClusterResult
+
+_EXIT_CODES = {"ok": errors.DONE, "warning": errors.DONE_WITH_WARNINGS, "critical": errors.RequorumError.exit_code}
+_LEFTOVERS = ("run-unfinished", "fence-left", "lock-left")
+
+
+def run(
+    task: Task,
+    _records: Records,
+    where: HostSelection,
+    working: Callable[[str], None],
+    _interrupted: Callable[[], bool],
+) -> ClusterResult:
+    """Check the cluster's health, and note its newest backup, whoever took it."""
+    working("checking")
+    with open_cluster(where) as access:
+        checked = check(access)
+    report, judged = checked.report, checked.judged
+    blocked = any(finding.code in _LEFTOVERS for finding in report.findings)
+    down = report.state == "critical" and diagnosis.is_down(judged)
+    stores = report.backups.stores if report.backups else ()
+    return results.of_task(
+        task,
+        "down" if down else report.state,
+        _EXIT_CODES[report.state],
+        diagnosis.headline(judged) if down and not blocked else report.summary,
+        details=diagnosis.problems(report.findings),
+        next_args=("status",) if blocked else diagnosis.remedy(judged, task.cluster.name),
+        succeeded=results.now(),
+        backup_seen=max((store.newest.time for store in stores if store.newest), default=""),
+        verdict=judged.verdict.kind,
+        revision=report.revision or None,
+    )

@@ -1,0 +1,46 @@
+"""Describe a surveyed cluster for its row in the fleet's table."""
+
+from collections.abc import Sequence
+
+from requorum.procedures import gates
+from requorum.proof import advice
+from requorum.reports.survey import SurveyAndVerdict
+from requorum.verdict import model
+from requorum.verdict.cluster import shutdown_record
+from requorum.verdict.explain.summary import summarize
+from requorum.verdict.model import Finding
+
+
+def is_down(judged: SurveyAndVerdict) -> bool:
+    """Return whether no member was found to have a leader."""
+    return judged.verdict.kind != model.HEALTHY and not gates.members_with_leader(judged.survey)
+
+
+def headline(judged: SurveyAndVerdict) -> str:
+    """Return the verdict in one line. A loss is always given with its confidence."""
+    summary = summarize(judged.survey, judged.verdict)
+    return summary.description + (f"; loss ({summary.confidence}): {summary.loss}" if summary.loss else "")
+
+
+def problems(findings: Sequence[Finding]) -> tuple[str, ...]:
+    """Return the text of the dangers, followed by that of the warnings."""
+    return tuple(
+        f"{finding.subject}: {finding.text}"
+        for level in ("danger", "warning")
+        for finding in findings
+        if finding.level == level
+    )
+
+
+def remedy(judged: SurveyAndVerdict, cluster: str) -> tuple[str, ...]:
+    """Return the arguments of the command that addresses the verdict, or nothing for a healthy cluster."""
+    survey, verdict = judged.survey, judged.verdict
+    if verdict.kind == model.HEALTHY:
+        return ()
+    if verdict.kind == model.START_AS_IS and shutdown_record.active_record(survey.members):
+        return ("startup",)
+    if verdict.kind in (model.START_AS_IS, model.REBUILD) and not verdict.refusal:
+        return ("fleet", "recover", cluster)
+    if verdict.kind == model.REPLACE_MEMBERS and (broken := advice.members_to_replace(survey, verdict)):
+        return ("member", "replace", broken[0])
+    return ("survey", "--verify") if is_down(judged) else ("survey",)

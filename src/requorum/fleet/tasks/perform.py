@@ -1,0 +1,95 @@
+"""Run one task in this process, and record its result. Both engines run their tasks through this module."""
+
+import contextlib
+import importlib
+import traceback
+from collections.abc import Callable
+from dataclasses import replace
+
+from requorum import errors
+from requorum.errors import RequorumError
+from requorum.fleet import results
+from requorum.fleet.engine import Records, Task
+from requorum.operations.hosts import HostSelection
+from requorum.reports.fleet import ClusterResult, Operation
+
+_Runner = Callable[[Task, Records, HostSelection, Callable[[str], None], Callable[[], bool]], ClusterResult]
+_LATE_IMPORTS: dict[Operation, tuple[str, ...]] = {
+    "check": ("survey.member.tls",),
+    "survey": ("survey.member.tls", "survey.snapshots.stored"),
+    "backup": tuple(
+        f"operations.backup.{name}" for name in ("encryption_keys", "host_files", "prune", "trial_restore")
+    ),
+}
+"""The modules that each operation imports only while it runs."""
+
+
+def preload(operation: Operation) -> None:
+    """Import an operation's modules, so that forked workers share them. No thread is started."""
+    _runner(operation)
+    for module in _LATE_IMPORTS.get(operation, ()):
+        importlib.import_module(f"requorum.{module}")
+
+
+def perform(
+    task: Task, records: Records, where: HostSelection, working: Callable[[str], None], interrupted: Callable[[], bool]
+) -> ClusterResult:
+    """Run a task, unless its batch has already completed it. Errors are returned as results.
+
+    ``where`` holds the connection options. The task runs even if its result cannot be saved.
+    """
+    running = results.of_task(task, "running", errors.DONE, f"the {task.operation} task is running")
+    with contextlib.suppress(RequorumError):  # a lasting failure is reported with the final result
+        stored = results.load(records, task.operation, task.cluster.name)
+        if stored and results.completes(stored, task.batch) and _same_plan(stored, task):
+            return stored
+        results.store(records, running)
+    where = replace(
+        where,
+        inventory_path=task.cluster.inventory,
+        cluster=task.cluster.select,
+        hosts="",
+        typed=True,
+        wait=task.wait,
+        accept=None,
+        tell=working,
+    )
+    try:
+        result = _runner(task.operation)(task, records, where, working, interrupted)
+    except RequorumError as err:
+        result = results.from_error(task, err)
+    except OSError as err:
+        result = results.crashed(task, str(err))
+    except Exception as err:
+        result = _bug(task, err)
+    return _save(records, replace(result, started=running.started))
+
+
+def _runner(operation: Operation) -> _Runner:
+    run: _Runner = importlib.import_module(f"requorum.fleet.tasks.{operation}").run
+    return run
+
+
+def _same_plan(result: ClusterResult, task: Task) -> bool:
+    return not (result.approval and task.approval) or result.approval.digest == task.approval.digest
+
+
+def _bug(task: Task, err: Exception) -> ClusterResult:
+    """Put the traceback in the result, because a bug report file would be deleted with its pod."""
+    result = results.crashed(task, f"this is a bug in requorum: {traceback.format_exception_only(err)[-1].strip()}")
+    frames = traceback.extract_tb(err.__traceback__)[-results.MAX_DETAILS :]
+    details = tuple(f"{frame.filename}:{frame.lineno} in {frame.name}" for frame in frames)
+    return replace(result, code="bug", exit_code=errors.BUG, details=details)
+
+
+def _save(records: Records, result: ClusterResult) -> ClusterResult:
+    try:
+        return results.store(records, result)
+    except RequorumError as err:
+        unsaved = replace(
+            result,
+            state="warning" if result.state == "ok" else result.state,
+            exit_code=result.exit_code or errors.DONE_WITH_WARNINGS,
+            summary=f"{result.summary}; this result was not saved: {err.message}",
+        )
+        return results.bounded(unsaved)

@@ -1,0 +1,67 @@
+"""Survey one cluster of a fleet."""
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from requorum import errors
+from requorum.fleet import results
+from requorum.fleet.engine import Records, Task
+from requorum.fleet.tasks import diagnosis
+from requorum.operations.blockers import Blockers
+from requorum.operations.hosts import HostSelection, open_cluster
+from requorum.operations.survey import assess, survey_hosts
+from requorum.reports.fleet import ClusterResult, ClusterState
+from requorum.reports.status import Item
+from requorum.reports.survey import SurveyAndVerdict
+from requorum.verdict import model
+
+
+def run(
+    task: Task,
+    _records: Records,
+    where: HostSelection,
+    working: Callable[[str], None],
+    _interrupted: Callable[[], bool],
+) -> ClusterResult:
+    """Read the cluster's disks, and report the verdict and the predicted loss."""
+    working("surveying")
+    with open_cluster(where) as access:
+        judged = assess(survey_hosts(access, in_full=False, stores=True))
+        blockers = Blockers(access, judged).items()
+    verdict = judged.verdict
+    state, exit_code = _grade(judged)
+    details = (*filter(None, [verdict.refusal]), *diagnosis.problems(verdict.findings))
+    result = results.of_task(
+        task,
+        state,
+        exit_code,
+        details[0] if state != "ok" and verdict.kind == model.HEALTHY else diagnosis.headline(judged),
+        details=details,
+        hint=verdict.refusal_hint,
+        next_args=diagnosis.remedy(judged, task.cluster.name),
+        succeeded=results.now(),
+        verdict=verdict.kind,
+    )
+    return _blocked(result, blockers[0]) if blockers else result
+
+
+def _grade(judged: SurveyAndVerdict) -> tuple[ClusterState, int]:
+    verdict = judged.verdict
+    if diagnosis.is_down(judged):
+        return "down", errors.RequorumError.exit_code
+    if verdict.kind == model.REPLACE_MEMBERS:
+        return "warning", errors.DONE_WITH_WARNINGS
+    if verdict.kind != model.HEALTHY or any(finding.level == "danger" for finding in verdict.findings):
+        return "critical", errors.RequorumError.exit_code
+    return "ok", errors.DONE
+
+
+def _blocked(result: ClusterResult, item: Item) -> ClusterResult:
+    """Report a run, fence or lock instead of the verdict, which must not be acted on until that is resolved."""
+    if item.kind == "unfinished-run":
+        exit_code = (errors.Locked if item.live else errors.StoppedMidway).exit_code
+        result = replace(result, state=results.error_state(exit_code), exit_code=exit_code)
+    elif result.state == "ok":
+        result = replace(result, state="warning", exit_code=errors.DONE_WITH_WARNINGS)
+    summary = f"{item.host}: {item.what}" if item.host else f"run {item.run} {item.what}"
+    return replace(result, summary=summary, details=(result.summary, *result.details), next_args=("status",))

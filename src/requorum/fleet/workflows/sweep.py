@@ -1,0 +1,80 @@
+"""Check, survey or back up the selected clusters."""
+
+import time
+from dataclasses import replace
+
+from requorum.errors import RequorumError
+from requorum.fleet import results
+from requorum.fleet.engine import Scope, Task
+from requorum.fleet.model import key_of
+from requorum.fleet.workflows import batches, table
+from requorum.fleet.workflows.batches import Batch
+from requorum.grammar import format_count, format_duration
+from requorum.reports.fleet import ClusterResult, FleetReport, Operation
+
+CONTINUE_SECONDS = {"check": 3600, "survey": 3600, "backup": 6 * 3600}
+"""How long after its start an interrupted command can be continued."""
+
+
+def sweep(scope: Scope, operation: Operation, *, timeout: float, wait: float, restart: bool) -> FleetReport:
+    """Run an operation on each cluster. A recently interrupted command is continued, unless ``restart`` is set."""
+    batch, kept = (None if restart else _interrupted(scope, operation)) or (batches.new(), {})
+    notes = _record(scope, operation, batch)
+    if kept:
+        notes.append(
+            f"kept {format_count(len(kept), 'result')} of the unfinished {operation} that started "
+            f"{format_duration(time.time() - batch.started)} ago; use --restart to repeat finished work"
+        )
+    tasks = [
+        Task(operation=operation, cluster=cluster, batch=batch.id, timeout=timeout, wait=wait)
+        for cluster in scope.clusters
+        if cluster.name not in kept
+    ]
+    fresh = _run(scope, operation, tasks)
+    if len(fresh) == len(tasks) and not any(result.code == "interrupted" for result in fresh.values()):
+        detached = any(result.state == "running" for result in fresh.values())
+        notes += _record(scope, operation, replace(batch, detached=True) if detached else None)
+    outcomes = [fresh.get(task.cluster.name) or results.crashed(task, "it was not started") for task in tasks]
+    return table.report(scope, operation, [*map(table.with_age, kept.values()), *outcomes], notes)
+
+
+def _run(scope: Scope, operation: Operation, tasks: list[Task]) -> dict[str, ClusterResult]:
+    found = {}
+    scope.progress.begin(operation, len(tasks))
+    try:
+        for result in scope.engine.run(tasks, scope.progress.working):
+            found[result.cluster] = result
+            scope.progress.finished(result)
+    finally:
+        scope.progress.end()
+    return found
+
+
+def _interrupted(scope: Scope, operation: Operation) -> tuple[Batch, dict[str, ClusterResult]] | None:
+    """Return the batch to continue and its finished results, if they are still current."""
+    limit = CONTINUE_SECONDS[operation]
+    period = table.periods(scope.fleet).get(operation)
+    # The next scheduled command must do all of its own work.
+    batch = batches.unfinished(scope, operation, min(limit, period / 2) if period else limit)
+    if batch is None:
+        return None
+    records, names = scope.engine.records, [cluster.name for cluster in scope.clusters]
+    if batch.detached and scope.engine.running().isdisjoint((operation, key_of(name)) for name in names):
+        return None
+    stored = results.load_many(records, operation, names)
+    kept = {name: result for name, result in stored.items() if results.completes(result, batch.id)}
+    recoveries = results.load_many(records, "recover", kept).values()
+    outdated = any(results.seconds(result.finished or result.started) > batch.started for result in recoveries)
+    return None if outdated or len(kept) == len(names) else (batch, kept)
+
+
+def _record(scope: Scope, operation: Operation, batch: Batch | None) -> list[str]:
+    """Save or forget the unfinished batch. Return a note on failure, because the work does not depend on it."""
+    try:
+        if batch:
+            batches.save(scope, operation, batch)
+        else:
+            batches.finish(scope, operation)
+    except RequorumError as err:
+        return [f"cannot record this command's progress: {err.message}"]
+    return []

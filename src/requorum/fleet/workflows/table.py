@@ -1,0 +1,148 @@
+"""Build a fleet's report: one row per cluster, worst first, each with its next command."""
+
+import time
+import typing
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+
+from requorum import errors, shellwords
+from requorum.fleet.engine import Scope
+from requorum.fleet.model import Cluster, Fleet
+from requorum.fleet.results import load_many, now, seconds
+from requorum.grammar import format_duration
+from requorum.reports.fleet import ClusterResult, ClusterState, FleetReport, FleetRow, Operation
+
+RANK: dict[ClusterState, int] = {state: rank for rank, state in enumerate(typing.get_args(ClusterState))}
+"""The position of each state, worst first."""
+OVERDUE_PERIODS = 2
+CLOCK_SKEW_SECONDS = 900
+_SINGLE_COMMANDS = {"check": ("check",), "backup": ("backup", "create")}
+
+
+def report(scope: Scope, command: str, results: Iterable[ClusterResult], notes: Iterable[str] = ()) -> FleetReport:
+    """Return a report with a row for each cluster in ``results``. A cluster's last result decides its state."""
+    shown, stored = by_cluster(results), list[ClusterResult]()
+    try:
+        for operation in periods(scope.fleet):
+            if operation != command:
+                stored += load_many(scope.engine.records, operation, shown).values()
+    except errors.RequorumError as err:
+        notes = [*notes, f"cannot read the times of the last checks and backups: {err.message}"]
+    history = by_cluster(stored)
+    rows = [
+        with_dates(row(scope, cluster, own[-1], own), scope.fleet, [*own, *history[cluster.name]])
+        for cluster in scope.clusters
+        if (own := shown[cluster.name])
+    ]
+    return of_rows(scope, command, rows, notes)
+
+
+def of_rows(scope: Scope, command: str, rows: Iterable[FleetRow], notes: Iterable[str] = ()) -> FleetReport:
+    """Sort rows into a report. Its exit code is that of the worst row that failed, or else 3 or 0."""
+    ordered = sorted(rows, key=lambda row: (RANK[row.state], -row.priority, row.name))
+    codes = [row.exit_code for row in ordered if row.exit_code]
+    return FleetReport(
+        fleet=scope.fleet.name,
+        command=command,
+        engine=scope.engine.name,
+        at=now(),
+        exit_code=min(codes, key=lambda code: code == errors.DONE_WITH_WARNINGS, default=errors.DONE),
+        periods={str(operation): period for operation, period in periods(scope.fleet).items()},
+        clusters=tuple(ordered),
+        notes=tuple(dict.fromkeys((*scope.fleet.notes, *notes))),
+    )
+
+
+def by_cluster(results: Iterable[ClusterResult]) -> defaultdict[str, list[ClusterResult]]:
+    """Group results by the name of their cluster."""
+    groups = defaultdict(list)
+    for result in results:
+        groups[result.cluster].append(result)
+    return groups
+
+
+def periods(fleet: Fleet) -> dict[Operation, int]:
+    """Return the expected seconds between checks and between backups; 0 means that none is expected."""
+    return {"check": fleet.check_every, "backup": fleet.backup_every}
+
+
+def row(scope: Scope, cluster: Cluster, deciding: ClusterResult, results: Sequence[ClusterResult]) -> FleetRow:
+    """Return a cluster's row, with the state and next command of the ``deciding`` result."""
+    return FleetRow(
+        name=cluster.name,
+        labels=cluster.labels,
+        priority=cluster.priority,
+        state=deciding.state,
+        exit_code=deciding.exit_code,
+        summary=deciding.summary,
+        next_command=command_line(scope, cluster, deciding.next_args or _default_args(deciding)),
+        results=tuple(results),
+    )
+
+
+def with_dates(row: FleetRow, fleet: Fleet, history: Sequence[ClusterResult]) -> FleetRow:
+    """Add the times of the last check and backup to a row, and which of them are overdue."""
+    last = {operation: last_success(history, operation) for operation in periods(fleet)}
+    overdue = tuple(
+        operation
+        for operation, period in periods(fleet).items()
+        if period and time.time() - seconds(last[operation]) > OVERDUE_PERIODS * period
+    )
+    return replace(row, last_check=last["check"], last_backup=last["backup"], overdue=overdue)
+
+
+def last_success(history: Sequence[ClusterResult], operation: Operation) -> str:
+    """Return when an operation last did its job, or an empty string."""
+    times = [result.succeeded for result in history if result.operation == operation]
+    times += [result.backup_seen for result in history if operation == "backup"]
+    return max(filter(trusted_seconds, times), key=seconds, default="")
+
+
+def trusted_seconds(moment: str) -> float:
+    """Return a Unix time, or 0 if it is in the future. A wrong clock must not keep a result current forever."""
+    return seconds(moment) if seconds(moment) <= time.time() + CLOCK_SKEW_SECONDS else 0.0
+
+
+def age(moment: str) -> str:
+    """Format the time that has passed since ``moment``."""
+    return format_duration(max(time.time() - seconds(moment), 0))
+
+
+def with_age(result: ClusterResult) -> ClusterResult:
+    """Start a stored result's summary with its age, so that it is not mistaken for a new one."""
+    return replace(result, summary=f"{age(result.finished)} ago: {result.summary}") if result.finished else result
+
+
+def command_line(scope: Scope, cluster: Cluster, args: Sequence[str]) -> str:
+    """Complete a result's ``next_args`` with the options that select the fleet or the cluster."""
+    if not args:
+        return ""
+    if args[0] != "fleet":
+        select = ("--cluster", cluster.select) if cluster.select else ()
+        return shellwords.requorum(*args, "-i", str(cluster.inventory), *select, *scope.host_args)
+    words = [word for word in args if word != "--"]
+    options = (*scope.args, *(() if args[1:2] == ("status",) else scope.host_args))
+    if cluster.name.startswith("-") and cluster.name in words:
+        words.remove(cluster.name)
+        return shellwords.requorum(*words, *options, "--", cluster.name)
+    return shellwords.requorum(*words, *options)
+
+
+def _default_args(result: ClusterResult) -> tuple[str, ...]:
+    """Return the next command for a result that names none."""
+    match result.state:
+        case "ok" | "recovered":
+            return ()
+        case "running":
+            return ("fleet", "status", result.cluster)
+        case "needs-approval":
+            return ("fleet", "approve", result.cluster)
+        case "locked":
+            return ("status",)
+        case "unreachable":
+            return ("check", "--ready")
+        case "failed" | "timed-out" | "unfinished" | "not-started":
+            return ("fleet", "recover" if result.operation == "plan" else result.operation, result.cluster)
+        case _:
+            return _SINGLE_COMMANDS.get(result.operation, ("survey",))
