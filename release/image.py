@@ -7,12 +7,18 @@ from lab import rootfs
 from release import common
 from requorum.rehearsal import debian
 
+_UID = 65532
+"""The user of a fleet's Jobs. The default stays root, which can read an operator's mounted ~/.ssh."""
 _BASE = (
     *("--variant=essential", "--include=openssh-client,ca-certificates"),
     *(f"--dpkgopt=path-exclude={path}" for path in rootfs.EXCLUDED_PATHS),
     "--dpkgopt=path-include=/usr/share/doc/*/copyright",
     # These files come from the build machine.
     '--customize-hook=rm -f "$1"/etc/hostname "$1"/etc/resolv.conf; : >"$1"/etc/apt/sources.list',
+    # ssh refuses to run as a user without a passwd entry.
+    f'--customize-hook=echo requorum:x:{_UID}:{_UID}::/home/requorum:/bin/sh >>"$1"/etc/passwd',
+    f'--customize-hook=echo requorum:x:{_UID}: >>"$1"/etc/group',
+    f'--customize-hook=install -d -m 700 -o {_UID} -g {_UID} "$1"/home/requorum',
 )
 _BASE_TIME = "1700000000"
 
