@@ -7,8 +7,16 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 
+from requorum.errors import UsageError
 from requorum.hosts.ssh.address import Address
+from requorum.hosts.system import commands
+from requorum.inventory.kubespray import PROXY_OPTION
+from requorum.shellwords import quote
 
+_Options = list[tuple[str, str]]
+
+_MAX_HOPS = 4
+_ROUTE = ("hostname", "port", "user", "hostkeyalias", "proxycommand", "identityfile")
 _FLAGS = "1246AaCfGgKkMNnqsTtVvXxYyB:b:c:D:E:e:F:I:i:J:L:l:m:O:o:P:p:Q:R:S:W:w:"
 _LOCAL_FLAGS = ("-B", "-b", "-E", "-F", "-I", "-S")
 _LOCAL_OPTION = re.compile(
@@ -27,39 +35,74 @@ def rewrite(address: Address, keys: list[str]) -> Address:
         raise ValueError("it is local, and a pod reaches hosts only over ssh")
     if address.key:
         keys.append(os.path.basename(address.key))
-    options, rest = _options(address.ssh_args, keys)
+    options, rest = _parse(address.ssh_args)
     if rest:
         raise ValueError("its ssh arguments include a word that is not an option")
+    login = [*([("-l", address.user)] if address.user else []), *([("-p", str(address.port))] if address.port else [])]
+    options = [option for option in _inline_config([*login, *options], address.host) if option not in login]
     via = rewrite(replace(address.via, local=False), keys) if address.via else None
-    return replace(address, key="", ssh_args=tuple(options), via=via)
+    return replace(address, key="", ssh_args=tuple(_portable(options, keys)), via=via)
 
 
-def _options(words: Sequence[str], keys: list[str]) -> tuple[list[str], list[str]]:
-    """Return the leading options that apply in a pod, and the words that follow the options."""
+def _parse(words: Sequence[str]) -> tuple[_Options, list[str]]:
+    """Return the leading options, and the words that follow them."""
     try:
-        options, rest = getopt.getopt([*words], _FLAGS)
+        return getopt.getopt([*words], _FLAGS)
     except getopt.GetoptError:
         raise ValueError("its ssh arguments are invalid") from None
+
+
+def _words(flag: str, value: str) -> list[str]:
+    return [flag, value] if f"{flag[1]}:" in _FLAGS else [flag]
+
+
+def _inline_config(options: _Options, host: str) -> _Options:
+    """Add the route that a ``-F`` file gives to a host. Without it, an alias could reach another cluster's host."""
+    config = dict(options).get("-F", "none")
+    if config in ("none", os.devnull):
+        return options
+    argv = ["ssh", "-G", *(word for option in options if option[0] != "-W" for word in _words(*option)), "--", host]
+    try:
+        lines = commands.run(argv, seconds=10, env=os.environ).out.splitlines()
+    except commands.ProgramError as err:
+        raise UsageError(f"ssh cannot read {config}", hint=f"run `ssh -G -F {quote(config)} {quote(host)}`") from err
+    route = []
+    for name, _, value in (line.partition(" ") for line in lines):
+        if name == "proxyjump":  # jump hosts can be aliases too
+            *earlier, last = value.split(",")
+            jump = ["ssh", "-F", config, *(["-J", ",".join(earlier)] if earlier else []), "-W", "[%h]:%p"]
+            route.append(("-o", f"ProxyCommand={shlex.join([*jump, f'ssh://{last}'])}"))
+        elif name in _ROUTE:
+            route.append(("-o", f"{name}={value}"))
+    return [*route, *(option for option in options if not PROXY_OPTION.match("".join(option)))]
+
+
+def _portable(options: _Options, keys: list[str], hops: int = 0) -> list[str]:
+    """Return the options that apply in a pod, for a command that is nested in ``hops`` ProxyCommands."""
     kept = []
     for flag, value in options:
         name, setting = [*re.split(r"[\s=]+", value.strip(), maxsplit=1), ""][:2] if flag == "-o" else ("", value)
         if flag == "-i" or name.lower() == "identityfile":
             keys.append(os.path.basename(setting.strip('"')))
         elif name.lower() == "proxycommand":
-            kept += [flag, f"{name}={_proxy_command(setting, keys)}"]
+            command = _proxy_command(setting.replace("%%", "%") if hops else setting, keys, hops + 1)
+            kept += [flag, f"{name}={command.replace('%', '%%') if hops else command}"]  # each ssh expands % once
         elif flag not in _LOCAL_FLAGS and not _LOCAL_OPTION.fullmatch(name.lower()):
-            kept += [flag, value] if f"{flag[1]}:" in _FLAGS else [flag]
-    return kept, rest
+            kept += _words(flag, value)
+    return kept
 
 
-def _proxy_command(command: str, keys: list[str]) -> str:
+def _proxy_command(command: str, keys: list[str], hops: int) -> str:
     """Rewrite a ProxyCommand that runs ssh. Other programs are not in the image, and may be given passwords."""
     if command.lower() == "none":
         return command
+    if hops > _MAX_HOPS:
+        raise ValueError(f"it is behind more than {_MAX_HOPS} jump hosts")
     program, *words = shlex.split(command.removeprefix("exec ")) or [""]
     if os.path.basename(program) == "ssh" and not re.search("[$`]", command):
-        before, rest = _options(words, keys)
-        after, relay = _options(rest[1:], keys)
+        before, rest = _parse(words)
+        after, relay = _parse(rest[1:])
         if rest and (not relay or (relay[0] in _RELAYS and all(map(_RELAY_WORD.fullmatch, relay)))):
-            return shlex.join(["ssh", *before, *after, rest[0], *relay])
+            options = _inline_config([*before, *after], rest[0])
+            return shlex.join(["ssh", *_portable(options, keys, hops), rest[0], *relay])
     raise ValueError("its ProxyCommand is not a plain ssh command")
