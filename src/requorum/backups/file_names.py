@@ -5,6 +5,7 @@ command uses that name once it is in the store. Configured stores are left out, 
 derive the name from the inventory alone.
 """
 
+import glob
 import os
 import re
 from dataclasses import replace
@@ -21,9 +22,10 @@ def for_reading(inventory: Inventory, store: str) -> Inventory:
 
 
 def for_writing(inventory: Inventory, store: str) -> Inventory:
-    """Return the inventory with its file's backup name, unless that would hide earlier backups in ``store``."""
+    """Return the inventory with its file's backup name, if it needs one and that hides no backups in ``store``."""
     renamed = _renamed(inventory)
-    return renamed if renamed and not _is_stored(inventory, store) else inventory
+    shared = any(path != inventory.path for path in inventory.directory.glob(f"*{glob.escape(inventory.path.suffix)}"))
+    return renamed if renamed and shared and not _is_stored(inventory, store) else inventory
 
 
 def _renamed(inventory: Inventory) -> Inventory | None:

@@ -94,7 +94,7 @@ class Scope:
     """What a fleet command acts on.
 
     - ``args``: the options that select the same fleet file and engine again
-    - ``host_args``: the connection options, such as ``-u``, to repeat in suggested commands
+    - ``login_args``: the connection options among ``args``, which commands for a single cluster need too
     """
 
     fleet: Fleet
@@ -103,5 +103,3 @@ class Scope:
     progress: Progress
     args: tuple[str, ...] = ()
     login_args: tuple[str, ...] = ()
-    """The connection options among ``args``, which commands for a single cluster need too."""
-    host_args: tuple[str, ...] = ()

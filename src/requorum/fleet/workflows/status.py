@@ -8,7 +8,7 @@ from dataclasses import replace
 from requorum import errors
 from requorum.fleet import results
 from requorum.fleet.engine import Scope, Task
-from requorum.fleet.model import Cluster, key_of
+from requorum.fleet.model import DAY_SECONDS, Cluster, key_of
 from requorum.fleet.workflows import table
 from requorum.fleet.workflows.table import RANK
 from requorum.reports.fleet import ClusterResult, FleetReport, FleetRow, Operation
@@ -100,16 +100,18 @@ def _deciding(history: Sequence[ClusterResult]) -> ClusterResult:
 def _unreadable(result: ClusterResult) -> ClusterResult:
     """Lower an unreadable plan or recovery record to a warning. It stays until the next outage, and must not hide it."""
     if result.operation not in ("plan", "recover"):
-        return result
+        return replace(result, next_args=("fleet", result.operation, result.cluster))
     return replace(result, state="warning", exit_code=errors.DONE_WITH_WARNINGS, next_args=("status",))
 
 
 def _update(known: ClusterResult, newer: ClusterResult) -> ClusterResult:
     """Return the newer result, unless it only says less than what is known."""
-    if known.state == "unfinished" and newer.state in _NO_EVIDENCE:
-        return known
-    if known.state in ("unfinished", *_PLANNED) and newer.state == "down" and newer.operation in ("check", "survey"):
-        return known
+    if _time(newer) - _time(known) < DAY_SECONDS:  # otherwise, this may be another outage
+        still_down = newer.state == "down" and newer.operation in ("check", "survey")
+        if known.state == "unfinished" and (still_down or newer.state in _NO_EVIDENCE):
+            return known
+        if known.state in _PLANNED and still_down:
+            return known
     # Only a check examines hashes, quota and backups, so a survey cannot clear its findings.
     has_findings = known.operation == "check" and known.state in ("critical", "warning")
     if has_findings and newer.operation in ("survey", "plan") and RANK[newer.state] > RANK[known.state]:

@@ -1,5 +1,6 @@
 """Build a fleet's report: one row per cluster, worst first, each with its next command."""
 
+import re
 import time
 import typing
 from collections import defaultdict
@@ -17,6 +18,11 @@ RANK: dict[ClusterState, int] = {state: rank for rank, state in enumerate(typing
 """The position of each state, worst first."""
 OVERDUE_PERIODS = 2
 CLOCK_SKEW_SECONDS = 900
+_CLUSTER_FAULTS = ("failed", "no-quorum", "member-diverged")
+_HINTED_COMMAND = re.compile(
+    r"(?<=`)requorum (backup|check|fence|harden|maintain|member|plan|recover|restore|resume|rollback|startup|status|survey)"
+    r"\b[^`]*?(?= -- |`)"
+)
 _SINGLE_COMMANDS = {"check": ("check",), "backup": ("backup", "create")}
 
 
@@ -77,7 +83,7 @@ def row(scope: Scope, cluster: Cluster, deciding: ClusterResult, results: Sequen
         exit_code=deciding.exit_code,
         summary=deciding.summary,
         next_command=command_line(scope, cluster, deciding.next_args or _default_args(deciding)),
-        results=tuple(results),
+        results=tuple(replace(result, hint=_completed_hint(scope, cluster, result.hint)) for result in results),
     )
 
 
@@ -119,14 +125,30 @@ def command_line(scope: Scope, cluster: Cluster, args: Sequence[str]) -> str:
     if not args:
         return ""
     if args[0] != "fleet":
-        select = ("--cluster", cluster.select) if cluster.select else ()
-        return shellwords.requorum(*args, "-i", str(cluster.inventory), *select, *scope.host_args)
+        return shellwords.requorum(*args, *_cluster_args(scope, cluster))
     words = [word for word in args if word != "--"]
-    options = (*scope.args, *(() if args[1:2] == ("status",) else scope.host_args))
     if cluster.name.startswith("-") and cluster.name in words:
         words.remove(cluster.name)
-        return shellwords.requorum(*words, *options, "--", cluster.name)
-    return shellwords.requorum(*words, *options)
+        return shellwords.requorum(*words, *scope.args, "--", cluster.name)
+    return shellwords.requorum(*words, *scope.args)
+
+
+def _cluster_args(scope: Scope, cluster: Cluster) -> tuple[str, ...]:
+    select = ("--cluster", cluster.select) if cluster.select else ()
+    return ("-i", str(cluster.inventory), *select, *scope.login_args)
+
+
+def _completed_hint(scope: Scope, cluster: Cluster, hint: str) -> str:
+    """Add the cluster's inventory to the commands in a hint. Without it, they could act on another cluster."""
+
+    def complete(command: re.Match[str]) -> str:
+        words = command[0].split()
+        if "-i" in words or "--hosts" in words:
+            return command[0]
+        target = replace(cluster, select="") if "--cluster" in words else cluster
+        return f"{command[0]} {shellwords.join(_cluster_args(scope, target))}"
+
+    return _HINTED_COMMAND.sub(complete, hint)
 
 
 def _default_args(result: ClusterResult) -> tuple[str, ...]:
@@ -142,6 +164,8 @@ def _default_args(result: ClusterResult) -> tuple[str, ...]:
             return ("status",)
         case "unreachable":
             return ("check", "--ready")
+        case "failed" | "refused" if result.operation == "backup" and result.code in _CLUSTER_FAULTS:
+            return ("check",)
         case "failed" | "timed-out" | "unfinished" | "not-started":
             return ("fleet", "recover" if result.operation == "plan" else result.operation, result.cluster)
         case _:
