@@ -21,8 +21,11 @@ class RealFleet:
     path: Path
     clusters: dict[str, Cluster]
 
-    def cut_power(self, writes=60):
-        """Kill all clusters at once under load, after each db has ``writes`` revisions. Sets their ``operations``."""
+    def cut_power(self, writes=60, midway=None):
+        """Kill all clusters at once under load, after each db has ``writes`` revisions. Sets their ``operations``.
+
+        ``midway`` is called with each cluster, which then takes ``writes`` more writes.
+        """
         loads = {
             name: Load([member.client_url for member in cluster.members], 3, seed, max_failures=1000, pause=0.01)
             for seed, (name, cluster) in enumerate(self.clusters.items())
@@ -34,6 +37,11 @@ class RealFleet:
                 loads[name].wait_for(writes, scaled_timeout(120))
                 for member in cluster.members:
                     wait_until(lambda member=member: db_revision(member) >= writes, f"{name} has saved the writes", 120)
+                if midway:
+                    midway(cluster)
+            targets = [(load, load.acknowledged + writes) for load in loads.values() if midway]
+            for load, target in targets:
+                load.wait_for(target, scaled_timeout(120))
         finally:
             processes.kill_at_once([process for cluster in self.clusters.values() for process in cluster.running])
             for load in loads.values():

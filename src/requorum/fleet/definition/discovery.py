@@ -14,7 +14,6 @@ from requorum.inventory.ansible import files
 from requorum.inventory.ansible import inventory as ansible
 from requorum.inventory.ansible.directories import Lister
 from requorum.inventory.fields import CONTROL_CHARS, Field
-from requorum.inventory.yaml_tree import Node
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,28 +67,19 @@ def _candidates(directory: Path, notes: list[str]) -> Iterator[Path]:
 def _read(path: Path, notes: list[str]) -> Found:
     if reason := globs.distrust_reason(path):
         raise UsageError(f"{path}: not trusted, because {reason}")
-    tree = None
     try:
         tree = detect.parse_if_native(path)
-        found = tree and _native(path, tree)
+        inventory = native.from_tree(tree, path) if tree else None
     except UsageError as err:
-        if tree is None and path.name not in find.DEFAULT_FILES:
+        if path.name not in find.DEFAULT_FILES and native.SCHEMA.encode() not in input_files.read(path):
             raise
         notes.append(f"{err.message}; the cluster is listed, but fails until this is corrected")
         return Found(path)
-    if tree and not found:
-        raise UsageError(f"{path}: not an inventory of a whole cluster")
-    return found or _ansible(path)
-
-
-def _native(path: Path, tree: Node) -> Found | None:
-    """Read a ``requorum.yaml``. Return None for another kind of document, or an inventory that is for backups only."""
-    with input_files.parsing(path):
-        root = Field(native_yaml.value_of(tree))
-    if not isinstance(root["hosts"].value, dict) and root["schema"].value != native.SCHEMA:
-        return None
-    inventory = native.from_tree(tree, path)
-    return None if inventory.backups_only else Found(path, root["cluster"].text(), tuple(inventory.others))
+    if inventory is None:
+        return _ansible(path)
+    if inventory.backups_only:
+        raise UsageError(f"{path}: the inventory is for backups only")
+    return Found(path, Field(native_yaml.value_of(tree))["cluster"].text(), tuple(inventory.others))
 
 
 def _ansible(path: Path) -> Found:

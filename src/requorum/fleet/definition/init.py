@@ -83,7 +83,7 @@ def _preferred_names(found: Sequence[Found], directory: Path) -> list[str]:
 
 
 def _scalar(text: str) -> str:
-    return native_yaml.dump([text]).strip()[1:-1]
+    return native_yaml.dump(text).splitlines()[0]
 
 
 def _save(path: Path, content: bytes) -> None:
