@@ -3,7 +3,7 @@
 import contextlib
 import math
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 import msgspec
@@ -11,6 +11,7 @@ import msgspec
 from requorum.deployments.run_names import is_power_run
 from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, UsageError
 from requorum.etcd.binaries import Binaries
+from requorum.evidence.model import Survey
 from requorum.evidence.stores import is_stored
 from requorum.hosts.connection import Connections, LocalConnection
 from requorum.hosts.system import files
@@ -361,6 +362,7 @@ def execute_run(
     until: str = "",
     behind: Sequence[str] = (),
     deadline: float = math.inf,
+    check_resurvey: Callable[[Survey, Plan], None] | None = None,
 ) -> Recovery | None:
     """Execute the remaining steps of a journal's plan. Return the report, or None if no recovery was completed.
 
@@ -371,6 +373,7 @@ def execute_run(
     - ``until``: a step kind; stop after the phase that has steps of this kind
     - ``behind``: the IDs of other clusters' runs that will continue immediately after this one
     - ``deadline``: the ``time.monotonic()`` value at which to interrupt the run
+    - ``check_resurvey``: receives the survey and the updated plan after fencing; raises RequorumError to reject them
 
     Raises Refused or Locked if a safety check fails, and StoppedMidway if a step fails after a change.
     """
@@ -398,13 +401,15 @@ def execute_run(
             interrupted=lambda: watch.interrupted() or time.monotonic() > deadline,
             deadline=deadline,
             following_runs=tuple(behind),
+            check_resurvey=check_resurvey,
         )
         with translate_errors(journal), contextlib.closing(context.copies):
             verification = execute.execute(context, watch, until=until)
-    return _report(journal, verification) if verification is not None else None
+    return build_report(journal, verification) if verification is not None else None
 
 
-def _report(journal: Journal, verification: Proof) -> Recovery:
+def build_report(journal: Journal, verification: Proof) -> Recovery:
+    """Return the report of a finished run. ``verification`` is the result of its step that verified the cluster."""
     plan = journal.plan  # includes any changes from the re-survey after fencing
     saved = finish_snapshot.STEP.result_in(journal)
     joined = {member.name: rejoin.STEP.result_in(journal, member.name) for member in plan.members if member.rejoins}

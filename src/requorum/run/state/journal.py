@@ -37,6 +37,7 @@ _RUN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]*")
 BEGIN, DONE, FAILED, UNDONE = "begin", "done", "failed", "undone"
 FINISHED, ROLLING_BACK, ROLLED_BACK = "finished", "rolling back", "rolled back"
 LEFT_OUT, DISCARDING, SUPERSEDED = "left out", "discarding", "superseded"
+APPROVED = "approved"
 RESERVED_BYTES = 1 << 20
 """Bytes reserved so that a journal can grow even on a full disk. The longest lines are a few kilobytes."""
 R = TypeVar("R")

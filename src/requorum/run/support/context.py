@@ -9,6 +9,7 @@ from requorum.deployments import kinds
 from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
 from requorum.etcd.binaries import Binaries
+from requorum.evidence.model import Survey
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import Task
 from requorum.hosts.system import files, member_files, processes
@@ -41,6 +42,7 @@ class Context:
     - ``read_ahead``: the data read from the members' dbs while the source was being built.
     - ``copies``: local copies of files from hosts without Python (:mod:`requorum.run.support.mirrors`).
     - ``blocked_since``: when each etcd thread was first seen blocked on disk I/O.
+    - ``check_resurvey``: raises RequorumError to reject the survey and the updated plan that follow fencing.
     """
 
     journal: Journal
@@ -60,6 +62,7 @@ class Context:
     read_ahead: list[PrecomputedDigests] = field(default_factory=list)
     copies: Copies = field(default_factory=Copies)
     blocked_since: dict[str, float] = field(default_factory=dict)
+    check_resurvey: Callable[[Survey, Plan], None] | None = None
     interrupted: Callable[[], bool] = lambda: False
     on_catch_up: Callable[[str, int, int], None] = lambda _member, _applied, _total: None
     on_transfer: Callable[[str, int, int], None] = lambda _host, _done, _total: None

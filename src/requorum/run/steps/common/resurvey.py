@@ -76,6 +76,8 @@ def do(context: Context, _: None) -> ResurveyResult:
     try:
         current = replan(agreed, survey, verdict, *_retrace(agreed, survey, verdict, readers))
         _require_same_salvage(context, current)
+        if context.check_resurvey:
+            context.check_resurvey(survey, current)
     except RequorumError as err:
         raise Refused(
             f"{'the restore cannot continue' if agreed.restore else 'the disks no longer match the plan'}: {err.message}",

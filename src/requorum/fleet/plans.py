@@ -1,0 +1,130 @@
+"""Store each cluster's recovery plan under a digest, and log who approved it."""
+
+import hashlib
+from dataclasses import dataclass
+from typing import Literal, TypeVar
+
+import msgspec
+
+from requorum.errors import UsageError
+from requorum.evidence import codec
+from requorum.fleet import results
+from requorum.fleet.engine import Records
+from requorum.fleet.fingerprint import Fingerprint
+from requorum.procedures.model import Plan
+from requorum.reports.fleet import Approval, PlanSummary
+from requorum.verdict.explain import rolled_back
+from requorum.verdict.explain.text import loss_text
+from requorum.verdict.model import Loss
+
+MAX_APPROVALS = 1000
+"""The number of approvals that are kept per cluster, so that the log fits in a ConfigMap."""
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Proposal:
+    """A plan, and the facts that an approval of it rests on.
+
+    - ``hosts``: the names in the inventory
+    - ``stopped_by``: the shutdowns and fences that keep the cluster down on purpose
+    - ``risks``: the reasons why the plan needs approval, other than its kind and its loss
+    - ``resources``: IDs of the machines and files that no other recovery may use at the same time
+    """
+
+    schema: Literal["requorum/FleetPlan/v1"] = "requorum/FleetPlan/v1"
+    plan: Plan
+    fingerprint: Fingerprint
+    hosts: tuple[str, ...]
+    stopped_by: tuple[str, ...]
+    risks: tuple[str, ...]
+    resources: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SavedPlan:
+    """A stored proposal. ``digest`` is computed from the record's bytes whenever it is read."""
+
+    proposal: Proposal
+    digest: str
+
+    @property
+    def plan(self) -> Plan:
+        """The recovery plan."""
+        return self.proposal.plan
+
+    @property
+    def summary(self) -> PlanSummary:
+        """The plan's entry in a report."""
+        plan = self.plan
+        loss = Loss(at_most=plan.loss_at_most, exact=False, why=(), unproven=plan.unproven, since=plan.since)
+        text = loss_text(plan.source.loss if plan.source else loss, with_time=False)
+        lossless = loss.proven_none and not plan.rolled_back_writes
+        return PlanSummary(
+            digest=self.digest,
+            run=plan.run,
+            verdict=plan.kind,
+            loss_at_most=loss.at_most if loss.known else None,
+            loss=text + rolled_back.format_caveat(plan.rolled_back_writes),
+            automatic=plan.kind == "start as is" and lossless and not self.proposal.risks,
+        )
+
+    @property
+    def headline(self) -> str:
+        """The kind of plan, its loss and its risks, in one line."""
+        return "; ".join([f"{self.plan.kind}: {self.summary.loss}", *self.proposal.risks])
+
+    def command(self, name: str) -> tuple[str, ...]:
+        """Return the arguments of the command that starts or resumes this plan for the named cluster."""
+        return "fleet", "recover" if self.summary.automatic else "approve", name
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Approvals:
+    """A cluster's approvals, oldest first."""
+
+    schema: Literal["requorum/FleetApprovals/v1"] = "requorum/FleetApprovals/v1"
+    approvals: tuple[Approval, ...]
+
+
+def store(records: Records, name: str, proposal: Proposal) -> SavedPlan:
+    """Save a cluster's plan in place of the previous one."""
+    content = msgspec.json.encode(proposal)
+    records.write("saved-plan", name, content)
+    return SavedPlan(proposal=proposal, digest=_digest(content))
+
+
+def load(records: Records, name: str) -> SavedPlan | None:
+    """Return a cluster's saved plan, if any. Raises UsageError if the record is damaged or has a newer format."""
+    content = records.read("saved-plan", name)
+    if content is None:
+        return None
+    hint = "run `requorum fleet recover --restart` to make a new plan"
+    return SavedPlan(proposal=_decode(content, Proposal, f"the saved plan of {name}", hint), digest=_digest(content))
+
+
+def approvals(records: Records, name: str) -> tuple[Approval, ...]:
+    """Return a cluster's approvals, oldest first. Raises UsageError if the log is damaged or has a newer format."""
+    content = records.read("approvals", name)
+    hint = "move the cluster's `approvals` record away, or recover it with `requorum recover`"
+    return () if content is None else _decode(content, Approvals, f"the approvals of {name}", hint).approvals
+
+
+def approve(records: Records, name: str, digest: str, by: str) -> Approval:
+    """Add an approval to a cluster's log, and return it."""
+    approval = Approval(digest=digest, by=by, at=results.now())
+    log = Approvals(approvals=(*approvals(records, name), approval)[-MAX_APPROVALS:])
+    records.write("approvals", name, msgspec.json.encode(log))
+    return approval
+
+
+def _digest(content: bytes) -> str:
+    return f"sha256:{hashlib.sha256(content).hexdigest()}"
+
+
+def _decode(content: bytes, kind: type[T], label: str, hint: str) -> T:
+    try:
+        return codec.decode(content, kind)
+    except UsageError as err:
+        hint = f"if a later version of requorum wrote the record, use that version; otherwise, {hint}"
+        raise UsageError(f"cannot read {label}: {err.message}", hint=hint) from err

@@ -1,0 +1,131 @@
+"""Start or resume the run of an approved plan. Any process can repeat this, even with an empty state directory."""
+
+from collections.abc import Collection
+from functools import partial
+from pathlib import Path
+
+from requorum.errors import Refused, RequorumError, Unreachable
+from requorum.evidence.model import Survey
+from requorum.fleet.plans import Proposal
+from requorum.fleet.tasks import proposals
+from requorum.hosts.system import files
+from requorum.operations import hosts, recover, run_hosts
+from requorum.operations.hosts import ClusterAccess
+from requorum.operations.operator import Operator
+from requorum.operations.survey import survey_hosts
+from requorum.procedures.gates import NothingToRecover, members_with_leader
+from requorum.procedures.model import Plan, work_dir_of
+from requorum.proof import access
+from requorum.reports.fleet import Approval
+from requorum.reports.runs import Recovery
+from requorum.run.engine import hints
+from requorum.run.hooks import origin
+from requorum.run.state import journal as journals
+from requorum.run.state import lock, takeover
+from requorum.run.state.journal import Journal
+from requorum.run.steps.common import resurvey, verify
+from requorum.run.support import member_api, space
+from requorum.verdict.decide import decide
+
+
+def outdated(reason: str) -> Refused:
+    """Return the refusal of a plan that can no longer run."""
+    hint = "run `requorum fleet recover` to make a new plan"
+    return Refused(reason, code="plan-outdated", changed="nothing was changed", hint=hint)
+
+
+def claim(plan: Plan, cluster: ClusterAccess) -> Journal:
+    """Claim the reachable members' hosts for this process, and then read the run's journal.
+
+    A claim lasts as long as its connection. This call thus waits until every earlier process of the run has left the
+    hosts, which makes it safe to take over the run's locks. Raises Locked if another run is active.
+    """
+    absent = hosts.unavailable_hosts(cluster.connections)
+    for member in (member for member in plan.members if member.host not in absent):
+        host, path = cluster.connections[member.host], lock.path_of(member)
+        holder = lock.read(host, member)
+        if holder and holder["run"] != plan.run and lock.is_live(host, path, holder):
+            raise lock.locked_error(host, member, holder)
+        host.call(files.make_dir, path.parent)
+        lock.claim_host(host, member)
+    return journals.load_for_plan(plan, cluster.connections, absent)
+
+
+def finish(
+    proposal: Proposal, approval: Approval, journal: Journal, cluster: ClusterAccess, operator: Operator
+) -> Recovery:
+    """Execute the remaining steps of a run whose hosts are claimed, and return its report. Hooks are not run."""
+    plan, fresh = proposal.plan, not hints.has_changed(journal)
+    if journal.state in (journals.ROLLING_BACK, journals.ROLLED_BACK):
+        raise Refused(f"run {plan.run} is already {journal.state}", code="plan-outdated", hint=hints.hint(journal))
+    if fresh:
+        _require_startable(proposal, journal, cluster)
+    elif not journal.state:
+        _require_resumable(proposal, journal, cluster)
+    elif not members_with_leader(survey_hosts(cluster, in_full=False)):
+        raise outdated(f"run {plan.run} has already finished, but the cluster is down again")
+    journals.adopt(plan)
+    origin.remember(plan.run, cluster.inventory)
+    if not journal.state:
+        execute = partial(recover.execute_run, journal, cluster.programs, operator, take_over=True)
+        execute(fresh=fresh, until="lock")  # creates the hosts' copies of the journal
+        journal.write(journals.APPROVED, by=approval.by, digest=approval.digest, approved_at=approval.at)
+        # Fencing lets the run read more of a host without Python, so that host's evidence always differs.
+        execute(check_resurvey=partial(_require_unchanged, proposal, plan.without_python))
+    verification = verify.STEP.result_in(journal)
+    if verification is None:
+        raise RequorumError(f"run {plan.run} has finished, but its journal lacks the result", hint=hints.hint(journal))
+    return recover.build_report(journal, verification)
+
+
+def _require_unchanged(proposal: Proposal, skipped_hosts: Collection[str], survey: Survey, current: Plan) -> None:
+    if found := proposals.differences(proposal, survey, current, skipped_hosts):
+        raise outdated("; ".join(found))
+
+
+def _require_startable(proposal: Proposal, journal: Journal, cluster: ClusterAccess) -> None:
+    """Raise RequorumError unless every host responds and the disks still match the plan."""
+    plan = proposal.plan
+    if journal.absent:
+        reasons = "; ".join(f"{host}: {reason}" for host, reason in journal.absent.items())
+        raise Unreachable(reasons, hint="add `--wait 10m` to wait for hosts that are booting")
+    _clear_earlier_attempt(journal, cluster)
+    survey = resurvey.survey_again(plan, cluster.connections, cluster.programs)
+    resurvey.require_reachable(survey)
+    try:
+        current = resurvey.replan(plan, survey, decide(survey))
+        _require_unchanged(proposal, (), survey, current)
+    except NothingToRecover:
+        raise
+    except RequorumError as err:
+        raise outdated(f"the cluster has changed since the plan was made: {err.message}") from err
+    if not proposals.same_setup(plan, current):
+        raise outdated("etcd's configuration has changed since the plan was made")
+    space.require_space(plan, survey)
+    access.check_for_recovery(plan, survey, cluster.connections)
+
+
+def _clear_earlier_attempt(journal: Journal, cluster: ClusterAccess) -> None:
+    """Remove the locks of a process that died before its first change, so that a refusal leaves nothing behind."""
+    run = journal.plan.run
+    for member in journal.plan.members:
+        host, directory = cluster.connections[member.host], Path(work_dir_of(member, run))
+        lock.release(host, member, run, inherited=True)
+        if set(host.call(files.list_dir, directory)) <= {"plan.json", "journal.jsonl"}:
+            host.call(files.remove_created, directory)
+    files.remove_created(journal.directory)
+
+
+def _require_resumable(proposal: Proposal, journal: Journal, cluster: ClusterAccess) -> None:
+    """Raise RequorumError if a host is missing, or if an operator has cleaned up the run or fenced the cluster."""
+    run, context = journal.plan.run, run_hosts.make_context(journal, cluster.where)
+    recover.exclude_hosts(journal, ())
+    if not any(context.host(member).call(files.check_exists, context.work_dir(member)) for member in context.members):
+        raise outdated(f"run {run} no longer exists on the hosts")
+    known = {"", run, *(member.deployment.fenced_by for member in proposal.plan.members)}
+    planned = [host for host in cluster.inventory.hosts if any(host.name == member.host for member in context.members)]
+    for report in takeover.members_on(planned, cluster.connections):
+        if report.deployment and (fence := report.deployment.fenced_by) not in known:
+            text = f"{report.host} was fenced by {fence} after run {run} started"
+            raise Refused(text, code="run-unfinished", hint=hints.hint(journal))
+    member_api.require_root(context)

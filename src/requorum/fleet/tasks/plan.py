@@ -1,0 +1,151 @@
+"""Plan the recovery of one cluster of a fleet, and save the plan. Nothing on the hosts is changed."""
+
+import shlex
+from collections.abc import Callable
+from dataclasses import replace
+
+from requorum import errors
+from requorum.errors import RequorumError
+from requorum.fleet import plans, results
+from requorum.fleet.engine import Records, Task
+from requorum.fleet.plans import Proposal, SavedPlan
+from requorum.fleet.tasks import diagnosis, proposals
+from requorum.operations.blockers import Blockers
+from requorum.operations.hosts import ClusterAccess, HostSelection, open_cluster
+from requorum.operations.plan import plan_from_verdict
+from requorum.operations.survey import assess, survey_hosts
+from requorum.procedures import gates
+from requorum.proof import access
+from requorum.reports.fleet import ClusterResult
+from requorum.reports.plan import PlanReport
+from requorum.reports.survey import SurveyAndVerdict
+from requorum.run.state import journal as journals
+from requorum.verdict import model
+from requorum.verdict.cluster import shutdown_record
+
+_SERVING = (model.HEALTHY, model.REPLACE_MEMBERS)
+
+
+def run(
+    task: Task, records: Records, where: HostSelection, working: Callable[[str], None], _interrupted: Callable[[], bool]
+) -> ClusterResult:
+    """Report what the cluster needs. The result has a ``plan`` only if a "recover" task can start or resume it."""
+    working("surveying")
+    with open_cluster(where) as cluster:
+        judged = assess(survey_hosts(cluster, in_full=False))
+        if judged.verdict.kind not in _SERVING:
+            working("reading the disks in full")
+            judged = assess(survey_hosts(cluster, in_full=True))
+        saved, blockers = plans.load(records, task.cluster.name), Blockers(cluster, judged)
+        last = results.load(records, "recover", task.cluster.name)
+        last = last if saved and last and last.approval and last.approval.digest == saved.digest else None
+        if result := _other_run(task, blockers, saved) or _own_run(task, blockers, saved, last):
+            return result
+        if judged.verdict.kind in _SERVING:
+            if saved and judged.verdict.kind == model.HEALTHY:
+                records.delete("saved-plan", task.cluster.name)
+            return _serving(task, judged, blockers)
+        try:
+            planned = _plan(cluster, judged)
+        except RequorumError as err:
+            return _without_plan(task, judged, err)
+        proposal = proposals.propose(planned, cluster.inventory)
+        if not saved or _has_run(saved, blockers, last) or not _is_current(saved.proposal, proposal, planned):
+            saved = plans.store(records, task.cluster.name, proposal)
+    return _with_plan(task, judged, saved)
+
+
+def _plan(cluster: ClusterAccess, judged: SurveyAndVerdict) -> PlanReport:
+    planned = plan_from_verdict(cluster, judged, powered_off=())
+    return replace(planned, plan=access.check_for_recovery(planned.plan, judged.survey, cluster.connections))
+
+
+def _other_run(task: Task, blockers: Blockers, saved: SavedPlan | None) -> ClusterResult | None:
+    """Report a run that the fleet must leave alone: an active one, a rollback, or one from another plan."""
+    for item in (item for item in blockers.items() if item.kind == "unfinished-run"):
+        if item.live or not saved or item.run != saved.plan.run or blockers.standing(item.run).state:
+            error = errors.Locked if item.live else errors.StoppedMidway
+            result = results.from_error(task, error(f"run {item.run} {item.what}", code="run-unfinished"))
+            return replace(result, next_args=tuple(shlex.split(item.command)[1:]))
+    return None
+
+
+def _own_run(
+    task: Task, blockers: Blockers, saved: SavedPlan | None, last: ClusterResult | None
+) -> ClusterResult | None:
+    """Report the saved plan's run if it has steps left, or if its task died before it could run the hooks."""
+    if saved is None:
+        return None
+    run_id = saved.plan.run
+    status = blockers.standing(run_id)
+    if status.state:
+        died = last is not None and last.plan is None and last.state in ("running", "unfinished")
+        pending = died and status.state == journals.FINISHED and blockers.has_quorum
+    else:
+        pending = bool(status.hosts) and (blockers.is_holding(run_id) or (blockers.has_quorum and not status.forgotten))
+    if not pending:
+        return None
+    result = results.from_error(task, errors.StoppedMidway(f"run {run_id} was interrupted", code="run-unfinished"))
+    return replace(result, plan=saved.summary, verdict=saved.plan.kind, next_args=saved.command(task.cluster.name))
+
+
+def _has_run(saved: SavedPlan, blockers: Blockers, last: ClusterResult | None) -> bool:
+    """Return whether a plan's run ID is used up, or a task has rejected the plan."""
+    return bool(blockers.standing(saved.plan.run).hosts or (last and last.finished))
+
+
+def _is_current(saved: Proposal, new: Proposal, planned: PlanReport) -> bool:
+    """Return whether to keep a saved plan, so that a digest that is being reviewed stays valid."""
+
+    def facts(proposal: Proposal) -> tuple[object, ...]:
+        plan = proposal.plan
+        loss = plan.loss_at_most, bool(plan.unproven), plan.rolled_back_writes
+        return proposal.hosts, proposal.risks, proposal.resources, plan.hosts, plan.hooks, plan.stores, loss
+
+    unchanged = facts(saved) == facts(new) and proposals.same_setup(saved.plan, new.plan)
+    return unchanged and not proposals.differences(saved, planned.survey, new.plan)
+
+
+def _with_plan(task: Task, judged: SurveyAndVerdict, saved: SavedPlan) -> ClusterResult:
+    shut_down = saved.plan.kind == model.START_AS_IS and shutdown_record.active_record(judged.survey.members)
+    return results.of_task(
+        task,
+        "not-started" if saved.summary.automatic else "needs-approval",
+        errors.Refused.exit_code,
+        saved.headline,
+        details=(saved.plan.summary, *saved.plan.warnings),
+        next_args=("startup",) if shut_down else saved.command(task.cluster.name),
+        verdict=judged.verdict.kind,
+        plan=saved.summary,
+    )
+
+
+def _without_plan(task: Task, judged: SurveyAndVerdict, err: RequorumError) -> ClusterResult:
+    """Report a cluster that needs a repair or a decision, such as a source, before it can have a plan."""
+    unreachable = any(not member.reachable for member in judged.survey.members)
+    advice = "" if gates.members_with_leader(judged.survey) else "options for one cluster belong to `requorum recover`"
+    return replace(
+        results.from_error(task, err),
+        hint="; ".join(filter(None, [err.hint, advice])),
+        next_args=("check", "--ready") if unreachable else ("survey", "--verify"),
+        verdict=judged.verdict.kind,
+    )
+
+
+def _serving(task: Task, judged: SurveyAndVerdict, blockers: Blockers) -> ClusterResult:
+    """Report a cluster that has quorum, and so needs no recovery."""
+    problems = [
+        f"{finding.subject}: {finding.text}" for finding in judged.verdict.findings if finding.level == "danger"
+    ]
+    leftovers = [f"{item.host}: {item.what}" for item in blockers.items()]
+    result = results.of_task(task, "ok", errors.DONE, diagnosis.headline(judged), verdict=judged.verdict.kind)
+    if judged.verdict.kind == model.HEALTHY and not (problems or leftovers):
+        return result
+    return replace(
+        result,
+        state="warning",
+        exit_code=errors.DONE_WITH_WARNINGS,
+        summary="; ".join([result.summary, *(leftovers or problems)[:1]]),
+        details=(*leftovers, *problems),
+        next_args=("status",) if leftovers else diagnosis.remedy(judged, task.cluster.name),
+    )

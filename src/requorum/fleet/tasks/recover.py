@@ -1,0 +1,102 @@
+"""Run one cluster's approved plan, and report the outcome."""
+
+from collections.abc import Callable
+from contextlib import nullcontext
+from dataclasses import dataclass, replace
+
+from requorum import errors
+from requorum.errors import RequorumError
+from requorum.fleet import plans, results
+from requorum.fleet.engine import Records, Task
+from requorum.fleet.plans import SavedPlan
+from requorum.fleet.tasks import approved_run, proposals
+from requorum.operations import after_recovery, recover
+from requorum.operations.hosts import HostSelection, open_cluster
+from requorum.operations.operator import NullObserver, Operator
+from requorum.procedures.gates import NothingToRecover
+from requorum.reports.fleet import ClusterResult
+from requorum.reports.runs import Recovery
+from requorum.run.engine import hints
+from requorum.run.state import journal as journals
+from requorum.run.state.journal import Journal
+
+
+@dataclass(frozen=True)
+class _Observer(NullObserver):
+    working: Callable[[str], None]
+    should_stop: Callable[[], bool]
+
+    def phase(self, number: int, of: int, title: str) -> None:
+        self.working(f"{number}/{of} {title}" if of else title)
+
+    def interrupted(self) -> bool:
+        return self.should_stop()
+
+
+def run(
+    task: Task, records: Records, where: HostSelection, working: Callable[[str], None], interrupted: Callable[[], bool]
+) -> ClusterResult:
+    """Start or resume the plan with the approved digest, and then run the after-recovery hooks."""
+    saved = plans.load(records, task.cluster.name)
+    if not (saved and task.approval and saved.digest == task.approval.digest):
+        return _plan_again(task, approved_run.outdated("the approved plan has been replaced, edited or deleted"))
+    observer = _Observer(working, interrupted)
+    operator = Operator(yes=True, confirm=saved.plan.cluster, watch=lambda: nullcontext(observer))
+    working("comparing the cluster with the plan")
+    with open_cluster(where) as cluster:
+        if proposals.host_names(cluster.inventory) != saved.proposal.hosts:
+            error = approved_run.outdated("the inventory's hosts have changed since the plan was made")
+            error.hint += f"; if the run has started, use `requorum resume {saved.plan.run}` instead"
+            return _plan_again(task, error)
+        journal = approved_run.claim(saved.plan, cluster)
+        try:
+            with recover.translate_errors(journal):
+                report = approved_run.finish(saved.proposal, task.approval, journal, cluster, operator)
+        except RequorumError as err:
+            return replace(_failure(task, saved, journal, err), plan=saved.summary)
+    # An operator may have accepted a different loss with `requorum resume`, so report the plan that actually ran.
+    executed = replace(saved, proposal=replace(saved.proposal, plan=journal.plan))
+    return _success(task, executed, after_recovery.run_and_report(report, where, operator))
+
+
+def _plan_again(task: Task, err: RequorumError) -> ClusterResult:
+    return replace(results.from_error(task, err), next_args=("fleet", "recover", task.cluster.name))
+
+
+def _failure(task: Task, saved: SavedPlan, journal: Journal, err: RequorumError) -> ClusterResult:
+    """Report an error, with the command that works in the run's present state."""
+    result = results.from_error(task, err)
+    if isinstance(err, NothingToRecover) and saved.summary.automatic:
+        text = "the cluster regained quorum before its plan started; nothing was changed"
+        next_args = ("fleet", "check", task.cluster.name)
+        return results.of_task(task, "warning", errors.DONE_WITH_WARNINGS, text, next_args=next_args)
+    if isinstance(err, errors.Locked):
+        return result
+    if not isinstance(err, errors.Refused):
+        return replace(result, next_args=saved.command(task.cluster.name))
+    if journal.state == journals.FINISHED or not hints.has_changed(journal):
+        return _plan_again(task, err)
+    # The state stays "refused", because engines retry an "unfinished" task.
+    summary = f"run {saved.plan.run} is unfinished: {err.message}"
+    return replace(result, summary=summary, next_args=("rollback", saved.plan.run))
+
+
+def _success(task: Task, saved: SavedPlan, report: Recovery) -> ClusterResult:
+    next_args: tuple[str, ...] = ("check",) if report.warnings else ()
+    if report.left_fenced:
+        next_args = ("member", "replace", report.left_fenced[0].member)
+    elif any(reason.code.startswith("hook-") for reason in report.warning_reasons):
+        next_args = ("hooks", report.run)
+    outcome = f"{'rebuilt' if report.source else 'started as is'}: {saved.summary.loss}"
+    return results.of_task(
+        task,
+        "recovered",
+        errors.DONE_WITH_WARNINGS if report.warnings else errors.DONE,
+        "; ".join([outcome, *report.warnings[:1]]),
+        details=report.warnings,
+        hint=f"run `requorum cleanup {report.run}` once the old data is no longer needed",
+        next_args=next_args,
+        verdict=report.verdict,
+        revision=report.proof.revision,
+        plan=saved.summary,
+    )
