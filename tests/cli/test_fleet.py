@@ -23,7 +23,9 @@ def fleet(requorum):
     """``fleet(NAME=INVENTORY, ...)`` writes the default fleet file, and returns its path."""
 
     def write(**inventories):
-        entries = [{"name": name, "inventory": str(path), "labels": {"site": name}} for name, path in inventories.items()]
+        entries = [
+            {"name": name, "inventory": str(path), "labels": {"site": name}} for name, path in inventories.items()
+        ]
         path = requorum.state / "fleet.yaml"
         path.write_text(json.dumps({"fleet": "prod", "clusters": entries, "kubernetes": {"image": "requorum:1"}}))
         return path
@@ -107,7 +109,11 @@ def test_shell_completes_clusters_and_labels(requorum, fleet, words, completion)
     fleet(berlin="a.yaml", paris="b.yaml")
     requorum.in_process = False
     position = str(len(words.split()) + 1)
-    requorum.more = {"_REQUORUM_COMPLETE": "bash_complete", "COMP_WORDS": f"requorum fleet {words}", "COMP_CWORD": position}
+    requorum.more = {
+        "_REQUORUM_COMPLETE": "bash_complete",
+        "COMP_WORDS": f"requorum fleet {words}",
+        "COMP_CWORD": position,
+    }
     assert requorum(code=0).out.split() == [f"plain,{completion}"]
 
 

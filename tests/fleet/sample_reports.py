@@ -29,7 +29,14 @@ def row(name, state="ok", summary="healthy", *, text="", **fields):
 def report(*rows, fleet="production", command="status", notes=()):
     """Return a report with these rows."""
     return FleetReport(
-        fleet=fleet, command=command, engine="local", at=NOW, exit_code=rows[0].exit_code, periods={}, clusters=rows, notes=notes
+        fleet=fleet,
+        command=command,
+        engine="local",
+        at=NOW,
+        exit_code=rows[0].exit_code,
+        periods={},
+        clusters=rows,
+        notes=notes,
     )
 
 

@@ -70,7 +70,13 @@ def test_control_characters_never_reach_the_terminal(printed, columns):
 
 @pytest.mark.parametrize(
     ("time", "age"),
-    [("", "never"), ("x", "unknown"), ("2026-03-01T12:00:00Z", "3 days"), ("2026-03-04T12:00:02Z", "0 s"), ("2027-01-01T00:00:00Z", "future")],
+    [
+        ("", "never"),
+        ("x", "unknown"),
+        ("2026-03-01T12:00:00Z", "3 days"),
+        ("2026-03-04T12:00:02Z", "0 s"),
+        ("2027-01-01T00:00:00Z", "future"),
+    ],
 )
 def test_age(time, age):
     assert rows.age(time, NOW) == age

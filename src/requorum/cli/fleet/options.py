@@ -53,13 +53,14 @@ _parallel = click.option(
     "--parallel",
     type=click.IntRange(min=1),
     metavar="N",
-    help="Work on at most N clusters at once.",
+    help="Work on at most N clusters at once. The local default is 4 for recoveries, and otherwise 4 per CPU, from "
+    "8 to 32.",
 )
 _logins = click.option(
     "--logins",
     type=click.IntRange(min=1),
     metavar="N",
-    help="Start at most N ssh logins at once through each bastion. Local engine only.",
+    help="Start at most N ssh logins at once through each bastion (default: 8). Local engine only.",
 )
 _restart = click.option("--restart", is_flag=True, help="Start over instead of continuing an interrupted command.")
 _textfile = click.option(

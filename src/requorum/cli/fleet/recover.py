@@ -50,7 +50,12 @@ def recover(timeout: float, wait: float, restart: bool, dry_run: bool, yes: bool
 @click.command()
 @click.argument("cluster", shell_complete=completion.clusters)
 @options.fleet_file
-@click.option("--digest", default="", metavar="DIGEST", help="Refuse unless the saved plan has this digest.")
+@click.option(
+    "--digest",
+    default="",
+    metavar="DIGEST",
+    help="Refuse unless the saved plan has this digest. Its first 12 digits are enough.",
+)
 @click.option("--dry-run", is_flag=True, help="Only show the saved plan. Add `-o wide` to see its exact commands.")
 @cli_options.wait
 @cli_confirm.options_for("The name of the cluster that --yes applies to, as listed in the fleet.")

@@ -4,7 +4,7 @@ from typing import Any
 
 import click
 
-from requorum import shellwords
+from requorum import errors, shellwords
 from requorum.cli.fleet import options
 
 _engine = click.option("--engine", type=click.Choice(["kubernetes"]), default="kubernetes", hidden=True)
@@ -16,11 +16,11 @@ _engine = click.option("--engine", type=click.Choice(["kubernetes"]), default="k
 @click.option("--remove", is_flag=True, help="Delete the CronJobs instead. Results and backups are kept.")
 @options.management_cluster
 @_engine
-def schedule(remove: bool, **values: Any) -> None:
+def schedule(remove: bool, **values: Any) -> int:
     """Create Kubernetes CronJobs for checks and backups.
 
     The periods come from `every` in the fleet file. Run the command again after you change that file or an inventory.
-    It also deletes the CronJobs of clusters that have left the fleet.
+    It also deletes the CronJobs of clusters that have left the fleet. Exits with 3 if it omits one that cannot work.
 
     Without a management cluster, run `requorum fleet check` and `requorum fleet backup` from cron instead.
     """
@@ -29,10 +29,13 @@ def schedule(remove: bool, **values: Any) -> None:
     from requorum.fleet.jobs import schedule as cron_jobs
 
     fleet, clusters = scope.select(values)
-    _print_notes(fleet.notes)
-    console.print_lines(*cron_jobs.apply(fleet, clusters, scope.target(fleet, values), remove=remove))
+    skipped: list[str] = []
+    console.print_lines(
+        *cron_jobs.apply(fleet, clusters, scope.target(fleet, values), remove=remove, skipped=skipped.append)
+    )
     if not remove:
         console.print_lines(f"next: {shellwords.requorum('fleet', 'status', *scope.repeated_args(values))}")
+    return _finish(fleet.notes, skipped)
 
 
 @click.command()
@@ -42,11 +45,13 @@ def schedule(remove: bool, **values: Any) -> None:
     "-o", "--output", type=click.Choice(["yaml", "json"]), default="yaml", help="The output format (default: yaml)."
 )
 @_engine
-def manifests(output: str, **values: Any) -> None:
+def manifests(output: str, **values: Any) -> int:
     """Print the fleet's Kubernetes objects, for GitOps.
 
     Prints the namespace, the service account with its role, and the CronJobs. The output contains no secret, and the
     command contacts no cluster. You create the Secrets that the pods mount.
+
+    Exits with 3 if it omits a CronJob that cannot work, such as a backup without an ssh or S3 store.
     """
     from requorum.cli.fleet import scope
     from requorum.cli.render import common as render
@@ -54,18 +59,21 @@ def manifests(output: str, **values: Any) -> None:
     from requorum.fleet.jobs.manifests import everything
 
     fleet, clusters = scope.select(values)
-    _print_notes(fleet.notes)
-    objects = everything(fleet, clusters)
+    skipped: list[str] = []
+    objects = everything(fleet, clusters, skipped.append)
     if output == "json":
         render.print_data({"apiVersion": "v1", "kind": "List", "items": objects}, output)
-        return
-    for manifest in objects:
-        console.print_document("---\n")
-        render.print_data(manifest, output)
+    else:
+        for manifest in objects:
+            console.print_document("---\n")
+            render.print_data(manifest, output)
+    return _finish(fleet.notes, skipped)
 
 
-def _print_notes(notes: tuple[str, ...]) -> None:
+def _finish(notes: tuple[str, ...], skipped: list[str]) -> int:
+    """Print the fleet file's notes and the reasons for omitted CronJobs, and return the exit code."""
     from requorum.cli.terminal import console
 
-    for note in notes:
-        console.print_lines(f"note: {note}", err=True)
+    for line in (*(f"note: {note}" for note in notes), *(f"warning: {reason}" for reason in skipped)):
+        console.print_lines(line, err=True)
+    return errors.DONE_WITH_WARNINGS if skipped else errors.DONE

@@ -12,7 +12,8 @@ from click.core import ParameterSource
 
 from requorum.cli import auth_options, options
 from requorum.cli.fleet.progress import FleetProgress
-from requorum.errors import UsageError
+from requorum.cli.terminal.failures import print_error
+from requorum.errors import INTERRUPTED, UsageError
 from requorum.fleet.definition import fleet_file, selection
 from requorum.fleet.engine import Engine, Scope
 from requorum.fleet.model import Cluster, Fleet
@@ -64,8 +65,11 @@ def repeated_args(values: Values) -> tuple[str, ...]:
 
 
 @contextlib.contextmanager
-def open_scope(values: Values) -> Iterator[Scope]:
-    """Yield what the command acts on. Raises UsageError for an option of the other engine."""
+def open_scope(values: Values, *, runs_tasks: bool = True) -> Iterator[Scope]:
+    """Yield what the command acts on. Raises UsageError for an option of the other engine.
+
+    Without ``runs_tasks``, the connection options only go into suggested commands, and no password is requested.
+    """
     with contextlib.ExitStack() as stack:
         engine: Engine
         login_args: tuple[str, ...] = ()
@@ -84,11 +88,19 @@ def open_scope(values: Values) -> Iterator[Scope]:
             _reject(_KUBERNETES_ONLY, "Kubernetes", "add `--engine kubernetes`")
             where = _connection(values)
             login_args = tuple(options.selection_args(where))
+            where = where if runs_tasks else HostSelection()
             engine = LocalEngine(fleet, where, parallel=values.get("parallel"), logins=values.get("logins"))
         progress = FleetProgress()
         stack.callback(progress.end)
         args = (*repeated_args(values), *login_args)
-        yield Scope(fleet=fleet, clusters=clusters, engine=engine, progress=progress, args=args, login_args=login_args)
+        try:
+            yield Scope(
+                fleet=fleet, clusters=clusters, engine=engine, progress=progress, args=args, login_args=login_args
+            )
+        except KeyboardInterrupt:
+            changed = "any Jobs that were created keep running" if values["engine"] == "kubernetes" else ""
+            print_error("interrupted", "interrupted", changed, "run the same command to continue")
+            raise click.exceptions.Exit(INTERRUPTED) from None
 
 
 def _reject(flags: tuple[str, ...], engine: str, hint: str) -> None:

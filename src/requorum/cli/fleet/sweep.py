@@ -62,7 +62,7 @@ def status(**values: Any) -> int:
     from requorum.cli.fleet import output, scope
     from requorum.fleet.workflows import status as workflow
 
-    with scope.open_scope(values) as selected:
+    with scope.open_scope(values, runs_tasks=False) as selected:
         return output.report(workflow.status(selected), values)
 
 
