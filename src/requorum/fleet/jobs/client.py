@@ -3,19 +3,22 @@
 lightkube supplies the connection. Its typed client is not used, because its watches cannot time out.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 from requorum import decoding, shellwords
 from requorum.errors import RequorumError, Unreachable
+from requorum.hosts.parallel import parallel_map
 from requorum.polling import attempts
 
 Object = dict[str, Any]
+T = TypeVar("T")
+R = TypeVar("R")
 
-CONCURRENT_REQUESTS = 8
+CONCURRENT_REQUESTS = 16
 PAGE_SIZE = 500
 _RBAC = "apis/rbac.authorization.k8s.io/v1"
 _GROUPS = {
@@ -95,6 +98,15 @@ class Api:
         with Ignoring(HTTPStatus.CONFLICT):
             return self._send("POST", body["kind"], json=body)[0]
         return None
+
+    def replace(self, body: Object) -> None:
+        """Create an object, or overwrite all of it."""
+        while True:
+            with Ignoring(HTTPStatus.NOT_FOUND):
+                self._send("PUT", body["kind"], body["metadata"]["name"], json=body)
+                return
+            if self.create(body):
+                return
 
     def apply(self, body: Object) -> Object:
         """Create or update an object with a server-side apply."""
@@ -183,3 +195,9 @@ class Ignoring:
 def selector(labels: Mapping[str, str]) -> str:
     """Return the selector that matches all of ``labels``."""
     return ",".join(f"{name}={value}" for name, value in labels.items())
+
+
+def in_parallel(request: Callable[[T], R], items: Sequence[T]) -> Iterator[R]:
+    """Yield the result of ``request`` for each item, in order. An error stops the requests that have not started."""
+    for start in range(0, len(items), CONCURRENT_REQUESTS):
+        yield from parallel_map(request, items[start : start + CONCURRENT_REQUESTS])

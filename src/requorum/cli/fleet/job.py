@@ -1,0 +1,50 @@
+"""``requorum fleet job``, the hidden command that a fleet's pods run."""
+
+import signal
+import threading
+from pathlib import Path
+from typing import Any
+
+import click
+
+
+@click.command(hidden=True)
+@click.argument("operation", type=click.Choice(["check", "survey", "backup", "plan", "recover"]))
+@click.option("--fleet-name", required=True, metavar="NAME", help="The name of the fleet.")
+@click.option("--namespace", required=True, metavar="NAME", help="The namespace of the fleet's records.")
+@click.option("--name", required=True, metavar="NAME", help="The cluster's name in the fleet.")
+@click.option("--select", default="", metavar="NAME", help="The cluster's name in the inventory.")
+@click.option("--batch", required=True, envvar="REQUORUM_JOB_NAME", metavar="ID", help="The ID of the fleet command.")
+@click.option("--timeout", default=0.0, metavar="SECONDS", help="The time limit, or 0 for none.")
+@click.option("--wait", default=0.0, metavar="SECONDS", help="How long to wait for hosts that are booting.")
+@click.option("--digest", default="", metavar="DIGEST", help="The digest of the approved plan.")
+@click.option("--approved-by", default="", metavar="USER", help="Who approved the plan.")
+@click.option("--approved-at", default="", metavar="TIME", help="When the plan was approved.")
+def job(
+    fleet_name: str,
+    namespace: str,
+    name: str,
+    select: str,
+    digest: str,
+    approved_by: str,
+    approved_at: str,
+    **fields: Any,
+) -> int:
+    """Run one task of a fleet in a pod."""
+    stopping = threading.Event()
+    # As process 1, the command would ignore SIGTERM without a handler. A recovery first reaches a safe point.
+    recovering = fields["operation"] == "recover"
+    signal.signal(signal.SIGTERM, (lambda *_: stopping.set()) if recovering else signal.default_int_handler)
+
+    from requorum.cli.terminal import console
+    from requorum.fleet.engine import Task
+    from requorum.fleet.jobs import pod
+    from requorum.fleet.model import Cluster
+    from requorum.reports.fleet import Approval
+
+    approval = Approval(digest=digest, by=approved_by, at=approved_at) if digest else None
+    task = Task(cluster=Cluster(name=name, inventory=Path(), select=select), approval=approval, **fields)
+    result = pod.run(fleet_name, namespace, task, lambda text: console.print_lines(text, err=True), stopping.is_set)
+    hint = [f"hint: {result.hint}"] if result.hint else []
+    console.print_lines(*result.details, f"{name}: {result.state}: {result.summary}", *hint)
+    return pod.exit_code(result)

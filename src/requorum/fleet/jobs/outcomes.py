@@ -1,0 +1,75 @@
+"""Find or create the result of a Job that has ended or is stuck."""
+
+from dataclasses import replace
+from http import HTTPStatus
+
+from requorum.errors import RequorumError
+from requorum.fleet import results
+from requorum.fleet.engine import Records, Task
+from requorum.fleet.jobs import states
+from requorum.fleet.jobs.client import Api, Ignoring, Object
+from requorum.fleet.jobs.tracker import Tracked
+from requorum.reports.fleet import ClusterResult
+
+
+def not_run(records: Records, task: Task, err: RequorumError) -> ClusterResult:
+    """Return the result of a task that could not start. Store it, unless that would hide an unfinished recovery."""
+    result = results.from_error(task, err)
+    if _is_midway(results.load(records, task.operation, task.cluster.name)):
+        return results.bounded(replace(results.crashed(task, err.message), hint=err.hint))
+    return results.store(records, result)
+
+
+def of_job(api: Api, records: Records, tracked: Tracked, stored: ClusterResult | None) -> ClusterResult:
+    """Return a Job's result, given its cluster's latest record. Explain why if its pod stored none."""
+    task, job = tracked.task, tracked.job
+    if job.phase == "active":
+        return _give_up(api, records, tracked, stored)
+    # A pod succeeds only after storing its result, so a record of another batch is newer.
+    if stored and job.phase == "complete":
+        return stored
+    if stored and stored.finished and stored.batch == job.batch and stored != tracked.stale:
+        return stored
+    if job.phase == "deleted":
+        return results.store(records, results.crashed(task, "its Job was deleted"))
+    pod = _last_pod(api, job.uid)
+    cause = (states.cause_of_failure(pod) if pod else "") or job.message or "its pod stored no result"
+    words = ("logs", pod["metadata"]["name"]) if pod else ("describe", "job", job.name)
+    result = replace(results.crashed(task, cause), hint=f"run `{api.kubectl(*words)}` for details")
+    if job.reason == "DeadlineExceeded" and task.operation != "recover":
+        result = replace(results.timed_out(task), details=(job.message,))
+    return results.store(records, result)
+
+
+def _give_up(api: Api, records: Records, tracked: Tracked, stored: ClusterResult | None) -> ClusterResult:
+    """Delete a stuck Job, so that it cannot start when nobody expects it. Keep one that may still resume a run."""
+    job, obstacle = tracked.job, tracked.obstacle
+    assert obstacle
+    warning = "" if obstacle.broken else _last_warning(api, job.uid)
+    cause = obstacle.text + (f" ({warning})" if warning and warning not in obstacle.text else "")
+    if _is_midway(stored) and not obstacle.broken:
+        delete = api.kubectl("delete", "job", job.name)
+        hint = f"the Job resumes the run when it gets a pod; to use `requorum resume` instead, first run `{delete}`"
+    else:
+        api.delete("Job", job.name, job.uid)
+        hint = "the Job was deleted; fix the cause and run the command again, or use `--engine local`"
+    return not_run(records, tracked.task, RequorumError(f"the Job is stuck: {cause}", hint=hint))
+
+
+def _is_midway(stored: ClusterResult | None) -> bool:
+    return stored is not None and stored.operation == "recover" and stored.state in ("running", "unfinished")
+
+
+def _last_pod(api: Api, job_uid: str) -> Object | None:
+    pods = api.list("Pod", f"controller-uid={job_uid}")
+    return max(pods, key=lambda pod: pod["metadata"]["creationTimestamp"], default=None)
+
+
+def _last_warning(api: Api, job_uid: str) -> str:
+    """Return the latest warning about a Job or its pod. Only events tell of a rejected pod or a failed mount."""
+    pod = _last_pod(api, job_uid)
+    uid = pod["metadata"]["uid"] if pod else job_uid
+    events = []
+    with Ignoring(HTTPStatus.FORBIDDEN):
+        events = [*api.list("Event", fields=f"type=Warning,involvedObject.uid={uid}")]
+    return str(events[-1].get("message", "")) if events else ""

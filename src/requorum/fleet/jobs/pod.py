@@ -1,0 +1,62 @@
+"""Run one task in a pod, and tell Kubernetes whether to try again."""
+
+import math
+from collections.abc import Callable
+from dataclasses import replace
+
+from requorum import errors
+from requorum.errors import RequorumError
+from requorum.fleet import results
+from requorum.fleet.engine import Records, Task
+from requorum.fleet.jobs import arguments, management, outcomes, pod_setup
+from requorum.fleet.jobs.client import Api, Target
+from requorum.fleet.jobs.records import ConfigMapRecords
+from requorum.fleet.tasks.perform import perform
+from requorum.hosts.parallel import call_with_timeout
+from requorum.reports.fleet import ClusterResult
+
+_OUTAGE_SECONDS = 60.0
+
+
+def run(
+    fleet: str, namespace: str, task: Task, working: Callable[[str], None], interrupted: Callable[[], bool]
+) -> ClusterResult:
+    """Run a task with the pod's inventory. Raises RequorumError if its result could not be stored.
+
+    After a timeout, the task's threads keep running, so the caller must exit.
+    """
+    limit = task.timeout if task.timeout and task.operation != "recover" else math.inf
+    with Api(Target(), namespace, patience=_OUTAGE_SECONDS) as api:
+        records = ConfigMapRecords(api, fleet)
+        try:
+            return call_with_timeout(lambda: _perform(task, records, working, interrupted), limit)
+        except TimeoutError:
+            return results.store(records, results.timed_out(task))
+
+
+def exit_code(result: ClusterResult) -> int:
+    """Return the pod's exit code. Kubernetes counts only 0 as success, so warnings and saved plans map to it."""
+    if result.exit_code in (errors.DONE, errors.DONE_WITH_WARNINGS) or (result.operation == "plan" and result.plan):
+        return errors.DONE
+    # Retrying a timeout would multiply the time that one cluster can cost.
+    retry = results.is_retryable(result) and result.state != "timed-out"
+    return arguments.EXIT_RETRY if retry else arguments.EXIT_NO_RETRY
+
+
+def _perform(
+    task: Task, records: Records, working: Callable[[str], None], interrupted: Callable[[], bool]
+) -> ClusterResult:
+    try:
+        where = pod_setup.prepare()
+        assert where.inventory_path
+        task = replace(task, cluster=replace(task.cluster, inventory=where.inventory_path))
+        management.require_outside(task, replace(where, cluster=task.cluster.select))
+    except RequorumError as err:
+        return outcomes.not_run(records, task, err)
+    result = perform(task, records, where, working, interrupted)
+    details = tuple(dict.fromkeys((*result.details, *pod_setup.notes())))
+    try:
+        return results.store(records, replace(result, details=details))  # perform tolerates a failure to store
+    except RequorumError as err:
+        err.changed = f"the task's result was not stored: {result.state}: {result.summary}"
+        raise

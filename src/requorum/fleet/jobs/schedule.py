@@ -1,0 +1,55 @@
+"""Create, update and delete a fleet's CronJobs."""
+
+from collections.abc import Sequence
+
+from requorum.errors import RequorumError
+from requorum.fleet.jobs import manifests, names, namespace
+from requorum.fleet.jobs.client import Api, Object, Target, in_parallel, selector
+from requorum.fleet.model import Cluster, Fleet, key_of
+
+
+def apply(
+    fleet: Fleet, clusters: Sequence[Cluster], target: Target, *, remove: bool, skipped: manifests.Skipped = None
+) -> list[str]:
+    """Schedule the checks and backups of ``clusters``, or ``remove`` them. Return a line for each CronJob.
+
+    The CronJobs of clusters that left the fleet are deleted if the whole fleet is selected. A CronJob that cannot work
+    in a pod is reported to ``skipped``, and any earlier version of it is kept.
+    """
+    wanted = [] if remove else manifests.scheduled(fleet, clusters, skipped)
+    with Api(target, fleet.kubernetes.namespace) as api:
+        namespace.require(api)
+        if wanted:
+            namespace.prepare(api, fleet)
+        found = api.list("CronJob", selector(names.labels(fleet.name)))
+        existing = {cron_job["metadata"]["name"]: cron_job["metadata"] for cron_job in found}
+        try:
+            lines = [*in_parallel(lambda cron_job: _update(api, cron_job, existing), wanted)]
+            for name in _obsolete(fleet, clusters, existing, remove=remove):
+                api.delete("CronJob", name)
+                lines.append(f"cronjob/{name} deleted")
+        except RequorumError as err:
+            err.changed = "some CronJobs may have been changed; the same command completes the rest"
+            raise
+    return lines
+
+
+def _update(api: Api, cron_job: Object, existing: dict[str, Object]) -> str:
+    applied = api.apply(cron_job)
+    name, generation = applied["metadata"]["name"], applied["metadata"]["generation"]
+    if name not in existing:
+        return f"cronjob/{name} created"
+    change = "unchanged" if existing[name]["generation"] == generation else "configured"
+    return f"cronjob/{name} {change}{', but suspended' if applied['spec'].get('suspend') else ''}"
+
+
+def _obsolete(fleet: Fleet, clusters: Sequence[Cluster], existing: dict[str, Object], *, remove: bool) -> list[str]:
+    periods = {} if remove else {"check": fleet.check_every, "backup": fleet.backup_every}
+    selected = {key_of(cluster.name) for cluster in clusters}
+
+    def is_obsolete(labels: dict[str, str]) -> bool:
+        if labels.get(names.CLUSTER) in selected:
+            return not periods.get(labels.get(names.OPERATION, ""))
+        return len(clusters) == len(fleet.clusters)
+
+    return [name for name, metadata in existing.items() if is_obsolete(metadata["labels"])]
