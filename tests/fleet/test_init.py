@@ -42,7 +42,7 @@ def test_colliding_names_fall_back_to_paths(tmp_path):
     assert write(tmp_path, dict.fromkeys(paths.values(), NATIVE + "cluster: same"))[0] == paths
 
 
-@pytest.mark.parametrize("name", ["null", "no", "1.10", "a: #b", "[a]*", "~", "北京", "'\"", "a\u00a0b"])
+@pytest.mark.parametrize("name", ["null", "no", "1.10", "a: #b", "[a]*", "~root", "北京", "'\"", "a\u00a0b"])
 def test_unusual_directory_name_is_read_back(tmp_path, name):
     assert write(tmp_path / name, {f"{name}/hosts": ANSIBLE})[0] == {name: f"{name}/hosts"}
 
