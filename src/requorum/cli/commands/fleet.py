@@ -2,13 +2,13 @@
 
 import click
 
-from requorum.cli.fleet import init, recover, schedule, sweep
+from requorum.cli.fleet import init, job, recover, schedule, sweep
 
 
 @click.group(
     commands=[
         *(init.init, sweep.check, sweep.survey, sweep.backup, sweep.status),
-        *(recover.recover, recover.approve, schedule.schedule, schedule.manifests),
+        *(recover.recover, recover.approve, schedule.schedule, schedule.manifests, job.job),
     ]
 )
 def fleet() -> None:

@@ -1,5 +1,6 @@
 """Run each task as a Job on the management cluster."""
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from http import HTTPStatus
 from typing import Self
@@ -145,13 +146,14 @@ class JobEngine:
         return Locked(message, hint=f"wait for it to end; `{self._api.kubectl('describe', holder)}` shows its state")
 
     def _collect(self, ended: list[Tracked]) -> Iterator[ClusterResult]:
-        stored = {
-            operation: results.load_many(self.records, operation, (tracked.task.cluster.name for tracked in ended))
-            for operation in {tracked.task.operation for tracked in ended}
-        }
+        stored = defaultdict(list)
+        clusters = [tracked.task.cluster.name for tracked in ended]
+        for operation in {tracked.task.operation for tracked in ended}:
+            for result in results.load_with_previous(self.records, operation, clusters):
+                stored[operation, result.cluster].append(result)
 
         def outcome(tracked: Tracked) -> ClusterResult:
-            latest = stored[tracked.task.operation].get(tracked.task.cluster.name)
-            return outcomes.of_job(self._api, self.records, tracked, latest)
+            task = tracked.task
+            return outcomes.of_job(self._api, self.records, tracked, stored[task.operation, task.cluster.name])
 
         return in_parallel(outcome, ended)

@@ -1,13 +1,12 @@
 """Find or create the result of a Job that has ended or is stuck."""
 
 from dataclasses import replace
-from http import HTTPStatus
 
 from requorum.errors import RequorumError
 from requorum.fleet import results
 from requorum.fleet.engine import Records, Task
 from requorum.fleet.jobs import states
-from requorum.fleet.jobs.client import Api, Ignoring, Object
+from requorum.fleet.jobs.client import Api, Object
 from requorum.fleet.jobs.tracker import Tracked
 from requorum.reports.fleet import ClusterResult
 
@@ -20,16 +19,14 @@ def not_run(records: Records, task: Task, err: RequorumError) -> ClusterResult:
     return results.store(records, result)
 
 
-def of_job(api: Api, records: Records, tracked: Tracked, stored: ClusterResult | None) -> ClusterResult:
-    """Return a Job's result, given its cluster's latest record. Explain why if its pod stored none."""
+def of_job(api: Api, records: Records, tracked: Tracked, stored: list[ClusterResult]) -> ClusterResult:
+    """Return a Job's result, given those in its cluster's record, oldest first. Explain why if its pod stored none."""
     task, job = tracked.task, tracked.job
+    latest = stored[-1] if stored else None
     if job.phase == "active":
-        return _give_up(api, records, tracked, stored)
-    # A pod succeeds only after storing its result, so a record of another batch is newer.
-    if stored and job.phase == "complete":
-        return stored
-    if stored and stored.finished and stored.batch == job.batch and stored != tracked.stale:
-        return stored
+        return _give_up(api, records, tracked, latest)
+    if found := _stored_result(tracked, stored):
+        return found
     if job.phase == "deleted":
         return results.store(records, results.crashed(task, "its Job was deleted"))
     pod = _last_pod(api, job.uid)
@@ -41,19 +38,28 @@ def of_job(api: Api, records: Records, tracked: Tracked, stored: ClusterResult |
     return results.store(records, result)
 
 
+def _stored_result(tracked: Tracked, stored: list[ClusterResult]) -> ClusterResult | None:
+    """Return the result of a Job's last pod, or that of a later Job, such as a CronJob's, that has replaced it."""
+    job = tracked.job
+    for result in reversed(stored):
+        if result.batch == job.batch:
+            return result if result.finished and result != tracked.stale else None
+        if tracked.task.operation != "recover" and results.seconds(result.finished) > results.seconds(job.created) + 1:
+            return result  # the creation time is rounded down to a second
+    return None
+
+
 def _give_up(api: Api, records: Records, tracked: Tracked, stored: ClusterResult | None) -> ClusterResult:
     """Delete a stuck Job, so that it cannot start when nobody expects it. Keep one that may still resume a run."""
     job, obstacle = tracked.job, tracked.obstacle
     assert obstacle
-    warning = "" if obstacle.broken else _last_warning(api, job.uid)
-    cause = obstacle.text + (f" ({warning})" if warning and warning not in obstacle.text else "")
     if _is_midway(stored) and not obstacle.broken:
         delete = api.kubectl("delete", "job", job.name)
         hint = f"the Job resumes the run when it gets a pod; to use `requorum resume` instead, first run `{delete}`"
     else:
         api.delete("Job", job.name, job.uid)
         hint = "the Job was deleted; fix the cause and run the command again, or use `--engine local`"
-    return not_run(records, tracked.task, RequorumError(f"the Job is stuck: {cause}", hint=hint))
+    return not_run(records, tracked.task, RequorumError(f"the Job is stuck: {obstacle.text}", hint=hint))
 
 
 def _is_midway(stored: ClusterResult | None) -> bool:
@@ -63,13 +69,3 @@ def _is_midway(stored: ClusterResult | None) -> bool:
 def _last_pod(api: Api, job_uid: str) -> Object | None:
     pods = api.list("Pod", f"controller-uid={job_uid}")
     return max(pods, key=lambda pod: pod["metadata"]["creationTimestamp"], default=None)
-
-
-def _last_warning(api: Api, job_uid: str) -> str:
-    """Return the latest warning about a Job or its pod. Only events tell of a rejected pod or a failed mount."""
-    pod = _last_pod(api, job_uid)
-    uid = pod["metadata"]["uid"] if pod else job_uid
-    events = []
-    with Ignoring(HTTPStatus.FORBIDDEN):
-        events = [*api.list("Event", fields=f"type=Warning,involvedObject.uid={uid}")]
-    return str(events[-1].get("message", "")) if events else ""

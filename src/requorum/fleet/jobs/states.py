@@ -16,6 +16,7 @@ class JobState:
 
     name: str
     uid: str
+    created: str
     batch: str
     digest: str
     phase: Literal["active", "complete", "failed", "deleted"]
@@ -39,6 +40,7 @@ def of_job(job: Object, *, deleted: bool = False) -> JobState:
     return JobState(
         name=job["metadata"]["name"],
         uid=job["metadata"]["uid"],
+        created=job["metadata"]["creationTimestamp"],
         batch=arguments.value_of(args, "batch"),
         digest=arguments.value_of(args, "digest"),
         phase="complete" if "Complete" in conditions else "failed" if failure else "deleted" if deleted else "active",
@@ -52,8 +54,8 @@ def owner_uid(pod: Object) -> str:
     return str(pod["metadata"]["labels"].get("controller-uid", ""))
 
 
-def obstacle(pod: Object) -> Obstacle | None:
-    """Return why a pod that has not ended is not working, or None if it is."""
+def obstacle(pod: Object, warning: str) -> Obstacle | None:
+    """Return why a pod that has not ended is not working, or None if it is. ``warning`` is from its events."""
     if "deletionTimestamp" in pod["metadata"]:
         return Obstacle(f"its pod is still terminating on the node {pod['spec'].get('nodeName')}")
     for waiting in _container_states(pod, "waiting"):
@@ -62,7 +64,7 @@ def obstacle(pod: Object) -> Obstacle | None:
     for condition in pod["status"].get("conditions", ()):
         if (condition["type"], condition["status"]) == ("PodScheduled", "False"):
             return Obstacle(f"its pod is waiting for a node: {_explain(condition)}")
-    return None if pod["status"].get("phase") == "Running" else Obstacle("its pod has not started")
+    return None if pod["status"].get("phase") == "Running" else Obstacle(f"its pod has not started{warning}")
 
 
 def cause_of_failure(pod: Object) -> str:

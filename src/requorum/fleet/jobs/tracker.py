@@ -3,10 +3,11 @@
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from http import HTTPStatus
 
 from requorum.fleet.engine import Task
 from requorum.fleet.jobs import states
-from requorum.fleet.jobs.client import Api
+from requorum.fleet.jobs.client import Api, Ignoring
 from requorum.fleet.jobs.states import JobState, Obstacle
 from requorum.reports.fleet import ClusterResult
 
@@ -21,7 +22,7 @@ class Patience:
     """
 
     broken: float = 60.0
-    stalled: float = 300.0
+    stalled: float = 360.0  # Kubernetes waits 320 s before the last attempt at a recovery
     outage: float = 60.0
 
 
@@ -76,14 +77,13 @@ class Tracker:
 
     def _inspect_pods(self) -> set[str]:
         """Report what each Job is doing, and return the UIDs of those that have been blocked for too long."""
-        pods = self._api.list("Pod", self._labels, states.LIVE_PODS)
-        obstacles = {states.owner_uid(pod): states.obstacle(pod) for pod in pods}
+        obstacles = self._obstacles()
         now = time.monotonic()
         self._next_inspection = now + 2 + len(obstacles) / 50  # long lists are expensive for the API server
         if None in obstacles.values():
             self._last_progress = now
         for uid, tracked in self.jobs.items():
-            obstacle = obstacles.get(uid, Obstacle("it has no pod"))
+            obstacle = obstacles[uid]
             if not (obstacle and tracked.obstacle and obstacle.broken == tracked.obstacle.broken):
                 tracked.blocked_since = now
             tracked.obstacle = obstacle
@@ -92,6 +92,19 @@ class Tracker:
                 tracked.activity = activity
                 self._working(tracked.task.cluster.name, activity)
         return {uid for uid, tracked in self.jobs.items() if self._is_stuck(tracked, now)}
+
+    def _obstacles(self) -> dict[str, Obstacle | None]:
+        """Return what blocks each Job. Only events tell of a rejected pod or a failed mount."""
+        warnings = {}
+        if any(tracked.obstacle for tracked in self.jobs.values()):
+            with Ignoring(HTTPStatus.FORBIDDEN):
+                events = self._api.list("Event", fields="type=Warning,reason!=FailedScheduling")
+                warnings = {event["involvedObject"].get("uid"): f": {event.get('message')}" for event in events}
+        pods = self._api.list("Pod", self._labels, states.LIVE_PODS)
+        return {
+            **{uid: Obstacle(f"it has no pod{warnings.get(uid, '')}") for uid in self.jobs},
+            **{states.owner_uid(pod): states.obstacle(pod, warnings.get(pod["metadata"]["uid"], "")) for pod in pods},
+        }
 
     def _is_stuck(self, tracked: Tracked, now: float) -> bool:
         if tracked.obstacle and tracked.obstacle.broken:
