@@ -37,7 +37,7 @@ def prepare() -> HostSelection:
         inventory_path=inventory,
         password=lambda: os.fsdecode(ssh.get("sudo-password", b"")).rstrip("\r\n"),
         etcd_auth=_etcd_auth(),
-        identities=tuple(layout.locate(layout.FILES_SECRET) / name for name in files if name.startswith("identity")),
+        identities=tuple(layout.locate(layout.FILES_SECRET) / name for name in files if name.endswith("identity")),
     )
 
 

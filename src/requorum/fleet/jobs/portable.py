@@ -11,6 +11,7 @@ from requorum.backups.stores import aws_config
 from requorum.errors import Refused, UsageError
 from requorum.fleet.engine import Task
 from requorum.fleet.jobs import layout, portable_ssh
+from requorum.fleet.model import key_of
 from requorum.inventory import backup_section, detect, entries, hooks
 from requorum.inventory.ansible.values import VAULT_HEADER
 from requorum.inventory.backups import StoreSettings
@@ -31,12 +32,14 @@ _HARMLESS_OPTION = re.compile(r"--(kubeconfig|context|namespace|selector|timeout
 class PodInventory:
     """An inventory, and what a pod needs to complete it.
 
+    - ``name``: the cluster's name in the keys of Secrets
     - ``document``: the content of a requorum.yaml. A command that was left out is the name of a key in a Secret.
     - ``keys``: the names of the private keys to try first
     - ``certificates``: the content of the stores' CA files, by file name
     - ``notes``: what the pod cannot use
     """
 
+    name: str
     document: dict[str, Any] = field(default_factory=dict)
     keys: list[str] = field(default_factory=list)
     certificates: dict[str, str] = field(default_factory=dict)
@@ -59,7 +62,8 @@ def _refusal(message: str, remedy: str) -> Refused:
 def _convert(task: Task) -> PodInventory:
     cluster, backup = task.cluster, task.operation == "backup"
     selected = HostSelection(inventory_path=cluster.inventory, cluster=cluster.select, for_backups=backup).inventory()
-    inventory, pod = selected.main or selected, PodInventory(keys=[cluster.name])
+    name = cluster.name if re.fullmatch("[A-Za-z0-9_-]{1,100}", cluster.name) else key_of(cluster.name)
+    inventory, pod = selected.main or selected, PodInventory(name=name, keys=[name])
     declared = selected.after_recovery.hooks if task.operation in ("plan", "recover") else ()
     snapshots = [path for path in selected.snapshots if not path.startswith("/")]
     if len(snapshots) < len(selected.snapshots) and not backup:
@@ -101,9 +105,11 @@ def _host(host: Host, pod: PodInventory) -> dict[str, object]:
 
 
 def _hook(hook: hooks.Hook, pod: PodInventory, *, encrypted: bool) -> dict[str, object]:
+    if hook.run_on == hooks.LOCAL:
+        pod.notes.append(f"hook {hook.name} runs in the pod, with only the image's programs and files")
     if not encrypted and not _MAY_BE_SECRET.search(_HARMLESS_OPTION.sub("", " ".join(hook.command))):
         return hooks.to_entry(hook)
-    key = f"hook-{hook.name}"
+    key = f"{pod.name}.hook.{hook.name}"
     pod.notes.append(f"hook {hook.name} may hold a secret, so a pod runs the key {key} of `files_secret` instead")
     return hooks.to_entry(hook) | {"command": key}
 
@@ -135,7 +141,7 @@ def _backups(inventory: Inventory, pod: PodInventory, *, required: bool) -> dict
         pod.notes.append("a pod cannot use the inventory's directory stores; `--engine local` uses them")
     section = backup_section.to_entry(replace(settings, stores=tuple(dict.fromkeys(stores)), heartbeat=()))
     if required and settings.heartbeat:  # a monitor's URL is its credential
-        section["heartbeat"] = "heartbeat"
+        section["heartbeat"] = f"{pod.name}.heartbeat"
     if settings.problem:  # an unknown key keeps the section invalid, without quoting the original value
         section["invalid in the original inventory"] = True
     return section
@@ -156,6 +162,6 @@ def _store(store: StoreSettings, pod: PodInventory, *, required: bool) -> StoreS
         pod.certificates[name] = aws_config.read_certificates(store.ca_file) + "\n"
     except aws_config.ConfigError as err:
         if required:
-            raise
+            raise UsageError(err.message, hint=err.hint) from err
         pod.notes.append(f"{store.url}: {err.message}")  # one unusable store must not block a recovery
     return replace(store, ca_file=name)

@@ -1,0 +1,83 @@
+"""The Jobs and CronJobs of a fleet."""
+
+import itertools
+from dataclasses import replace
+
+import pytest
+
+from requorum.errors import Refused, UsageError
+from requorum.fleet.jobs import cron, layout, management, manifests, names
+from requorum.operations.hosts import HostSelection
+from requorum.reports.fleet import Approval
+from tests.fleet.pod_inputs import fleet_of, task_for, write_inventory
+
+
+@pytest.fixture
+def task(tmp_path):
+    return task_for(write_inventory(tmp_path))
+
+
+def test_recovery_has_one_name_no_deadline_and_its_digest_in_the_arguments(task):
+    recover = replace(task, operation="recover", timeout=5, approval=Approval(digest="sha256:ab", by="me", at="now"))
+    job = manifests.for_task(fleet_of(task.cluster), recover)[-1]
+    pod = job["spec"]["template"]["spec"]
+    assert "--digest=sha256:ab" in pod["containers"][0]["args"]
+    assert "activeDeadlineSeconds" not in job["spec"] | pod
+    assert job["spec"]["podReplacementPolicy"] == "Failed"
+    assert job["metadata"]["name"] == names.job_name("test", replace(recover, batch="b2"))
+    assert names.job_name("test", task) != names.job_name("test", replace(task, batch="b2"))
+
+
+def test_output_does_not_depend_on_the_checkout_directory(task, tmp_path):
+    (tmp_path / "copy").mkdir()
+    clusters = task.cluster, task_for(write_inventory(tmp_path / "copy")).cluster
+    first, second = (manifests.everything(fleet_of(cluster), [cluster]) for cluster in clusters)
+    assert first == second
+
+
+def test_cluster_without_a_store_is_still_checked(tmp_path):
+    fleet, skipped = fleet_of(task_for(write_inventory(tmp_path, backups={})).cluster), []
+    (check,) = manifests.scheduled(fleet, fleet.clusters, skipped.append)
+    assert len(skipped) == 1
+    assert manifests.scheduled(replace(fleet, backup_every=0), fleet.clusters) == [check]
+    with pytest.raises(Refused):
+        manifests.scheduled(fleet, fleet.clusters)
+
+
+def test_missing_image_or_inventory_is_never_skipped(task, tmp_path):
+    for fleet in (fleet_of(task.cluster, image=""), fleet_of(task_for(tmp_path / "missing").cluster)):
+        with pytest.raises(UsageError):
+            manifests.everything(fleet, fleet.clusters, str)
+
+
+@pytest.mark.parametrize("minutes", [1, 7, 45, 60, 90, 300, 360, 1439, 1440, 2880, 7200, 10080, 43200])
+def test_schedule_never_waits_longer_than_the_period(minutes):
+    minute, hour, day, month, weekday = cron.schedule(minutes * 60, "a").split()
+    fields = ((weekday, 7), (hour, 24), (minute, 60))
+    values = [range(size) if text == "*" else map(int, text.split(",")) for text, size in fields]
+    times = [days * 1440 + hours * 60 + rest for days, hours, rest in itertools.product(*values)]
+    longest = max(after - before for before, after in itertools.pairwise([*times, times[0] + 10080]))
+    assert (day, month) == ("*", "*")
+    assert min(minutes, 10080) / 2 <= longest <= minutes
+
+
+def test_schedules_are_spread_over_the_day():
+    assert len({cron.schedule(86400, str(number)) for number in range(200)}) > 170
+
+
+@pytest.mark.parametrize("operation", ["plan", "recover"])
+def test_marked_management_cluster_is_checked_but_not_recovered(task, operation):
+    task = replace(task, cluster=replace(task.cluster, management=True))
+    assert manifests.for_task(fleet_of(task.cluster), task)
+    with pytest.raises(Refused) as caught:
+        manifests.for_task(fleet_of(task.cluster), replace(task, operation=operation))
+    assert caught.value.code == "management-cluster"
+
+
+def test_own_node_is_refused_unless_the_address_is_behind_a_bastion(tmp_path, monkeypatch):
+    monkeypatch.setenv(layout.ROOT_VARIABLE, str(tmp_path))
+    monkeypatch.setenv(layout.NODE_VARIABLE, "127.0.0.1")
+    path = write_inventory(tmp_path, hosts={"127.0.0.1": {"ssh_args": ["-J", "gate"]}})
+    management.require_outside(task_for(path, "plan"), HostSelection(inventory_path=path))
+    with pytest.raises(Refused):
+        management.require_outside(task_for(write_inventory(tmp_path), "plan"), HostSelection(inventory_path=path))
