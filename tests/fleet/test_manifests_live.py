@@ -48,7 +48,7 @@ def test_objects_are_valid_restricted_and_immutable(server, tmp_path, name, peri
 
 
 def test_account_can_use_only_its_own_config_maps(server):
-    actions = ("patch configmaps", "get secrets", "create jobs", "create pods", "get configmaps -n default")
+    actions = ("update configmaps", "get secrets", "create jobs", "create pods", "get configmaps -n default")
     account = ("--as=system:serviceaccount:requorum:requorum", "-n", "requorum")
     answers = [server.kubectl("auth", "can-i", *account, *action.split()).stdout.strip() for action in actions]
     assert answers == ["yes", "no", "no", "no", "no"]

@@ -139,7 +139,9 @@ def test_store_keeps_its_endpoint_and_only_the_certificates_of_its_ca_file(tmp_p
 
 def test_credentials_come_from_the_secrets(tmp_path, enter, monkeypatch):
     monkeypatch.setenv("REQUORUM_ETCD_USER", "ops")
-    where = enter(task_for(write_inventory(tmp_path)), SSH | {"sudo-password": "pw \n"}, {"old.identity": "x", "a": "y"})
+    where = enter(
+        task_for(write_inventory(tmp_path)), SSH | {"sudo-password": "pw \n"}, {"old.identity": "x", "a": "y"}
+    )
     assert (where.password(), where.etcd_auth.user) == ("pw ", "ops")
     assert [path.read_text() for path in where.identities] == ["x"]
 

@@ -29,7 +29,7 @@ def base(fleet: Fleet) -> list[Manifest]:
         metadata = {"name": names.ACCOUNT, "namespace": namespace, "labels": {**names.MANAGED}}
         return {"apiVersion": version, "kind": kind, "metadata": metadata, **fields}
 
-    rule = {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["get", "list", "create", "patch", "delete"]}
+    rule = {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["get", "create", "update", "delete"]}
     return [
         # A Pod Security label would also apply to the other workloads of an existing namespace.
         {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}},
