@@ -34,7 +34,7 @@ class Assignment:
     @property
     def timeout(self) -> float:
         """The seconds after which the task is aborted, or 0 for no limit."""
-        return self.task.timeout if self.abortable else 0.0
+        return self.task.timeout + self.task.wait if self.abortable and self.task.timeout else 0.0
 
 
 @dataclass(frozen=True, slots=True)

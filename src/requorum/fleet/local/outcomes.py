@@ -12,7 +12,7 @@ def store_failure(records: Records, failure: ClusterResult) -> ClusterResult:
     """Store and return ``failure``, unless the task has already finished. A storage error is added to its details."""
     try:
         stored = results.load(records, failure.operation, failure.cluster)
-        if stored and stored.batch == failure.batch and stored.finished and not results.is_retryable(stored):
+        if stored and results.completes(stored, failure.batch) and stored.approval == failure.approval:
             return stored
         return results.store(records, failure)
     except RequorumError as err:

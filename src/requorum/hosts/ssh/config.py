@@ -39,7 +39,7 @@ def _first_hop(args: tuple[str, ...], hops_left: int) -> str:
         first = jumps.split(",")[0].removeprefix("ssh://")
         return _first_hop((*_config_option(args), f"ssh://{first}"), hops_left - 1) or first
     if command := settings.get("proxycommand"):
-        proxy_args = _proxy_arguments(command, settings)
+        proxy_args = _proxy_arguments(command.removeprefix("exec "), settings)
         return (_first_hop(proxy_args, hops_left - 1) if proxy_args else "") or command
     return f"{settings['hostname']}:{settings.get('port', 22)}" if "hostname" in settings else ""
 
