@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from requorum.abridge import abridged
+from requorum.backups import file_names
 from requorum.errors import RequorumError, Unreachable, UsageError
 from requorum.etcd import binaries
 from requorum.etcd.binaries import Binaries
@@ -90,7 +91,7 @@ class HostSelection:
                 "file, add every other etcd and control-plane host under `hosts` (with `address` in place of "
                 f"`local`), and then delete `{BACKUPS_ONLY}` from the copy",
             )
-        return inventory
+        return file_names.for_reading(inventory, recovery_stores.default_store().url)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 
 from requorum import errors
+from requorum.backups import file_names
 from requorum.fleet import results
 from requorum.fleet.engine import Records, Task
 from requorum.grammar import format_count
@@ -14,6 +15,7 @@ from requorum.inventory.inventory import Inventory
 from requorum.operations.backup import targets
 from requorum.operations.backup.create import CreateOptions, create
 from requorum.operations.hosts import HostSelection, open_cluster
+from requorum.operations.recovery_stores import default_store
 from requorum.reports.backup_create import BackupCreate
 from requorum.reports.fleet import ClusterResult
 from requorum.state import file_key, state_directory
@@ -25,7 +27,7 @@ def run(
     """Take, test and store a backup, and apply the inventory's retention policy."""
     working("backing up")
     with open_cluster(replace(where, for_backups=True)) as access:
-        inventory = access.inventory
+        inventory = file_names.for_writing(access.inventory, default_store().url)
         with contextlib.nullcontext() if _has_backup(task, records) else _exclusive_name(inventory):
             report = create(replace(access, inventory=inventory), CreateOptions(prune=bool(inventory.backups.keep)))
     return _result(task, report)

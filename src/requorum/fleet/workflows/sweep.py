@@ -30,7 +30,7 @@ def sweep(scope: Scope, operation: Operation, *, timeout: float, wait: float, re
         for cluster in scope.clusters
         if cluster.name not in kept
     ]
-    fresh = _run(scope, operation, tasks)
+    fresh = run_all(scope, operation, tasks)
     if len(fresh) == len(tasks) and not any(result.code == "interrupted" for result in fresh.values()):
         detached = any(result.state == "running" for result in fresh.values())
         notes += _record(scope, operation, replace(batch, detached=True) if detached else None)
@@ -38,7 +38,8 @@ def sweep(scope: Scope, operation: Operation, *, timeout: float, wait: float, re
     return table.report(scope, operation, [*map(table.with_age, kept.values()), *outcomes], notes)
 
 
-def _run(scope: Scope, operation: Operation, tasks: list[Task]) -> dict[str, ClusterResult]:
+def run_all(scope: Scope, operation: Operation, tasks: list[Task]) -> dict[str, ClusterResult]:
+    """Run tasks while reporting progress, and return their results by cluster."""
     found = {}
     scope.progress.begin(operation, len(tasks))
     try:
