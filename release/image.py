@@ -1,4 +1,4 @@
-"""Build an OCI image archive with umoci: Debian, an ssh client, CA certificates, and the requorum package."""
+"""Build an OCI image archive with umoci: Debian, an ssh client, curl for heartbeats, CA certificates, and requorum."""
 
 import datetime
 from pathlib import Path
@@ -10,7 +10,7 @@ from requorum.rehearsal import debian
 _UID = 65532
 """The user of a fleet's Jobs. The default stays root, which can read an operator's mounted ~/.ssh."""
 _BASE = (
-    *("--variant=essential", "--include=openssh-client,ca-certificates"),
+    *("--variant=essential", "--include=openssh-client,ca-certificates,curl"),
     *(f"--dpkgopt=path-exclude={path}" for path in rootfs.EXCLUDED_PATHS),
     "--dpkgopt=path-include=/usr/share/doc/*/copyright",
     # These files come from the build machine.
