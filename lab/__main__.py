@@ -12,7 +12,20 @@ from typing import Any
 
 import click
 
-from lab import containerd, crictl, etcds, kubernetes, load, network, promtool, python38, roles, rootfs, walreaders
+from lab import (
+    containerd,
+    crictl,
+    etcds,
+    kubernetes,
+    load,
+    management,
+    network,
+    promtool,
+    python38,
+    roles,
+    rootfs,
+    walreaders,
+)
 from lab.lab import Lab
 from lab.options import Options
 from lab.programs import LabError
@@ -56,6 +69,7 @@ def main() -> None:
 @click.option("--minimal-python", multiple=True, metavar="HOST", help="Leave only python3-minimal on HOST. Repeatable.")
 @click.option("--events", is_flag=True, help="Add a second cluster, etcd-events.")
 @click.option("--kubeadm", is_flag=True, help="Use kubeadm to run etcd and the control plane as static pods.")
+@click.option("--management", is_flag=True, help="With --kubeadm, prepare the hosts for `./dev lab manage`.")
 @click.option(
     "--version",
     "kubernetes_version",
@@ -114,6 +128,18 @@ def prepare(everything: bool) -> None:
         containerd.binaries()
         for tag in roles.TAGS:
             roles.checkout(tag)
+
+
+@main.command()
+@click.argument("image", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("labs", nargs=-1)
+@pass_lab
+def manage(lab: Lab, image: Path, labs: tuple[str, ...]) -> None:
+    """Let a kubeadm lab run fleet Jobs against other LABS. IMAGE is the archive from `./dev build image`."""
+    managed = [Lab.load(name) for name in labs]
+    management.set_up(lab, image)
+    management.grant_access(lab, managed)
+    click.echo(f"export KUBECONFIG={shlex.quote(str(lab.kubeconfig))}")
 
 
 @main.command()

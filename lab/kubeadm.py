@@ -6,7 +6,8 @@ lab's CA. The following non-default settings let kubelet and containerd run unde
 - cgroups are remounted as writable, and QoS cgroups are disabled.
 - Three sysctls are faked with the values that kubelet expects.
 - oom_score_adj is never lowered.
-- The native snapshotter is used, because it works on overlayfs.
+- The native snapshotter is used, because it works on overlayfs. It copies the image for each container, so a
+  management cluster uses the overlayfs snapshotter on a bind mount instead.
 - Eviction is disabled, because this machine's disk may be nearly full.
 """
 
@@ -26,6 +27,7 @@ CLIENT = "/etc/kubernetes/pki/apiserver-etcd-client"
 """The path of the API server's etcd client certificate, without the file extension."""
 SOCKET = "/run/containerd/containerd.sock"
 SNAPSHOTTER = "native"
+OVERLAY_SNAPSHOTS = "var/lib/containerd/io.containerd.snapshotter.v1.overlayfs"
 CRI = 'plugins."io.containerd.grpc.v1.cri"'
 CONFIG = "/etc/kubernetes/lab-kubeadm.yaml"
 ADMIN = "/etc/kubernetes/admin.conf"
@@ -173,15 +175,16 @@ def cni_config(number: int) -> str:
 
 def containerd_config(pause: str, options: Options) -> str:
     """Return containerd's configuration, which uses Debian's path for the CNI plugins."""
+    snapshotter = "overlayfs" if options.management else SNAPSHOTTER
     if options.containerd_2:
         images, runtime = 'plugins."io.containerd.cri.v1.images"', 'plugins."io.containerd.cri.v1.runtime"'
         return (
-            f'version = 3\n[{images}]\n  snapshotter = "{SNAPSHOTTER}"\n[{images}.pinned_images]\n  sandbox = "{pause}"\n'
+            f'version = 3\n[{images}]\n  snapshotter = "{snapshotter}"\n[{images}.pinned_images]\n  sandbox = "{pause}"\n'
             f'[{runtime}]\n  restrict_oom_score_adj = true\n[{runtime}.cni]\n  bin_dirs = ["/usr/lib/cni"]\n'
         )
     return (
         f'version = 2\n[{CRI}]\n  restrict_oom_score_adj = true\n  sandbox_image = "{pause}"\n'
-        f'[{CRI}.containerd]\n  snapshotter = "{SNAPSHOTTER}"\n[{CRI}.cni]\n  bin_dir = "/usr/lib/cni"\n'
+        f'[{CRI}.containerd]\n  snapshotter = "{snapshotter}"\n[{CRI}.cni]\n  bin_dir = "/usr/lib/cni"\n'
     )
 
 

@@ -312,6 +312,8 @@ class Lab:
         jump_address = self.host(JUMP).address if self.options.jump else ""
         for host in machines:
             machine.mount(host.machine)
+            if self.options.management:
+                machine.bind_outside_overlay(host.machine, kubeadm.OVERLAY_SNAPSHOTS)
             disk.write_host(host.root, host.identity, identities, f"{options.subnet_prefix(self.name)}.1")
             access.write_sshd(host.root, keys, host.identity, jump_address)
             if host.etcd_name:

@@ -99,6 +99,14 @@ def mount(machine: Machine) -> None:
         run(["mount", "-o", "loop", image, data])
 
 
+def bind_outside_overlay(machine: Machine, path: str) -> None:
+    """Store a directory of the host on this machine's file system, so that it can hold an overlay's upper layer."""
+    source, target = machine.directory / Path(path).name, machine.root / path
+    for directory in (source, target):
+        directory.mkdir(parents=True, exist_ok=True)
+    run(["mount", "--bind", source, target])
+
+
 def start(machine: Machine) -> None:
     """Power on a host without waiting for it to boot. The host outlives this process."""
     if machine.pid:

@@ -74,6 +74,22 @@ def set_up(name: str) -> None:
     run(enter(name, ["ip", "link", "set", BRIDGE, "up"]))
 
 
+def connect(first: str, second: str) -> None:
+    """Route between two labs, until either is removed."""
+    if subnet_prefix(first) == subnet_prefix(second):
+        raise LabError(f"labs {first} and {second} have the same subnet", "create one of them under another name")
+    link = {name: f"to-{subnet_prefix(name)}" for name in (first, second)}
+    for near, far in ((first, second), (second, first)):  # a link can outlive a removed lab of the same name
+        run(enter(near, ["ip", "link", "delete", link[far]]), check=False)
+    peer = ("peer", "name", link[first], "netns", namespace(second))
+    run(enter(first, ["ip", "link", "add", link[second], "type", "veth", *peer]))
+    for near, far in ((first, second), (second, first)):
+        route = (f"{subnet_prefix(far)}.0/24", "via", f"{subnet_prefix(far)}.1", "dev", link[far], "onlink")
+        run(enter(near, ["ip", "link", "set", link[far], "up"]))
+        run(enter(near, ["ip", "route", "replace", *route]))
+        run(enter(near, ["sh", "-c", "echo 1 >/proc/sys/net/ipv4/ip_forward"]))
+
+
 def tear_down(name: str) -> None:
     """Kill the processes that remain in a lab's network namespace, and delete the namespace."""
     if not namespace_path(name).exists():

@@ -30,6 +30,7 @@ class Options:
     - ``minimal_python``: the hosts with only the python3-minimal package.
     - ``events``: add the etcd-events cluster.
     - ``kubeadm``: use kubeadm to run etcd and the control plane as static pods.
+    - ``management``: with ``kubeadm``, start pods from large images quickly, for running a fleet's Jobs.
     - ``kubernetes``: the Kubernetes version.
     - ``kubespray``: the Kubespray tag whose roles install etcd, etcd-events and kubelet. kubeadm adds the control
       plane.
@@ -51,6 +52,7 @@ class Options:
     minimal_python: tuple[str, ...] = ()
     events: bool = False
     kubeadm: bool = False
+    management: bool = False
     kubernetes: str = ""
     kubespray: str = ""
     control_host: bool = False
