@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import IO, ParamSpec, Protocol, Self, TypeVar
 
 from requorum import shell_scripts
-from requorum.errors import Unreachable
+from requorum.errors import Locked, Unreachable
 from requorum.hosts import activity, trace
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.parallel import parallel_map
@@ -22,7 +22,7 @@ from requorum.hosts.shell.connection import Shell, session_tag
 from requorum.hosts.shell.root_shells import RootShells
 from requorum.hosts.ssh import client, logins
 from requorum.hosts.ssh.address import Address
-from requorum.hosts.system import capabilities, flock
+from requorum.hosts.system import capabilities, files, flock
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -149,6 +149,8 @@ class SshConnection:
         self._master_pid = 0
         self._shells = RootShells(name, functools.partial(self._start_session, tagged=False), lambda: self._tag)
         self._pythons = Interpreters(address.python)
+        self.owned_files: dict[Path, bytes] = {}
+        """Lock files and their contents. A reconnection raises Locked if one of them has changed."""
         self.sudo_unresolved = False
         """Whether sudo has reported that it cannot resolve the host's own name."""
 
@@ -192,11 +194,19 @@ class SshConnection:
                 try:
                     for path in self._locked_paths:
                         self._hold_with_agent(channel, path)
+                    self._require_ownership(lambda path: channel.call(files.read_file, (path,), {}))
                 except BaseException:
                     channel.session.process.kill()  # unsafe to use without the locks; the next connection retries them
                     raise
                 self._channel = channel
             return self._channel
+
+    def _require_ownership(self, read: Callable[[Path], bytes]) -> None:
+        for path, content in [*self.owned_files.items()]:
+            with contextlib.suppress(FileNotFoundError):
+                if read(path) == content:
+                    continue
+            raise Locked(f"{self.name}: the lock was taken over while the connection was down", code="lock-lost")
 
     def _hold_with_agent(self, channel: Channel, path: str) -> None:
         with activity.waiting(self.name, lambda: _EARLIER_WORK):
@@ -255,6 +265,7 @@ class SshConnection:
             self._shells.prepare()
             if self._locked_paths and self._shell is not None:
                 self._hold_without_python(self._shell, self._locked_paths)
+                self._require_ownership(functools.partial(self._shell.call, files.read_file))
         except BaseException:
             master.end()  # unsafe to use without the locks; the next connection retries them
             raise

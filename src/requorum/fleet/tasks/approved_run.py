@@ -4,7 +4,7 @@ from collections.abc import Collection
 from functools import partial
 from pathlib import Path
 
-from requorum.errors import Refused, RequorumError, Unreachable
+from requorum.errors import Locked, Refused, RequorumError, Unreachable
 from requorum.evidence.model import Survey
 from requorum.fleet.plans import Proposal
 from requorum.fleet.tasks import proposals
@@ -24,7 +24,8 @@ from requorum.run.state import journal as journals
 from requorum.run.state import lock, takeover
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import resurvey, verify
-from requorum.run.support import member_api, space
+from requorum.run.steps.common.lock import require_binaries_and_image
+from requorum.run.support import disk_probe, member_api, space
 from requorum.verdict.decide import decide
 
 
@@ -67,8 +68,10 @@ def finish(
     journals.adopt(plan)
     origin.remember(plan.run, cluster.inventory)
     if not journal.state:
-        execute = partial(recover.execute_run, journal, cluster.programs, operator, take_over=True)
-        execute(fresh=fresh, until="lock")  # creates the hosts' copies of the journal
+        execute = partial(recover.execute_run, journal, cluster.programs, operator)
+        # Never pass `fresh`: if locking failed, it would delete directories that another process may have filled.
+        execute(take_over=not fresh, until="lock")
+        _keep_exclusive(journal, cluster)
         journal.write(journals.APPROVED, by=approval.by, digest=approval.digest, approved_at=approval.at)
         # Fencing lets the run read more of a host without Python, so that host's evidence always differs.
         execute(check_resurvey=partial(_require_unchanged, proposal, plan.without_python))
@@ -76,6 +79,18 @@ def finish(
     if verification is None:
         raise RequorumError(f"run {plan.run} has finished, but its journal lacks the result", hint=hints.hint(journal))
     return recover.build_report(journal, verification)
+
+
+def _keep_exclusive(journal: Journal, cluster: ClusterAccess) -> None:
+    """Make the run stop if another process takes it over while a connection is down, or has done so since the claim."""
+    members = [member for member in journal.plan.members if member.host not in journal.left_out]
+    for member in members:
+        lock.check_on_reconnect(cluster.connections[member.host], member)
+    current = journals.load_for_plan(journal.agreed, cluster.connections, journal.absent)
+    if current.state or not (current.begun <= journal.begun and current.done.keys() <= journal.done.keys()):
+        for member in members if current.state in (journals.FINISHED, journals.ROLLED_BACK) else ():
+            lock.release(cluster.connections[member.host], member, journal.plan.run)
+        raise Locked(f"another process has continued run {journal.plan.run}", code="lock-lost")
 
 
 def _require_unchanged(proposal: Proposal, skipped_hosts: Collection[str], survey: Survey, current: Plan) -> None:
@@ -90,6 +105,11 @@ def _require_startable(proposal: Proposal, journal: Journal, cluster: ClusterAcc
         reasons = "; ".join(f"{host}: {reason}" for host, reason in journal.absent.items())
         raise Unreachable(reasons, hint="add `--wait 10m` to wait for hosts that are booting")
     _clear_earlier_attempt(journal, cluster)
+    for member in plan.members:
+        host = cluster.connections[member.host]
+        holder = lock.read(host, member)
+        if holder and not takeover.has_ended(cluster.connections, plan.members, holder["run"]):
+            raise lock.locked_error(host, member, holder)
     survey = resurvey.survey_again(plan, cluster.connections, cluster.programs)
     resurvey.require_reachable(survey)
     try:
@@ -103,6 +123,10 @@ def _require_startable(proposal: Proposal, journal: Journal, cluster: ClusterAcc
         raise outdated("etcd's configuration has changed since the plan was made")
     space.require_space(plan, survey)
     access.check_for_recovery(plan, survey, cluster.connections)
+    context = run_hosts.make_context(journal, cluster.where)
+    for member in plan.members:
+        disk_probe.probe_disk(context, member, disk_probe.space_needed(context, member))
+        require_binaries_and_image(context, member)
 
 
 def _clear_earlier_attempt(journal: Journal, cluster: ClusterAccess) -> None:

@@ -78,7 +78,9 @@ def _failure(task: Task, saved: SavedPlan, journal: Journal, err: RequorumError)
         return _plan_again(task, err)
     # The state stays "refused", because engines retry an "unfinished" task.
     summary = f"run {saved.plan.run} is unfinished: {err.message}"
-    return replace(result, summary=summary, next_args=("rollback", saved.plan.run))
+    fixable = err.code in ("auth-enabled", "auth-failed", "no-space")
+    next_args = saved.command(task.cluster.name) if fixable else ("rollback", saved.plan.run)
+    return replace(result, summary=summary, next_args=next_args)
 
 
 def _success(task: Task, saved: SavedPlan, report: Recovery) -> ClusterResult:

@@ -19,7 +19,7 @@ from typing import Any
 from requorum import shellwords
 from requorum.deployments.run_names import SHUTDOWN, is_power_run
 from requorum.errors import Locked, RequorumError
-from requorum.hosts.connection import Connection
+from requorum.hosts.connection import Connection, SshConnection
 from requorum.hosts.system import files, flock, processes
 from requorum.procedures.model import PlanMember
 from requorum.run.state import formats, journal
@@ -309,6 +309,15 @@ def check(host: Connection, member: PlanMember, run: str) -> None:
         )
 
 
+def check_on_reconnect(host: Connection, member: PlanMember) -> None:
+    """Until the lock is released, make every reconnection to the host fail if another process has taken the lock.
+
+    Otherwise, a process that was cut off in the middle of a step would finish that step after its successor's work.
+    """
+    if isinstance(host, SshConnection):
+        host.owned_files[path_of(member)] = host.call(files.read_file, path_of(member))
+
+
 def release(host: Connection, member: PlanMember, run: str, *, inherited: bool = False) -> None:
     """Release the run's lock on a member if this process holds it.
 
@@ -316,4 +325,6 @@ def release(host: Connection, member: PlanMember, run: str, *, inherited: bool =
     """
     lock = read(host, member)
     if lock.get("run") == run and (inherited or _is_held_by_this_process(lock)):
+        if isinstance(host, SshConnection):
+            host.owned_files.pop(path_of(member), None)
         host.call(files.remove_created, path_of(member))
