@@ -49,8 +49,8 @@ class Sshd:
 
 
 @contextlib.contextmanager
-def running() -> Iterator[Sshd]:
-    """Run the server. Requires root."""
+def running(*options: str) -> Iterator[Sshd]:
+    """Run the server, with extra command-line ``options``. Requires root."""
     rootfs.install_programs({"ssh": "openssh-client"})
     with tempfile.TemporaryDirectory(prefix="sshd-", dir="/tmp") as name:
         root, port = Path(name), free_ports(1)[0]
@@ -65,7 +65,7 @@ def running() -> Iterator[Sshd]:
             "NSS_WRAPPER_PASSWD": str(root / "passwd"),
             "NSS_WRAPPER_GROUP": "/etc/group",
         }
-        argv = [root / "debian/usr/sbin/sshd", "-D", "-e", "-f", root / "sshd_config"]
+        argv = [root / "debian/usr/sbin/sshd", "-D", "-e", "-f", root / "sshd_config", *options]
         user = {"user": UID, "group": UID, "extra_groups": []}
         with (
             (root / "log").open("w") as log,
