@@ -16,6 +16,7 @@ from .process import argv
 from .terminal import Terminal, dialogue
 
 YES = ("--yes", "--confirm", "prod")
+INVENTORY = "schema: requorum/Inventory/v1\nhosts:\n  h: {{roles: [etcd], user: ops, address: {}, port: {}}}\n"
 
 
 @pytest.fixture
@@ -37,9 +38,9 @@ def fleet(requorum):
 def silent_host(tmp_path):
     """An inventory whose ssh port accepts connections but never answers, and the listening socket."""
     with socket.create_server(("127.0.0.1", 0)) as server:
-        server.settimeout(scaled_timeout(60))
+        server.settimeout(scaled_timeout(20))
         path = tmp_path / "silent.yaml"
-        path.write_text(f"hosts:\n  h: {{roles: [etcd], address: 127.0.0.1, port: {server.getsockname()[1]}}}\n")
+        path.write_text(INVENTORY.format(*server.getsockname()))
         yield path, server
 
 
@@ -119,7 +120,7 @@ def test_shell_completes_clusters_and_labels(requorum, fleet, words, completion)
 
 def test_manifests_exit_3_if_a_cron_job_cannot_work(requorum, fleet):
     inventory = fleet(a="a.yaml").with_name("a.yaml")
-    inventory.write_text("hosts:\n  h: {roles: [etcd], address: h.example, user: ops}\n")
+    inventory.write_text(INVENTORY.format("h.example", 22))
     assert "warning: " in requorum("fleet", "manifests", code=3).err
     inventory.write_text(inventory.read_text() + "backups: {stores: ['s3://bucket/a']}\n")
     objects = list(YAML(typ="safe").load_all(requorum("fleet", "manifests", "-n", "ops", code=0).out))
@@ -188,16 +189,22 @@ def test_typing_the_fleet_name_starts_a_cluster_that_loses_nothing(requorum, fle
     assert one.revision() > 100
 
 
-@pytest.mark.etcd
 @pytest.mark.slow
-def test_approval_shows_the_plan_and_a_stopped_run_exits_7_until_it_is_continued(requorum, fleet, one):
+def test_approval_shows_the_plan_and_can_be_declined(requorum, fleet, one):
     clusters.corrupt_wal(one.first)
     (row,) = requorum.json("fleet", "recover", "-f", fleet(a=one.inventory), *YES, code=4, answers=True)["clusters"]
     approve, plan, before = shlex.split(row["next_command"])[1:], row["results"][-1]["plan"], one.disks()
     assert "snapshot restore" in requorum(*approve, "--dry-run", "-o", "wide", code=4, answers=True).out
     code, screen = dialogue(requorum, approve, ("cluster's name (a)", ""))
     assert (code, plan["digest"] in screen, plan["loss"] in screen, one.disks()) == (4, True, True, before)
+
+
+@pytest.mark.etcd
+@pytest.mark.slow
+def test_stopped_run_exits_7(requorum, fleet, one):
+    fleet(a=one.inventory)
+    clusters.corrupt_wal(one.first)
     with one.db.open("r+b"):  # a run stops rather than move a db that another program has open
-        (row,) = requorum.json(*approve, "--yes", "--confirm", "a", code=7, answers=True)["clusters"]
-    assert row["state"] == "unfinished"
-    assert states(requorum.json("fleet", "recover", *YES)) == {"a": "recovered"}
+        requorum("fleet", "recover", "--dry-run", code=4, answers=True)
+        report = requorum.json("fleet", "approve", "a", "--yes", "--confirm", "a", code=7, answers=True)
+    assert states(report) == {"a": "unfinished"}

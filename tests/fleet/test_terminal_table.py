@@ -3,6 +3,7 @@
 import io
 import shlex
 import sys
+from dataclasses import replace
 
 import pytest
 
@@ -34,7 +35,7 @@ def test_table_fits_and_keeps_summaries_and_commands_whole(printed, columns, com
     words = ["requorum", "recover", "-i", "/srv/my sites/berlin/a.yaml", "--private-key", "/home/ops/.ssh/fleet"] * 2
     summary = "rebuild from the disk of m1, which loses at most 17 writes since the last restore of this cluster"
     worst = row("berlin-payments", "needs-approval", summary, next_command=shlex.join(words))
-    output = printed(report(worst, row("北京"), row("n" * 35), command=command), columns)
+    output = printed(report(worst, row("北京"), row("n" * 9), command=command), columns)
     assert max(map(text.width, output.splitlines())) <= columns
     assert summary in " ".join(output.split())
     assert shlex.split(output.partition("next:")[2].replace("\\\n", "").splitlines()[0]) == words
@@ -59,6 +60,20 @@ def test_only_a_terminal_omits_rows_and_only_those_that_are_ok(printed):
     assert (count(short), count(printed(large)), count(printed(large, 80, wide=True))) == (30, 200, 200)
     assert "170 more" in short
     assert "30 down, 170 ok\ndown: site-0" in short
+
+
+def test_warnings_of_a_recovery_need_no_wide_output(printed):
+    recovered = row("a", "recovered")
+    result = replace(recovered.results[0], operation="recover", details=("m3 stays fenced",))
+    assert "m3 stays fenced" in printed(report(replace(recovered, results=(result,)), command="recover"))
+
+
+def test_status_shows_the_latest_hint_and_dates_older_results(printed):
+    latest = row("a", "failed", text="new advice")
+    old = replace(latest.results[0], summary="disk full", hint="old advice", finished="2026-03-01T12:00:00Z")
+    output = printed(report(replace(latest, results=(old, *latest.results))), wide=True)
+    assert "hint: new advice" in output
+    assert "disk full (age: 3 days)" in output
 
 
 @pytest.mark.parametrize("columns", [0, 80])

@@ -64,7 +64,7 @@ def _filter(state: str, count: int, severity: str, **attributes: str) -> _Markup
 def _table(report: FleetReport) -> _Markup:
     ages = ("Check age", "Backup age") if report.command == "status" else ()
     header = (_tag("th", title, scope="col") for title in ("Cluster", "State", *ages, "Summary and next command"))
-    lines = (_row(row, _age_cells(row, report.at) if ages else []) for row in report.clusters)
+    lines = (_row(row, report, _age_cells(row, report.at) if ages else []) for row in report.clusters)
     return _tag("table", _tag("thead", _tag("tr", *header)), _tag("tbody", *lines))
 
 
@@ -77,10 +77,10 @@ def _age_cells(row: FleetRow, now: str) -> list[_Markup]:
     ]
 
 
-def _row(row: FleetRow, ages: list[_Markup]) -> _Markup:
+def _row(row: FleetRow, report: FleetReport, ages: list[_Markup]) -> _Markup:
     labels = [f"{key}={value}" for key, value in row.labels.items()]
     labels += [f"priority {row.priority}"] if row.priority else []
-    details = [_tag("li", f"{label}: {text}") for label, text in rows.details(row)]
+    details = [_tag("li", f"{label}: {text}") for label, text in rows.details(row, report)]
     return _tag(
         "tr",
         _tag("th", _tag("bdi", row.name), _tag("small", ", ".join(labels), class_="muted"), scope="row"),

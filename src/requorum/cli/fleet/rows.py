@@ -6,7 +6,7 @@ from datetime import datetime
 from typing import Literal, get_args
 
 from requorum.grammar import format_duration
-from requorum.reports.fleet import ClusterState, FleetRow
+from requorum.reports.fleet import ClusterState, FleetReport, FleetRow
 
 Severity = Literal["problem", "attention", "running", "good"]
 _SEVERITIES: dict[ClusterState, Severity] = {
@@ -54,15 +54,17 @@ def age(time: str, now: str) -> str:
 
 
 def hint(row: FleetRow) -> str:
-    """Return the hint of the result that determined the row's state."""
-    return next((result.hint for result in row.results if result.state == row.state), "")
+    """Return the hint of the latest result that has the row's state."""
+    return next((result.hint for result in reversed(row.results) if result.state == row.state), "")
 
 
-def details(row: FleetRow) -> list[tuple[str, str]]:
-    """Return labeled lines with what the row's summary omits."""
+def details(row: FleetRow, report: FleetReport) -> list[tuple[str, str]]:
+    """Return labeled lines with what the row's summary omits. In a status, results may be old, so each shows its age."""
     lines: list[tuple[str, str]] = []
     for result in row.results:
-        lines += [(result.operation, text) for text in (result.summary, *result.details) if text != row.summary]
+        dated = report.command == "status" and result.finished
+        summary = f"{result.summary} (age: {age(result.finished, report.at)})" if dated else result.summary
+        lines += [(result.operation, text) for text in (summary, *result.details) if text != row.summary]
         if result.plan:
             lines += [("run", result.plan.run), ("digest", result.plan.digest)]
         if result.approval:

@@ -20,7 +20,8 @@ def schedule(remove: bool, **values: Any) -> int:
     """Create Kubernetes CronJobs for checks and backups.
 
     The periods come from `every` in the fleet file. Run the command again after you change that file or an inventory.
-    It also deletes the CronJobs of clusters that have left the fleet. Exits with 3 if it omits one that cannot work.
+    If all clusters are selected, it also deletes the CronJobs of clusters that have left the fleet. Exits with 3 if it
+    omits a CronJob that cannot work.
 
     Without a management cluster, run `requorum fleet check` and `requorum fleet backup` from cron instead.
     """

@@ -12,7 +12,7 @@ from requorum.reports.fleet import FleetReport, FleetRow
 
 _SCREEN_ROWS = 20
 """The number of rows after which a terminal omits the clusters that are ok."""
-_MAX_CELL_COLUMNS = 28
+_MAX_CELL_COLUMNS = 40
 _MIN_SUMMARY_COLUMNS = 30
 _GAP = "  "
 
@@ -56,7 +56,7 @@ def _print_table(screen: console.Screen, report: FleetReport, *, wide: bool, adv
     for row, line in zip(shown, cells, strict=True):
         name, state, *ages = _padded(line, widths)
         _print_row(screen, console.styled(name, (state, rows.style(row.state)), *ages), console.styled(row.summary))
-        for label, value in _extra_lines(row, wide=wide) if advice else ():
+        for label, value in _extra_lines(row, report, wide=wide) if advice else ():
             screen.print(console.styled((f"{_GAP}{label}:", "cyan" if label == "next" else "dim"), f" {value}"))
     if omitted := len(report.clusters) - len(shown):
         screen.print(f"... and {omitted} more in state ok; -o wide lists them")
@@ -70,15 +70,24 @@ def _print_row(screen: console.Screen, cells: Text, summary: Text) -> None:
     """Print a row. On a terminal, wrap the summary in its column, or put it below if that is too narrow."""
     room = screen.columns() - cells.cell_len
     if not screen.is_terminal or summary.cell_len <= room:
-        screen.print(cells + summary)
+        lines = [cells + summary]
     elif room < _MIN_SUMMARY_COLUMNS:
-        screen.print(cells, Text(_GAP) + summary, sep="\n")
+        lines = [cells, Text(_GAP) + summary]
     else:
         first, *rest = summary.wrap(screen, room)
-        screen.print(cells + first, *(Text(" " * cells.cell_len) + line for line in rest), sep="\n")
+        lines = [cells + first, *(Text(" " * cells.cell_len) + line for line in rest)]
+    for line in lines:
+        line.rstrip()
+        screen.print(line)
 
 
-def _extra_lines(row: FleetRow, *, wide: bool) -> list[tuple[str, str]]:
-    labels = ",".join(f"{key}={value}" for key, value in row.labels.items())
-    details = [("labels", labels), ("priority", str(row.priority or "")), *rows.details(row)] if wide else []
-    return [line for line in (*details, ("hint", rows.hint(row)), ("next", row.next_command)) if line[1]]
+def _extra_lines(row: FleetRow, report: FleetReport, *, wide: bool) -> list[tuple[str, str]]:
+    lines = []
+    if wide:
+        labels = ",".join(f"{key}={value}" for key, value in row.labels.items())
+        lines = [("labels", labels), ("priority", str(row.priority or "")), *rows.details(row, report)]
+    elif row.exit_code and report.command != "status":  # a recovery cannot be repeated to see its warnings
+        lines = [
+            ("note", detail) for result in row.results if result.operation == "recover" for detail in result.details
+        ]
+    return [line for line in (*lines, ("hint", rows.hint(row)), ("next", row.next_command)) if line[1]]
