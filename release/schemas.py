@@ -13,6 +13,7 @@ from typing import Any
 
 from requorum import errors
 from requorum.evidence.model import Unknown
+from requorum.fleet.plans import SavedPlan
 from requorum.procedures.model import Plan
 from requorum.proof.check import Check
 from requorum.rehearsal.rehearse import Result
@@ -22,6 +23,7 @@ from requorum.reports.backup_list import BackupList, BackupShow
 from requorum.reports.backup_prune import BackupPrune
 from requorum.reports.backup_schedule import BackupSchedule
 from requorum.reports.backup_verify import BackupVerify
+from requorum.reports.fleet import FleetReport
 from requorum.reports.hooks import Hooks
 from requorum.reports.objects import Diff, Extraction, ObjectHistory
 from requorum.reports.ready import Ready
@@ -68,6 +70,8 @@ def current_shapes() -> Shapes:
         power.Startup,
         power.Maintenance,
         BackupCreate,
+        FleetReport,
+        SavedPlan,
     ):
         _json_types(root, "report", shapes)
     shapes["steps"] = {
