@@ -1,4 +1,4 @@
-"""A fleet command that is interrupted or killed can be continued."""
+"""A fleet command that is interrupted, killed or out of space can be continued."""
 
 import os
 import signal
@@ -58,3 +58,20 @@ def test_same_command_finishes_an_interrupted_recovery(tmp_path, etcd_dir, requo
         report = requorum.json(*words, code=(0, 3))
         assert [row["state"] for row in report["clusters"]] == ["recovered"] * 2
         assert len([*state.glob("runs/*/journal.jsonl")]) == 2
+
+
+@pytest.mark.root
+def test_full_state_disk_changes_no_cluster_and_the_same_command_works_later(tmp_path, etcd_dir, requorum, state):
+    with clusters.running(tmp_path, etcd_dir, 1) as fleet:
+        fleet.cut_power(writes=10)
+        cluster, words = fleet.clusters["c1"], ("fleet", "recover", "--yes", "--confirm", clusters.NAME)
+        before = cluster.disks()
+        cluster.mount_tmpfs(state, "size=4m")
+        with pytest.raises(OSError, match="No space"):
+            (state / "filler").write_bytes(bytes(5 << 20))
+
+        failed = requorum.end(requorum.start(*words, "--log-json"), code=1, answers=True)
+        assert "No space left on device" in failed.err
+        assert cluster.disks() == before
+        (state / "filler").unlink()
+        assert requorum.json(*words, code=(0, 3))["clusters"][0]["state"] == "recovered"
