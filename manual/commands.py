@@ -8,6 +8,7 @@ import click
 
 from manual import pages
 from requorum.cli import env_vars, log, options
+from requorum.cli.fleet import options as fleet_options
 from requorum.cli.registry import COMMANDS, cli
 
 _HEADER = ("Option", "Description", "Environment variable")
@@ -72,6 +73,8 @@ def _shared_options() -> dict[str, list[click.Option]]:
     return {
         "host options": host_options,
         "cluster options": [option for option in all_options if _key(option) not in host_keys],
+        "fleet selection options": _visible_options(click.command()(fleet_options.selection(lambda: None))),
+        "fleet engine options": _visible_options(click.command()(fleet_options.engine(lambda: None))),
         "logging options": _visible_options(click.Command(None, params=log.options())),
     }
 

@@ -64,7 +64,8 @@ def details(row: FleetRow, report: FleetReport) -> list[tuple[str, str]]:
     for result in row.results:
         dated = report.command == "status" and result.finished
         summary = f"{result.summary} (age: {age(result.finished, report.at)})" if dated else result.summary
-        lines += [(result.operation, text) for text in (summary, *result.details) if text != row.summary]
+        others = (detail for detail in result.details if detail != result.summary)
+        lines += [(result.operation, text) for text in (summary, *others) if text != row.summary]
         if result.plan:
             lines += [("run", result.plan.run), ("digest", result.plan.digest)]
         if result.approval:

@@ -90,4 +90,5 @@ def _extra_lines(row: FleetRow, report: FleetReport, *, wide: bool) -> list[tupl
         lines = [
             ("note", detail) for result in row.results if result.operation == "recover" for detail in result.details
         ]
-    return [line for line in (*lines, ("hint", rows.hint(row)), ("next", row.next_command)) if line[1]]
+    hint = rows.hint(row) if wide or row.exit_code or len(report.clusters) == 1 else ""
+    return [line for line in (*lines, ("hint", hint), ("next", row.next_command)) if line[1]]
