@@ -52,7 +52,7 @@ def _load() -> PodInventory:
     except decoding.ERRORS as err:
         raise UsageError(
             f"{layout.INVENTORY_VARIABLE} is missing or invalid",
-            hint="create the Job with `requorum fleet`, and use the image of the same version",
+            hint="create the Job with a fleet command, and use the image of the same version",
         ) from err
 
 
