@@ -64,7 +64,7 @@ class JobEngine:
     def running(self) -> set[tuple[Operation, str]]:
         """Return the operation and cluster key of each unfinished Job, including those of CronJobs."""
         labels = f"{self._labels},{names.OPERATION},{names.CLUSTER}"
-        jobs = self._api.list("Job", labels)
+        jobs = self._api.list("Job", labels, "status.successful=0")
         active = (job["metadata"]["labels"] for job in jobs if states.of_job(job).phase == "active")
         return {(found[names.OPERATION], found[names.CLUSTER]) for found in active}
 

@@ -1,0 +1,76 @@
+"""A pod's command runs as a process, with the ServiceAccount's token."""
+
+import json
+import socket
+
+import pytest
+
+from requorum.fleet import results
+from requorum.fleet.jobs import names, schedule
+from requorum.fleet.jobs.arguments import EXIT_NO_RETRY, EXIT_RETRY
+from tests.cli.process import Requorum
+from tests.fleet import clusters
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def real(tmp_path, etcd_dir):
+    with clusters.running(tmp_path / "real", etcd_dir, 1) as fleet:
+        yield fleet
+
+
+def test_unreachable_host_is_retried_and_warnings_succeed(kube, real):
+    task = kube.task(index=2, timeout=600)
+    running = kube.start([task])
+    kube.execute(task, EXIT_RETRY)
+    kube.execute(task, 0, cluster=real.clusters["c1"])
+    (result,) = running.result()
+    assert (result.cluster, result.exit_code, kube.jobs()[0].phase) == (task.cluster.name, 3, "complete")
+
+
+def test_refusal_is_not_retried(kube):
+    task = kube.task("recover")
+    running = kube.start([task])
+    kube.execute(task, EXIT_NO_RETRY)
+    assert running.result()[0].state == "refused"
+    assert len([*kube.api.list("Pod")]) == 1
+
+
+def test_silent_host_costs_one_timeout(kube):
+    task = kube.task(timeout=2)
+    running = kube.start([task])
+    with socket.create_server(("127.0.0.1", kube.ssh_port)):
+        kube.execute(task, EXIT_NO_RETRY)
+    assert running.result()[0].state == "timed-out"
+
+
+def test_scheduled_job_stores_a_setup_error_under_its_own_name(kube):
+    schedule.apply(kube.fleet, kube.fleet.clusters, kube.target, remove=False)
+    source = f"--from=cronjob/{names.cron_name('test', 'a', 'check')}"
+    kube.server.kubectl("-n", kube.namespace, "create", "job", "nightly", source).check_returncode()
+    kube.execute(kube.task(), EXIT_NO_RETRY, secret={})
+    result = results.load(kube.records, "check", "a")
+    assert (result.batch, result.code) == ("nightly", "usage")
+
+
+def test_new_pod_resumes_a_killed_recovery(kube, real, tmp_path):
+    real.cut_power()
+    cluster, task, requorum = real.clusters["c1"], kube.task("recover"), Requorum(tmp_path)
+    command = requorum.start("fleet", "recover", "a", *kube.options, "--yes", "--confirm", "test", "-o", "json")
+    try:
+        kube.execute(kube.task("plan"), 0, cluster=cluster)
+        pod = kube.pod(task)
+        container, args = kube.container(pod, cluster)
+        container.killed_at("done", "fence", 1, *args)
+        kube.end(pod, 137)
+        kube.execute(task, 0, cluster=cluster)
+        (row,) = json.loads(requorum.end(command, code=(0, 3)).out)["clusters"]
+    finally:
+        requorum.kill_all()
+    assert row["state"] == "recovered"
+    for job in kube.jobs():
+        kube.api.delete("Job", job.name)
+    result = results.load(kube.records, "recover", "a")
+    assert (result.approval.by, result.plan.digest) == ("admin", pod["metadata"]["annotations"][names.DIGEST])
+    assert cluster.revision() >= result.revision
