@@ -9,7 +9,6 @@ from requorum.rehearsal import cluster as processes
 from requorum.rehearsal.load import Load
 from tests.cli.clusters import Cluster, db_revision, finalize
 from tests.cli.process import wait_until
-from tests.limits import scaled_timeout
 
 NAME = "test"
 
@@ -27,21 +26,17 @@ class RealFleet:
         ``midway`` is called with each cluster, which then takes ``writes`` more writes.
         """
         loads = {
-            name: Load([member.client_url for member in cluster.members], 3, seed, max_failures=1000, pause=0.01)
+            name: Load([member.client_url for member in cluster.members], 3, seed, max_failures=10, pause=0.01)
             for seed, (name, cluster) in enumerate(self.clusters.items())
         }
         try:
             for load in loads.values():
                 load.start()
-            for name, cluster in self.clusters.items():
-                loads[name].wait_for(writes, scaled_timeout(120))
-                for member in cluster.members:
-                    wait_until(lambda member=member: db_revision(member) >= writes, f"{name} has saved the writes", 120)
-                if midway:
+            self._wait_for_writes(writes)
+            if midway:
+                for cluster in self.clusters.values():
                     midway(cluster)
-            targets = [(load, load.acknowledged + writes) for load in loads.values() if midway]
-            for load, target in targets:
-                load.wait_for(target, scaled_timeout(120))
+                self._wait_for_writes(writes)
         finally:
             processes.kill_at_once([process for cluster in self.clusters.values() for process in cluster.running])
             for load in loads.values():
@@ -50,6 +45,14 @@ class RealFleet:
             cluster.running.clear()
             cluster.operations = tuple(loads[name].operations)
             finalize(cluster, name)
+
+    def _wait_for_writes(self, writes):
+        for cluster, target in [(cluster, cluster.revision() + writes) for cluster in self.clusters.values()]:
+            _wait_until_saved(cluster, target)
+
+
+def _wait_until_saved(cluster, revision):
+    wait_until(lambda: all(db_revision(member) >= revision for member in cluster.members), "the writes are saved", 120)
 
 
 @contextlib.contextmanager

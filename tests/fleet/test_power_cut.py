@@ -13,7 +13,7 @@ import pytest
 
 from requorum.rehearsal import damage, scenarios, wreck
 from requorum.rehearsal.audit import audit
-from tests.cli.process import Requorum, wait_until
+from tests.cli.process import Requorum, logged_error, wait_until
 
 from . import clusters
 
@@ -71,8 +71,8 @@ def rows_of(requorum, *words, code):
     return {row["name"]: row for row in json.loads(result.out)["clusters"]}
 
 
-def last(row, field):
-    return [result[field] for result in row["results"] if result[field]][-1]
+def plan_of(row):
+    return next(result["plan"] for result in row["results"] if result["plan"])
 
 
 def workers_of(pid):
@@ -113,17 +113,21 @@ def kill_midway(requorum, words, victims, step, times=1):
 
 
 def approve(requorum, row, victims, step):
-    """Run the row's next command, and return the loss that its plan predicted."""
-    plan = last(row, "plan")
+    """Run the row's next command. If there are ``victims``, kill them at ``step`` and run it again."""
     words = [*shlex.split(row["next_command"])[1:], "--yes", "--confirm", row["name"]]
     assert words[:2] == ["fleet", "approve"]
     if victims:
         kill_midway(requorum, words, victims, step)
-    approved = rows_of(requorum, *words, code=(0, 3))[row["name"]]
-    assert approved["state"] in UP, approved
-    assert last(approved, "approval")["digest"] == plan["digest"]
-    assert last(approved, "approval")["by"] in (requorum.state / "runs" / plan["run"] / "journal.jsonl").read_text()
-    return plan["loss_at_most"]
+    result = requorum("--log-json", *words, code=(0, 3, 4) if victims == "parent" else (0, 3), answers=True)
+    if result.code == 4:  # the worker outlived its parent, and has already finished
+        logged_error(result, "plan-outdated")
+
+
+def assert_ran(requorum, row, plan):
+    """Assert that a status row shows a recovery with exactly this plan, and that its journal has the approval."""
+    (recovery,) = (result for result in row["results"] if result["operation"] == "recover")
+    assert (recovery["state"], recovery["approval"]["digest"]) == ("recovered", plan["digest"])
+    assert plan["digest"] in (requorum.state / "runs" / plan["run"] / "journal.jsonl").read_text()
 
 
 def assert_within_prediction(name, cluster, kind, predicted):
@@ -144,9 +148,11 @@ def requorum(tmp_path):
     runner.kill_all()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("victims", [pytest.param("", id="straight"), "parent", "workers"])
-@pytest.mark.parametrize("count", [3, pytest.param(20, marks=pytest.mark.timeout(1800))])
+@pytest.mark.parametrize(
+    "victims",
+    [pytest.param("", id="straight"), *(pytest.param(name, marks=pytest.mark.slow) for name in ("parent", "workers"))],
+)
+@pytest.mark.parametrize("count", [3, pytest.param(20, marks=[pytest.mark.slow, pytest.mark.timeout(1800)])])
 def test_fleet_loses_no_more_than_predicted(tmp_path, etcd_dir, requorum, count, victims):
     with clusters.running(tmp_path, etcd_dir, count, members=3) as fleet:
         fleet.cut_power(midway=keep_early_dbs)
@@ -161,10 +167,12 @@ def test_fleet_loses_no_more_than_predicted(tmp_path, etcd_dir, requorum, count,
         assert {name: fleet.clusters[name].disks() for name in damaged} == damaged
 
         steps = ("set-aside", "start", "restore-beside", "move-in", "configure")
-        predicted = {
-            name: approve(requorum, rows[name], victims, steps[index % len(steps)])
-            for index, name in enumerate(damaged)
-        }
+        for index, name in enumerate(damaged):
+            approve(requorum, rows[name], victims, steps[index % len(steps)])
+        status = rows_of(requorum, "fleet", "status", code=(0, 3))
+        for name in damaged:
+            assert_ran(requorum, status[name], plan_of(rows[name]))
+        predicted = {name: plan_of(rows[name])["loss_at_most"] for name in damaged}
         assert {row["state"] for row in rows_of(requorum, *RECOVER, code=(0, 3)).values()} <= {*UP}
         assert len(list(requorum.state.glob("runs/*/journal.jsonl"))) == count, "each cluster has exactly one run"
         for name, cluster in fleet.clusters.items():
