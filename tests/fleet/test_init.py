@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from requorum.errors import Refused, RequorumError, UsageError
+from requorum.errors import RequorumError, UsageError
 from requorum.fleet.definition import fleet_file, init
 from requorum.inventory.find import open_inventory
 
@@ -79,7 +79,7 @@ def test_skipped_files_are_noted_and_never_run(tmp_path):
 def test_existing_file_is_replaced_only_by_force_and_with_a_valid_fleet(tmp_path):
     target = tmp_path / "fleet.yaml"
     target.write_text("edited")
-    with pytest.raises(Refused):
+    with pytest.raises(UsageError, match="already exists"):
         init.write(tmp_path, target, force=False)
     for directory in (tmp_path, tmp_path / "missing", target):
         with pytest.raises(UsageError):

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.errors import Refused, RequorumError, UsageError
+from requorum.errors import RequorumError, UsageError
 from requorum.fleet.definition import discovery, fleet_file, names
 from requorum.fleet.definition.discovery import Found
 from requorum.fleet.model import Fleet
@@ -33,13 +33,13 @@ clusters:
 def write(directory: Path, target: Path, *, force: bool) -> Fleet:
     """List the inventories under ``directory`` in the fleet file ``target``. The fleet's notes say what was skipped.
 
-    Raises UsageError if there is no inventory, and Refused if ``target`` exists and ``force`` is not set.
+    Raises UsageError if there is no inventory, or if ``target`` exists and ``force`` is not set.
     """
     directory, path = Path(os.path.realpath(directory)), Path(os.path.realpath(target))
     if os.path.exists(target) and not os.path.isfile(target):
         raise UsageError(f"{target}: not a regular file", hint="specify the file to write with `-f FILE`")
     if os.path.lexists(target) and not force:
-        raise Refused(
+        raise UsageError(
             f"{target} already exists",
             changed="nothing was changed",
             hint="write another file with `-f FILE`, or add `--force` to replace it, with its labels and priorities",
