@@ -61,11 +61,12 @@ def test_same_command_finishes_an_interrupted_recovery(tmp_path, etcd_dir, requo
 
 
 @pytest.mark.root
-def test_full_state_disk_changes_no_cluster_and_the_same_command_works_later(tmp_path, etcd_dir, requorum, state):
+def test_full_state_disk_changes_no_cluster_and_the_same_command_works_later(tmp_path, etcd_dir, requorum):
     with clusters.running(tmp_path, etcd_dir, 1) as fleet:
         fleet.cut_power(writes=10)
         cluster, words = fleet.clusters["c1"], ("fleet", "recover", "--yes", "--confirm", clusters.NAME)
         before = cluster.disks()
+        state = requorum.state = cluster.root / "state"  # the cluster unmounts only below its root
         cluster.mount_tmpfs(state, "size=4m")
         with pytest.raises(OSError, match="No space"):
             (state / "filler").write_bytes(bytes(5 << 20))
