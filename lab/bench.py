@@ -24,6 +24,7 @@ from lab import (
     create_benchmark,
     files_benchmark,
     filler,
+    fleet_benchmark,
     inventory_benchmark,
     manual_procedure,
     memory_benchmark,
@@ -93,6 +94,7 @@ def bench(context: click.Context, output: str, against: Path | None) -> None:
 
 bench.add_command(backups_benchmark.command)
 bench.add_command(create_benchmark.command)
+bench.add_command(fleet_benchmark.command)
 bench.add_command(inventory_benchmark.command)
 bench.add_command(unpack_benchmark.command)
 bench.add_command(salvage_benchmark.command)
