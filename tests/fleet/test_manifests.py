@@ -65,12 +65,12 @@ def test_schedules_are_spread_over_the_day():
     assert len({cron.schedule(86400, str(number)) for number in range(200)}) > 170
 
 
-@pytest.mark.parametrize("operation", ["plan", "recover"])
+@pytest.mark.parametrize("operation", ["check", "plan"])
 def test_marked_management_cluster_is_checked_but_not_recovered(task, operation):
-    task = replace(task, cluster=replace(task.cluster, management=True))
+    task = replace(task, operation=operation, cluster=replace(task.cluster, management=True))
     assert manifests.for_task(fleet_of(task.cluster), task)
     with pytest.raises(Refused) as caught:
-        manifests.for_task(fleet_of(task.cluster), replace(task, operation=operation))
+        manifests.for_task(fleet_of(task.cluster), replace(task, operation="recover"))
     assert caught.value.code == "management-cluster"
 
 

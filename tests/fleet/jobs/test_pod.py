@@ -2,6 +2,7 @@
 
 import json
 import socket
+from dataclasses import replace
 
 import pytest
 
@@ -35,6 +36,19 @@ def test_refusal_is_not_retried(kube):
     kube.execute(task, EXIT_NO_RETRY)
     assert running.result()[0].state == "refused"
     assert len([*kube.api.list("Pod")]) == 1
+
+
+def test_management_cluster_is_refused_only_when_it_needs_a_recovery(kube, real):
+    def plan(batch, code):
+        task = replace(kube.task("plan", batch=batch), cluster=replace(kube.fleet.clusters[0], management=True))
+        running = kube.start([task])
+        kube.execute(task, code, cluster=real.clusters["c1"])
+        return running.result()[0]
+
+    assert plan("healthy", 0).state == "ok"
+    real.cut_power()
+    refused = plan("down", EXIT_NO_RETRY)
+    assert (refused.code, refused.plan) == ("management-cluster", None)
 
 
 def test_silent_host_costs_one_timeout(kube):

@@ -14,6 +14,7 @@ import click
 @click.option("--namespace", required=True, metavar="NAME", help="The namespace of the fleet's records.")
 @click.option("--name", required=True, metavar="NAME", help="The cluster's name in the fleet.")
 @click.option("--select", default="", metavar="NAME", help="The cluster's name in the inventory.")
+@click.option("--management", is_flag=True, help="The cluster is the one that runs this pod.")
 @click.option("--batch", required=True, envvar="REQUORUM_JOB_NAME", metavar="ID", help="The ID of the fleet command.")
 @click.option("--timeout", default=0.0, metavar="SECONDS", help="The time limit, or 0 for none.")
 @click.option("--wait", default=0.0, metavar="SECONDS", help="How long to wait for hosts that are booting.")
@@ -25,6 +26,7 @@ def job(
     namespace: str,
     name: str,
     select: str,
+    management: bool,
     digest: str,
     approved_by: str,
     approved_at: str,
@@ -43,7 +45,8 @@ def job(
     from requorum.reports.fleet import Approval
 
     approval = Approval(digest=digest, by=approved_by, at=approved_at) if digest else None
-    task = Task(cluster=Cluster(name=name, inventory=Path(), select=select), approval=approval, **fields)
+    cluster = Cluster(name=name, inventory=Path(), select=select, management=management)
+    task = Task(cluster=cluster, approval=approval, **fields)
     result = pod.run(fleet_name, namespace, task, lambda text: console.print_lines(text, err=True), stopping.is_set)
     hint = [f"hint: {result.hint}"] if result.hint else []
     console.print_lines(*result.details, f"{name}: {result.state}: {result.summary}", *hint)

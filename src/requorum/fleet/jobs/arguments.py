@@ -29,7 +29,7 @@ def to_args(fleet: Fleet, task: Task) -> list[str]:
     if task.approval:
         options |= {"digest": task.approval.digest, "approved-by": task.approval.by, "approved-at": task.approval.at}
     flags = [escape(f"--{name}={value}") for name, value in options.items() if value]
-    return ["fleet", "job", task.operation, *flags]
+    return ["fleet", "job", task.operation, *flags, *(["--management"] if task.cluster.management else [])]
 
 
 def value_of(args: list[str], option: str) -> str:

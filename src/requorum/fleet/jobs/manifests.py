@@ -46,7 +46,8 @@ def base(fleet: Fleet) -> list[Manifest]:
 
 def for_task(fleet: Fleet, task: Task) -> list[Manifest]:
     """Return the objects that run a task, with the Job last. Raises RequorumError if a pod cannot run the task."""
-    management.require_unmarked(task)
+    if task.operation == "recover":
+        management.require_unmarked(task)
     return [_workload("Job", names.job_name(fleet.name, task), fleet, task, _job_spec(fleet, task))]
 
 

@@ -55,7 +55,7 @@ def _give_up(api: Api, records: Records, tracked: Tracked, stored: ClusterResult
     assert obstacle
     if _is_midway(stored) and not obstacle.broken:
         delete = api.kubectl("delete", "job", job.name)
-        hint = f"the Job resumes the run when it gets a pod; to use `requorum resume` instead, first run `{delete}`"
+        hint = f"the Job resumes the run when it gets a pod; to resume it from another machine, first run `{delete}`"
     else:
         api.delete("Job", job.name, job.uid)
         hint = "the Job was deleted; fix the cause and run the command again, or use `--engine local`"

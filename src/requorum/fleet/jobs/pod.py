@@ -50,10 +50,14 @@ def _perform(
         where = pod_setup.prepare()
         assert where.inventory_path
         task = replace(task, cluster=replace(task.cluster, inventory=where.inventory_path))
-        management.require_outside(task, replace(where, cluster=task.cluster.select))
+        where = replace(where, cluster=task.cluster.select)
+        if task.operation == "recover":
+            management.require_outside(task, where)
+        result = perform(task, records, where, working, interrupted)
+        if task.operation == "plan" and result.plan:  # a healthy management cluster gets no plan, and no refusal
+            management.require_outside(task, where)
     except RequorumError as err:
         return outcomes.not_run(records, task, err)
-    result = perform(task, records, where, working, interrupted)
     details = tuple(dict.fromkeys((*result.details, *pod_setup.notes())))
     try:
         return results.store(records, replace(result, details=details))  # perform tolerates a failure to store
