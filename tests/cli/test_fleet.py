@@ -50,7 +50,7 @@ def states(report):
 
 def test_init_writes_a_fleet_that_is_overdue_until_it_is_checked(requorum, one):
     assert "next: requorum fleet check -f my.yaml" in requorum("fleet", "init", one.root, "-f", "my.yaml", code=0).out
-    assert "--force" in requorum("fleet", "init", one.root, "-f", "my.yaml", code=4).hint
+    assert "--force" in requorum("fleet", "init", one.root, "-f", "my.yaml", code=2).hint
     requorum.more = {"REQUORUM_FLEET": "my.yaml"}
     assert states(requorum.json("fleet", "status", code=3)) == {"solo": "overdue"}
 
