@@ -13,6 +13,7 @@ from requorum.operations import hosts, recover, run_hosts
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
 from requorum.operations.survey import survey_hosts
+from requorum.polling import attempts
 from requorum.procedures.gates import NothingToRecover, members_with_leader
 from requorum.procedures.model import Plan, work_dir_of
 from requorum.proof import access
@@ -27,6 +28,8 @@ from requorum.run.steps.common import resurvey, verify
 from requorum.run.steps.common.lock import require_binaries_and_image
 from requorum.run.support import disk_probe, member_api, space
 from requorum.verdict.decide import decide
+
+ELECTION_SECONDS = 10.0
 
 
 def outdated(reason: str) -> Refused:
@@ -63,7 +66,7 @@ def finish(
         _require_startable(proposal, journal, cluster)
     elif not journal.state:
         _require_resumable(proposal, journal, cluster)
-    elif not members_with_leader(survey_hosts(cluster, in_full=False)):
+    elif not _has_leader(cluster):
         raise outdated(f"run {plan.run} has already finished, but the cluster is down again")
     journals.adopt(plan)
     origin.remember(plan.run, cluster.inventory)
@@ -141,7 +144,7 @@ def _clear_earlier_attempt(journal: Journal, cluster: ClusterAccess) -> None:
 
 
 def _require_resumable(proposal: Proposal, journal: Journal, cluster: ClusterAccess) -> None:
-    """Raise RequorumError if a host is missing, or if an operator has cleaned up the run or fenced the cluster."""
+    """Raise RequorumError if a host is missing, the run was cleaned up, or the cluster has since been stopped."""
     run, context = journal.plan.run, run_hosts.make_context(journal, cluster.where)
     recover.exclude_hosts(journal, ())
     if not any(context.host(member).call(files.check_exists, context.work_dir(member)) for member in context.members):
@@ -152,4 +155,14 @@ def _require_resumable(proposal: Proposal, journal: Journal, cluster: ClusterAcc
         if report.deployment and (fence := report.deployment.fenced_by) not in known:
             text = f"{report.host} was fenced by {fence} after run {run} started"
             raise Refused(text, code="run-unfinished", hint=hints.hint(journal))
+    # A resumed run does not read the disks again, and they now hold writes that the plan knows nothing about.
+    if verify.STEP.result_in(journal) and not _has_leader(cluster):
+        text = f"the cluster served during run {run}, but is down again"
+        hint = f"check the disks with `requorum survey --verify`; then {hints.hint(journal)}"
+        raise Refused(text, code="run-unfinished", hint=hint)
     member_api.require_root(context)
+
+
+def _has_leader(cluster: ClusterAccess) -> bool:
+    """Return whether a member has a leader, allowing for an election."""
+    return any(members_with_leader(survey_hosts(cluster, in_full=False)) for _ in attempts(ELECTION_SECONDS, 1))

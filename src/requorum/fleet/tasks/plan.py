@@ -86,7 +86,8 @@ def _own_run(
     if not pending:
         return None
     result = results.from_error(task, errors.StoppedMidway(f"run {run_id} was interrupted", code="run-unfinished"))
-    if last and last.next_args == ("rollback", run_id):  # another attempt would be refused in the same way
+    if last and last.state == "refused" and last.next_args[:1] in (("rollback",), ("status",)):
+        # Another attempt would be refused in the same way, and would count as a failure of the rollout.
         return replace(result, summary=last.summary, hint=last.hint, next_args=last.next_args)
     return replace(result, plan=saved.summary, verdict=saved.plan.kind, next_args=saved.command(task.cluster.name))
 

@@ -68,7 +68,7 @@ def _failure(task: Task, saved: SavedPlan, journal: Journal, err: RequorumError)
     result = results.from_error(task, err)
     if isinstance(err, NothingToRecover) and saved.summary.automatic:
         text = "the cluster regained quorum before its plan started; nothing was changed"
-        next_args = ("fleet", "check", task.cluster.name)
+        next_args: tuple[str, ...] = ("fleet", "check", task.cluster.name)
         return results.of_task(task, "warning", errors.DONE_WITH_WARNINGS, text, next_args=next_args)
     if isinstance(err, errors.Locked):
         return result
@@ -78,8 +78,10 @@ def _failure(task: Task, saved: SavedPlan, journal: Journal, err: RequorumError)
         return _plan_again(task, err)
     # The state stays "refused", because engines retry an "unfinished" task.
     summary = f"run {saved.plan.run} is unfinished: {err.message}"
-    fixable = err.code in ("auth-enabled", "auth-failed", "no-space")
-    next_args = saved.command(task.cluster.name) if fixable else ("rollback", saved.plan.run)
+    if err.code in ("auth-enabled", "auth-failed", "no-space"):
+        next_args = saved.command(task.cluster.name)
+    else:
+        next_args = ("status",) if err.code == "run-unfinished" else ("rollback", saved.plan.run)
     return replace(result, summary=summary, next_args=next_args)
 
 

@@ -10,7 +10,7 @@ from requorum.errors import RequorumError, UsageError
 from requorum.fleet import plans, results
 from requorum.fleet.engine import Scope, Task
 from requorum.fleet.model import DAY_SECONDS
-from requorum.fleet.workflows import batches, table
+from requorum.fleet.workflows import batches, sweep, table
 from requorum.fleet.workflows.confirmation import confirm, require_named
 from requorum.fleet.workflows.rollout import Candidate, Rollout, in_progress
 from requorum.grammar import format_count
@@ -79,14 +79,7 @@ def _plan(scope: Scope, running: dict[str, Candidate], *, timeout: float, wait: 
             planned[cluster.name] = replace(result, plan=candidate.saved.summary, next_args=next_args)
         else:
             tasks.append(task)
-    scope.progress.begin("plan", len(tasks))
-    try:
-        for result in scope.engine.run(tasks, scope.progress.working):
-            planned[result.cluster] = result
-            scope.progress.finished(result)
-    finally:
-        scope.progress.end()
-    return planned
+    return planned | sweep.run_all(scope, "plan", tasks)
 
 
 def _recovered_since(scope: Scope, started: float, planned: dict[str, ClusterResult]) -> list[ClusterResult]:
