@@ -99,7 +99,7 @@ def load(records: Records, name: str) -> SavedPlan | None:
     content = records.read("saved-plan", name)
     if content is None:
         return None
-    hint = "run `requorum fleet recover --restart` to make a new plan"
+    hint = "plan the recovery again with `--restart`"
     return SavedPlan(proposal=_decode(content, Proposal, f"the saved plan of {name}", hint), digest=_digest(content))
 
 

@@ -34,7 +34,7 @@ ELECTION_SECONDS = 10.0
 
 def outdated(reason: str) -> Refused:
     """Return the refusal of a plan that can no longer run."""
-    hint = "run `requorum fleet recover` to make a new plan"
+    hint = "the cluster needs a new plan"
     return Refused(reason, code="plan-outdated", changed="nothing was changed", hint=hint)
 
 
