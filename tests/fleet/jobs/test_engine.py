@@ -156,3 +156,8 @@ def test_outage_ends_only_the_command_that_runs_out_of_patience(kube):
         impatient.result()
     assert "keep running" in raised.value.changed
     assert [kube.finish(task)] == patient.result()
+
+
+def test_management_cluster_gets_a_local_command_instead_of_a_job(kube):
+    task = replace(kube.task("recover"), cluster=replace(kube.fleet.clusters[0], management=True))
+    assert (kube.run([task])[0].next_args, kube.jobs()) == (("recover",), [])

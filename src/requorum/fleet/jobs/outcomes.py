@@ -14,6 +14,8 @@ from requorum.reports.fleet import ClusterResult
 def not_run(records: Records, task: Task, err: RequorumError) -> ClusterResult:
     """Return the result of a task that could not start. Store it, unless that would hide an unfinished recovery."""
     result = results.from_error(task, err)
+    if err.code == "management-cluster":
+        result = replace(result, next_args=("recover",))
     if _is_midway(results.load(records, task.operation, task.cluster.name)):
         return results.bounded(replace(results.crashed(task, err.message), hint=err.hint))
     return results.store(records, result)
