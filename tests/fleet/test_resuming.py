@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from requorum.errors import Locked
-from requorum.fleet import plans
+from requorum.fleet import plans, results
 from requorum.hosts.connection import Connections
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import files
@@ -105,10 +105,11 @@ def test_better_plan_after_fencing_is_refused_and_can_be_rolled_back(make_site, 
     corrupt_wal(one.first)
     plan = site.kill_pod_at("done", "fence")
     one.wal.write_bytes(intact)
-    result = site.run(plan.digest)
+    site.pod(plan.digest).communicate(timeout=scaled_timeout(120))  # a lock of this process would count as active
+    result = results.load(site.records, "recover", "c1")
     assert (result.state, result.next_args) == ("refused", ("rollback", plan.run))
     assert site.perform("plan").next_args == result.next_args
-    requorum(*result.next_args, *one.yes, code=0)
+    requorum(*result.next_args, "-i", one.inventory, *one.yes, code=0)
     assert site.run(plan.digest).state == "refused"
     assert site.perform("plan").plan.run != plan.run
 
@@ -140,7 +141,7 @@ def test_interrupted_rollback_is_not_resumed(make_site, one, requorum):
 
 def test_cluster_that_was_fenced_during_the_interruption_stays_down(make_site, one, requorum):
     site = make_site(one)
-    plan = site.kill_pod_at("done", "prove")
+    plan = site.kill_pod_at("done", "unlock")
     requorum("fence", "-i", one.inventory, *one.yes, code=(0, 3))
     assert site.run(plan.digest).code == "run-unfinished"
 

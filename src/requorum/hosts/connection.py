@@ -197,6 +197,7 @@ class SshConnection:
                     self._require_ownership(lambda path: channel.call(files.read_file, (path,), {}))
                 except BaseException:
                     channel.session.process.kill()  # unsafe to use without the locks; the next connection retries them
+                    channel.session.end()
                     raise
                 self._channel = channel
             return self._channel
