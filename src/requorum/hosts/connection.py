@@ -248,7 +248,7 @@ class SshConnection:
         self._master_tag = secrets.token_hex(8)
         self._tag = session_tag(self._master_tag)
         argv = client.client_args(self.address, self.control, master=True)
-        script = "echo $$; exec cat > /dev/null"
+        script = "echo $$; exec cat 9>&1 > /dev/null"  # as in start_agent.sh
         command = client.as_root(script, [], password=bool(self.password), tag=self._tag)
         master = self._start_master(argv, command)
         timer = client.kill_after(master, HELLO_SECONDS)

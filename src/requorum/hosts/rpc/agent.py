@@ -14,12 +14,14 @@ import os
 import select
 import sys
 import threading
+import time
 from typing import Any, BinaryIO
 
 from requorum.hosts.rpc import codec
 from requorum.hosts.system import peer_transfer
 
 IDLE_SECONDS = 0.05
+KEEPALIVE_SECONDS = 10.0
 PRELOADED = (
     "hosts.system.systemd",
     "hosts.system.net",
@@ -43,10 +45,21 @@ def main() -> None:
 def serve(requests: BinaryIO, responses: Any, write_lock: threading.Lock) -> None:
     """Handle each request in its own thread. After the input closes, the process exits when the last thread finishes."""
     _respond(responses, write_lock, {"hello": list(sys.version_info[:3]), "pid": os.getpid()})
+    threading.Thread(target=_send_keepalives, args=(responses, write_lock), daemon=True).start()
     _preload(requests)
     for line in requests:
         threading.Thread(target=_handle_request, args=(line, responses, write_lock)).start()
     peer_transfer.stop_all_servers()
+
+
+def _send_keepalives(responses: Any, write_lock: threading.Lock) -> None:
+    """Send empty responses, so that TCP detects a client that has lost power.
+
+    By default, sshd keeps an idle connection for two hours, and the agent would hold its locks for that long.
+    """
+    while True:
+        time.sleep(KEEPALIVE_SECONDS)
+        _respond(responses, write_lock, {})
 
 
 def _preload(requests: BinaryIO) -> None:

@@ -11,4 +11,5 @@ for python in "$@"; do
     [ "$status" = 97 ] || { printf '\n%s exited with status %s\n' "$python" "$status" >&2; exit "$status"; }
 done
 printf '\n{"no_python": %s}\n' $$
-exec env "$tag" cat > /dev/null
+# keep_tag_visible.sh sends keepalives through descriptor 9.
+exec env "$tag" cat 9>&1 > /dev/null
