@@ -57,9 +57,12 @@ def _apply(management: Lab, **fields: object) -> None:
 
 
 def _route_api_service(management: Lab, host: str) -> None:
-    """Forward the ``kubernetes`` Service to a host's API server until it reboots. The lab has no kube-proxy."""
+    """Forward the ``kubernetes`` Service to a host's API server, because the lab has no kube-proxy."""
     address = management.kubectl("get", "service/kubernetes", "-o", "jsonpath={.spec.clusterIP}")
     server = f"{management.host(host).address}:{kubeadm.API_PORT}"
-    for chain in ("PREROUTING", "OUTPUT"):
-        rule = f"{chain} -d {address} -p tcp --dport 443 -j DNAT --to-destination {server}"
-        management.ssh(host, f"iptables -t nat -C {rule} || iptables -t nat -A {rule}")
+    rule = f"-d {address} -p tcp --dport 443 -j DNAT --to-destination {server}"
+    commands = "".join(f"ExecStart=iptables -w -t nat -A {chain} {rule}\n" for chain in ("PREROUTING", "OUTPUT"))
+    (management.host(host).root / "etc/systemd/system/lab-api-route.service").write_text(
+        f"[Service]\nType=oneshot\nRemainAfterExit=yes\n{commands}\n[Install]\nWantedBy=multi-user.target\n"
+    )
+    management.ssh(host, "systemctl enable --now lab-api-route")
