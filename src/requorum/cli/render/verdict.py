@@ -226,7 +226,7 @@ class _VerdictPage:
             self.screen.print(f"snapshot {newest.path}: revision {newest.revision} (stored, not downloaded)")
         if survey.snapshots and survey.other_backups and repeats.should_print(("other backups", survey.other_backups)):
             others = format_count(survey.other_backups, "other backup")
-            self.screen.print(f"{others} passed over; to use one, recover with `--source 'snapshot FILE'`")
+            self.screen.print(f"{others} not considered; to use one, recover with `--source 'snapshot FILE'`")
         return omitted
 
     def _print_findings(self, omit: _Detail) -> list[str]:
