@@ -129,7 +129,7 @@ def test_undamaged_cluster_starts_without_approval(fleet):
 
 
 def test_second_pod_does_not_act_while_the_first_is_alive(fleet):
-    """The pod is marked as failed while its process still exists, as when a running node is deleted."""
+    """The pod is removed while its process still exists, as when a running node is deleted."""
     plan_rebuild(fleet)
     child = fleet.start(*APPROVE)
     first = fleet.wait_for_step(child, "set-aside")
@@ -138,8 +138,9 @@ def test_second_pod_does_not_act_while_the_first_is_alive(fleet):
         fleet.kubectl("delete", "pods", "--wait=false", operation="recover")  # starts the kubelet's grace period
         before = fleet.world.fingerprints()
         (pod,) = (pod["metadata"] for pod in fleet.objects("pods", "recover"))
-        patch = ("--subresource=status", "-p", json.dumps({"status": {"phase": "Failed"}}))
+        patch = ("-p", json.dumps({"metadata": {"finalizers": None}}))
         fleet.hub.kubectl("-n", pod["namespace"], "patch", "pod", pod["name"], *patch)
+        fleet.hub.kubectl("-n", pod["namespace"], "delete", "pod", pod["name"], "--force")
         fleet.wait_for_log("for a process from an earlier connection")
         assert len(fleet.journals()) == 2
         assert fleet.world.fingerprints() == before
