@@ -7,7 +7,7 @@ from typing import Literal, Protocol
 from requorum.fleet.model import Cluster, Fleet
 from requorum.reports.fleet import Approval, ClusterResult, Operation
 
-RecordKind = Operation | Literal["saved-plan", "approvals", "batch"]
+RecordKind = Operation | Literal["saved-plan", "approvals", "batch", "matches"]
 """An operation's name stands for its latest result."""
 
 
@@ -95,6 +95,7 @@ class Scope:
 
     - ``args``: the options that select the same fleet file and engine again
     - ``login_args``: the connection options among ``args``, which commands for a single cluster need too
+    - ``unusable``: the selected clusters that have an ``error``. They get a row, but no task.
     """
 
     fleet: Fleet
@@ -103,3 +104,4 @@ class Scope:
     progress: Progress
     args: tuple[str, ...] = ()
     login_args: tuple[str, ...] = ()
+    unusable: tuple[Cluster, ...] = ()

@@ -4,6 +4,7 @@ import re
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from requorum.errors import RequorumError
 from requorum.state import file_key
 
 DAY_SECONDS = 86400
@@ -24,6 +25,8 @@ class Cluster:
     - ``select``: the value for ``--cluster``, if the inventory has several clusters
     - ``priority``: higher values start first
     - ``management``: whether the fleet's Jobs run on this cluster
+    - ``glob``: the pattern that matched the inventory, unless it is listed by path
+    - ``error``: why the inventory must not be opened
     """
 
     name: str
@@ -32,6 +35,8 @@ class Cluster:
     labels: dict[str, str] = field(default_factory=dict)
     priority: int = 0
     management: bool = False
+    glob: str = field(default="", compare=False)
+    error: RequorumError | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,7 +58,12 @@ class JobSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fleet:
-    """A fleet. ``clusters`` is in priority order. The periods are in seconds; 0 means that none is expected."""
+    """A fleet. ``clusters`` is in priority order. The periods are in seconds; 0 means that none is expected.
+
+    - ``link``: the absolute path as it was given, if symbolic links make it differ from ``path``
+    - ``globs``: the patterns in the file
+    - ``retired``: the names of the clusters whose inventories were deleted on purpose
+    """
 
     name: str
     path: Path
@@ -62,3 +72,6 @@ class Fleet:
     backup_every: int = DAY_SECONDS
     kubernetes: JobSettings = field(default_factory=JobSettings)
     notes: tuple[str, ...] = ()
+    link: Path | None = None
+    globs: tuple[str, ...] = ()
+    retired: tuple[str, ...] = ()
