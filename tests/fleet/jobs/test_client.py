@@ -1,11 +1,14 @@
 """Kubeconfigs, and answers that a healthy API server does not give."""
 
 import json
+import socket
+import ssl
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
+from lab import certificates
 from requorum.errors import RequorumError, Unreachable, UsageError
 from requorum.fleet.jobs.client import Api, Target
 
@@ -39,6 +42,12 @@ def server(tmp_path, monkeypatch):
 
 def write_user(directory, **user):
     (directory / "user").write_text(json.dumps({"users": [{"name": "a", "user": user}], "current-context": "other"}))
+
+
+def edit_cluster(directory, settings):
+    config = json.loads((directory / "main").read_text())
+    config["clusters"][0]["cluster"] |= settings
+    (directory / "main").write_text(json.dumps(config))
 
 
 def plugin(script):
@@ -96,3 +105,48 @@ def test_expired_watch_asks_for_a_list(server, answer):
     server.answers = [answer]
     with Api(Target(), "a") as api:
         assert api.watch("Job", "", "1") is None
+
+
+def test_relative_plugin_shows_its_prompt_and_runs_again_only_after_a_rejection(server, tmp_path, capfd):
+    script = tmp_path / "login"
+    script.write_text("""#!/bin/sh\necho "$KUBERNETES_EXEC_INFO" >&2; echo '{"status": {"token": "t"}}'""")
+    script.chmod(0o700)
+    write_user(tmp_path, exec=plugin("") | {"command": "./login", "provideClusterInfo": True})
+    server.answers = [(status, "{}") for status in (200, 401, 200, 200)]
+    with Api(Target(), "a") as api:
+        assert [api.get("Job", "a") for _ in range(3)] == [{}] * 3
+    assert capfd.readouterr().err.count('"server"') == 2
+
+
+def test_plugin_supplies_a_client_certificate(server, tmp_path):
+    certificates.generate(tmp_path / "pki", {"api": ()})
+    cert, key = tmp_path / "pki/member-api.pem", tmp_path / "pki/member-api-key.pem"
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=tmp_path / "pki/ca.pem")
+    tls.verify_mode = ssl.CERT_REQUIRED
+    tls.load_cert_chain(cert, key)
+    server.socket = tls.wrap_socket(server.socket, server_side=True)
+    status = {"clientCertificateData": cert.read_text(), "clientKeyData": key.read_text()}
+    (tmp_path / "answer").write_text(json.dumps({"status": status}))
+    write_user(tmp_path, exec=plugin(f"cat {tmp_path}/answer"))
+    edit_cluster(tmp_path, {"server": f"https://127.0.0.1:{server.server_port}", "certificate-authority": "pki/ca.pem"})
+    assert (get(), server.token) == ({}, None)
+
+
+def test_proxy_is_used_or_refused(server, tmp_path):
+    proxy = f"127.0.0.1:{server.server_port}"
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        edit_cluster(
+            tmp_path, {"server": f"http://127.0.0.1:{closed.getsockname()[1]}", "proxy-url": f"http://{proxy}"}
+        )
+        assert get() == {}
+    edit_cluster(tmp_path, {"proxy-url": f"socks5://{proxy}"})
+    with pytest.raises(UsageError, match="proxy-url"):
+        get()
+
+
+def test_malformed_token_is_not_quoted(server, tmp_path):
+    write_user(tmp_path, token="hunter2\n")
+    with pytest.raises(RequorumError) as raised:
+        get()
+    assert "hunter2" not in raised.value.message

@@ -153,6 +153,9 @@ class Api:
         for _ in attempts(self.patience, 1.0):
             try:
                 response = self._http.request(method, path, **options)
+            except httpx2.LocalProtocolError:  # its message would quote the token
+                message = "the credentials for the management cluster contain a line break or another invalid character"
+                raise RequorumError(message, hint=_HINTS[HTTPStatus.UNAUTHORIZED]) from None
             except httpx2.HTTPError as err:
                 reason = str(err) or "timed out"
                 continue

@@ -1,20 +1,25 @@
 """Connect to an API server with the configuration that kubectl would use. Importing lightkube takes 0.4 s."""
 
-import json
 import os
 from pathlib import Path
+from typing import Any
+from urllib.parse import quote
 
 import httpx2
 import yaml
-from lightkube import ConfigError, KubeConfig
+from lightkube import ConfigError, KubeConfig, SingleConfig
 from lightkube.config import client_adapter
-from lightkube.config.models import NameValue, User, UserExec
+from lightkube.config.models import User
 
 from requorum.errors import UsageError
+from requorum.fleet.jobs.credential_plugin import PluginAuth
 
 TIMEOUT = httpx2.Timeout(30, connect=5)
 CREDENTIAL_ERRORS = (ConfigError, OSError, KeyError, TypeError, ValueError)
 """What lightkube raises for an unusable kubeconfig, token file or credential plugin."""
+_Settings = dict[str, Any]
+_SECTIONS = ("clusters", "contexts", "users")
+_PATHS = ("certificate-authority", "client-certificate", "client-key", "tokenFile")
 
 
 def connect(path: Path | None, context: str) -> httpx2.Client:
@@ -23,14 +28,15 @@ def connect(path: Path | None, context: str) -> httpx2.Client:
     paths = [path] if path else [Path(name) for name in listed.split(os.pathsep) if os.path.isfile(name)]
     try:
         in_pod = not paths and "KUBERNETES_SERVICE_HOST" in os.environ
-        config = (KubeConfig.from_service_account() if in_pod else _merge(paths)).get(context or None)
+        merged = {} if in_pod else _merge(paths)
+        config = (KubeConfig.from_service_account() if in_pod else KubeConfig.from_dict(merged)).get(context or None)
         assert config
-        user = config.user or User()
-        if user.exec:
-            _adapt_plugin(user.exec)
-        return client_adapter.Client(config._replace(user=user), client_adapter.ConnectionParams(timeout=TIMEOUT))
+        cluster, user = _entry(merged, "cluster", config.context.cluster), _entry(merged, "user", config.context.user)
+        return _client(config, cluster, user)
     except (yaml.YAMLError, AttributeError):
         reason = "it is not a valid kubeconfig"  # the parser's message could quote a token
+    except ImportError:
+        reason = "the environment names a SOCKS proxy, which is not supported"
     except KeyError as err:
         reason = f"{err} is missing"
     except (*CREDENTIAL_ERRORS, httpx2.InvalidURL) as err:
@@ -41,33 +47,46 @@ def connect(path: Path | None, context: str) -> httpx2.Client:
     )
 
 
-def _merge(paths: list[Path]) -> KubeConfig:
-    """Merge kubeconfig files. The first file that defines a name wins."""
+def _client(config: SingleConfig, cluster: _Settings, user: _Settings) -> httpx2.Client:
+    """Build a client with lightkube, and add the settings of ``cluster`` and ``user`` that it would ignore."""
+    proxy = cluster.get("proxy-url") or None
+    if proxy and not proxy.startswith(("http://", "https://")):
+        raise ConfigError("proxy-url supports only http:// and https://")
+    connection = client_adapter.ConnectionParams(timeout=TIMEOUT, proxy=proxy)
+    options = connection.httpx_params(config._replace(user=config.user or User()))
+    if isinstance(options["auth"], client_adapter.ExecAuth):
+        options["auth"] = PluginAuth(user["exec"], cluster, options["verify"])
+    if name := cluster.get("tls-server-name"):
+        options["event_hooks"] = {"request": [lambda request: request.extensions.update(sni_hostname=str(name))]}
+    return httpx2.Client(**options, headers=_impersonation(user))
+
+
+def _impersonation(user: _Settings) -> list[tuple[bytes, bytes]]:
+    fields = {"User": [user.get("as")], "Uid": [user.get("as-uid")], "Group": user.get("as-groups") or ()}
+    fields |= {f"Extra-{quote(key, safe='')}": values for key, values in (user.get("as-user-extra") or {}).items()}
+    return [(f"Impersonate-{key}".encode(), text.encode()) for key, texts in fields.items() for text in texts if text]
+
+
+def _entry(merged: _Settings, kind: str, name: str | None) -> _Settings:
+    entries: dict[str | None, _Settings] = {entry["name"]: entry[kind] for entry in merged.get(f"{kind}s", ())}
+    return entries.get(name, {})
+
+
+def _merge(paths: list[Path]) -> _Settings:
+    """Merge kubeconfig files. The first file that defines a name wins, so its entries come last."""
     if not paths:
         raise ConfigError("no such file")
-    merged = KubeConfig(clusters={}, contexts={})
-    for config in map(_read, reversed(paths)):
-        merged.clusters |= config.clusters
-        merged.contexts |= config.contexts
-        merged.users |= config.users
-        merged.current_context = config.current_context or merged.current_context
-    return merged
+    files = [*map(_read, paths)]
+    merged: _Settings = {name: [entry for file in reversed(files) for entry in file[name]] for name in _SECTIONS}
+    return merged | {"current-context": next(filter(None, (file.get("current-context") for file in files)), None)}
 
 
-def _read(path: Path) -> KubeConfig:
+def _read(path: Path) -> _Settings:
     """Read one file, which may lack any section, and resolve its relative paths."""
-    content = yaml.safe_load(path.read_bytes()) or {}
-    sections = {name: content.get(name) or [] for name in ("clusters", "contexts", "users")}
-    config = KubeConfig.from_dict(content | sections)
-    for entry in (*config.clusters.values(), *config.users.values()):
-        for field in ("certificate_auth", "client_cert", "client_key", "token_file"):
-            if relative := getattr(entry, field, None):
-                setattr(entry, field, str(path.absolute().parent / relative))
-    return config
-
-
-def _adapt_plugin(plugin: UserExec) -> None:
-    """Let lightkube run a v1 credential plugin. It accepts only the older versions, which print the same fields."""
-    request = {"apiVersion": plugin.apiVersion, "kind": "ExecCredential", "spec": {"interactive": False}}
-    plugin.env = [*(plugin.env or ()), NameValue("KUBERNETES_EXEC_INFO", json.dumps(request))]
-    plugin.apiVersion = "client.authentication.k8s.io/v1beta1"
+    content, directory = yaml.safe_load(path.read_bytes()) or {}, path.absolute().parent
+    sections = {name: content.get(name) or [] for name in _SECTIONS}
+    for settings in (entry[kind] for kind in ("cluster", "user") for entry in sections[f"{kind}s"]):
+        settings.update({key: str(directory / settings[key]) for key in _PATHS if settings.get(key)})
+        if (plugin := settings.get("exec")) and "/" in plugin["command"]:
+            plugin["command"] = str(directory / plugin["command"])
+    return {**content, **sections}
