@@ -36,7 +36,7 @@ def test_native_inventory_keeps_its_meaning(tmp_path, enter):
         hosts={"m1": {"port": 2222, "user": "007", "etcd": {"deployment": "static-pod", "manifest": "/e.yaml"}}},
         snapshots=["m1:/backups"],
         accepted={"quota": {"date": "2026-01-01", "reason": "$(HOME) $$ \\$ 好"}},
-        after_recovery=[{"command": ["kubectl", "--kubeconfig=/etc/admin.conf", "get", "nodes"], "run_on": "m1"}],
+        after_recovery=[{"command": ["/usr/local/bin/notify"], "run_on": "m1"}],
         backups=STORES | {"keep": {"daily": 7}, "every": "6h"},
     )
     task = task_for(path, "recover")
@@ -60,25 +60,19 @@ def test_ansible_inventory_keeps_its_names_and_bastion(tmp_path, enter):
     assert not any(text in portable.encode(task) for text in ("hunter2", "/keys"))
 
 
-@pytest.mark.parametrize(
-    "command",
-    ["curl example.com/hunter2", "notify https://x/hunter2", "app --token hunter2", "env A=hunter2 b", "db -phunter2"],
-)
-def test_hook_that_may_hold_a_secret_comes_from_the_files_secret(tmp_path, enter, command):
-    task = task_for(write_inventory(tmp_path, after_recovery=[{"name": "n", "command": command.split()}]), "recover")
+@pytest.mark.parametrize("command", [["notify", "hunter2"], ["notify hunter2"], ["sh", "-c", "notify hunter2"]])
+def test_hook_with_arguments_comes_from_the_files_secret(tmp_path, enter, command):
+    task = task_for(write_inventory(tmp_path, after_recovery=[{"name": "n", "command": command}]), "recover")
     assert "hunter2" not in portable.encode(task)
     (hook,) = enter(task, files={"a.hook.n": "echo sent", "b.hook.n": "false"}).inventory().after_recovery.hooks
     assert subprocess.check_output(hook.command) == b"sent\n"
 
 
-def test_hooks_are_left_out_if_ansible_could_decrypt_them(tmp_path):
-    (tmp_path / "group_vars").mkdir()
-    (tmp_path / "group_vars/all.yml").write_text("requorum_after_recovery: [{command: [notify, hunter2]}]")
-    (tmp_path / "hosts.ini").write_text(ANSIBLE)
-    task = task_for(tmp_path / "hosts.ini", "plan")
-    assert "hunter2" in portable.encode(task)
-    (tmp_path / "group_vars/other.yml").write_text("$ANSIBLE_VAULT;1.1;AES256\n00")
-    assert "hunter2" not in portable.encode(task)
+def test_check_warns_about_a_hook_without_its_key(tmp_path, enter):
+    hooks = [{"name": name, "command": ["notify", "hunter2"]} for name in ("present", "absent")]
+    enter(task_for(write_inventory(tmp_path, after_recovery=hooks)), files={"a.hook.present": "true"})
+    (warning,) = pod_setup.warnings()
+    assert "a.hook.absent" in warning
 
 
 @pytest.mark.parametrize(("files", "status"), [({}, 127), ({"a.heartbeat": "true"}, 0)])

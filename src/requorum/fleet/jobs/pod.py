@@ -1,5 +1,6 @@
 """Run one task in a pod, and tell Kubernetes whether to try again."""
 
+import contextlib
 import math
 from collections.abc import Callable
 from dataclasses import replace
@@ -8,7 +9,7 @@ from requorum import errors
 from requorum.errors import RequorumError
 from requorum.fleet import results
 from requorum.fleet.engine import Records, Task
-from requorum.fleet.jobs import arguments, management, outcomes, pod_setup
+from requorum.fleet.jobs import arguments, first_backup, management, outcomes, pod_setup
 from requorum.fleet.jobs.client import Api, Target
 from requorum.fleet.jobs.records import ConfigMapRecords
 from requorum.fleet.tasks.perform import perform
@@ -29,7 +30,7 @@ def run(
     with Api(Target(), namespace, patience=_OUTAGE_SECONDS) as api:
         records = ConfigMapRecords(api, fleet)
         try:
-            return call_with_timeout(lambda: _perform(task, records, working, interrupted), limit)
+            return call_with_timeout(lambda: _perform(api, task, records, working, interrupted), limit)
         except TimeoutError:
             return results.store(records, results.timed_out(task))
 
@@ -44,7 +45,7 @@ def exit_code(result: ClusterResult) -> int:
 
 
 def _perform(
-    task: Task, records: Records, working: Callable[[str], None], interrupted: Callable[[], bool]
+    api: Api, task: Task, records: Records, working: Callable[[str], None], interrupted: Callable[[], bool]
 ) -> ClusterResult:
     try:
         where = pod_setup.prepare()
@@ -53,14 +54,32 @@ def _perform(
         where = replace(where, cluster=task.cluster.select)
         if task.operation == "recover":
             management.require_outside(task, where)
-        result = perform(task, records, where, working, interrupted)
+        with contextlib.ExitStack() as stack:
+            with contextlib.suppress(errors.Unreachable):  # an API outage must not prevent a backup
+                if task.operation == "backup" and not _has_succeeded(task, records):
+                    inventory = replace(where, for_backups=True).inventory()
+                    stack.enter_context(first_backup.exclusive(api, task, inventory, working))
+            result = perform(task, records, where, working, interrupted)
         if task.operation == "plan" and result.plan:  # a healthy management cluster gets no plan, and no refusal
             management.require_outside(task, where)
     except RequorumError as err:
         return outcomes.not_run(records, task, err)
-    details = tuple(dict.fromkeys((*result.details, *pod_setup.notes())))
     try:
-        return results.store(records, replace(result, details=details))  # perform tolerates a failure to store
+        return results.store(records, _with_notes(result))  # perform tolerates a failure to store
     except RequorumError as err:
         err.changed = f"the task's result was not stored: {result.state}: {result.summary}"
         raise
+
+
+def _has_succeeded(task: Task, records: Records) -> bool:
+    last = results.load(records, task.operation, task.cluster.name)
+    return bool(last and last.succeeded)
+
+
+def _with_notes(result: ClusterResult) -> ClusterResult:
+    """Add what the pod lacks to a result. A check warns about it, so that it is fixed before an outage."""
+    warnings = pod_setup.warnings()
+    if warnings and (result.operation, result.state) == ("check", "ok"):
+        summary, again = f"{result.summary}; {warnings[0]}", ("fleet", "check", result.cluster)
+        result = replace(result, state="warning", exit_code=errors.DONE_WITH_WARNINGS, summary=summary, next_args=again)
+    return replace(result, details=tuple(dict.fromkeys((*result.details, *warnings, *pod_setup.notes()))))

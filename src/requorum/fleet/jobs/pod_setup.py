@@ -33,9 +33,10 @@ def prepare() -> HostSelection:
         raise RequorumError(
             f"cannot set up the pod: {err}", hint="compare the pod's volumes with `requorum fleet manifests`"
         ) from err
+    password = os.fsdecode(ssh.get("sudo-password", b"")).rstrip("\r\n")
     return HostSelection(
         inventory_path=inventory,
-        password=lambda: os.fsdecode(ssh.get("sudo-password", b"")).rstrip("\r\n"),
+        password=(lambda: password) if password else str,  # any other function adds -K to suggested commands
         etcd_auth=_etcd_auth(),
         identities=tuple(layout.locate(layout.FILES_SECRET) / name for name in files if name.endswith("identity")),
     )
@@ -44,6 +45,12 @@ def prepare() -> HostSelection:
 def notes() -> tuple[str, ...]:
     """Return a note for each part of the original inventory that this pod cannot use."""
     return tuple(_load().notes)
+
+
+def warnings() -> tuple[str, ...]:
+    """Return a warning for each hook whose command is not in the mounted Secret."""
+    missing = (key for key in _load().hook_keys if not (layout.locate(layout.FILES_SECRET) / key).is_file())
+    return tuple(f"a Job cannot run a hook until the key {key} of `files_secret` holds its command" for key in missing)
 
 
 def _load() -> PodInventory:

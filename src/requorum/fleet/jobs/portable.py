@@ -4,7 +4,6 @@ import contextlib
 import json
 import re
 from dataclasses import asdict, dataclass, field, replace
-from pathlib import Path
 from typing import Any
 
 from requorum.backups.stores import aws_config
@@ -12,20 +11,13 @@ from requorum.errors import Refused, UsageError
 from requorum.fleet.engine import Task
 from requorum.fleet.jobs import layout, portable_ssh
 from requorum.fleet.model import key_of
-from requorum.inventory import backup_section, detect, entries, hooks
-from requorum.inventory.ansible.values import VAULT_HEADER
+from requorum.inventory import backup_section, entries, hooks
 from requorum.inventory.backups import StoreSettings
 from requorum.inventory.inventory import BACKUPS_ONLY, SCHEMA, Host, Inventory
 from requorum.operations.hosts import HostSelection
 
 _MAX_BYTES = 127 << 10
 """Linux limits an environment variable to 128 KiB."""
-_MAY_BE_SECRET = re.compile(
-    r"://|[=@]|pass|pwd|token|secret|key|auth|bearer|credential|login|curl|wget|(?<!\S)-[apu]|\w:\S|[\w+]{20}"
-    r"|[0-9a-f-]{16}",
-    re.IGNORECASE,
-)
-_HARMLESS_OPTION = re.compile(r"--(kubeconfig|context|namespace|selector|timeout|for|replicas)=[\w./=,-]+")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,6 +27,7 @@ class PodInventory:
     - ``name``: the cluster's name in the keys of Secrets
     - ``document``: the content of a requorum.yaml. A command that was left out is the name of a key in a Secret.
     - ``keys``: the names of the private keys to try first
+    - ``hook_keys``: the keys of ``files_secret`` that a recovery's hooks need
     - ``certificates``: the content of the stores' CA files, by file name
     - ``notes``: what the pod cannot use
     """
@@ -42,6 +35,7 @@ class PodInventory:
     name: str
     document: dict[str, Any] = field(default_factory=dict)
     keys: list[str] = field(default_factory=list)
+    hook_keys: list[str] = field(default_factory=list)
     certificates: dict[str, str] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
 
@@ -70,7 +64,8 @@ def _convert(task: Task) -> PodInventory:
         pod.notes.append("a pod cannot read the inventory's local snapshots; `--engine local` uses them")
     needed = {hook.run_on for hook in declared} | {path.partition(":")[0] for path in snapshots}
     hosts = (*inventory.hosts, *(host for host in inventory.workers if host.name in needed))
-    encrypted = bool(declared) and _uses_vault(cluster.inventory)
+    if declared or task.operation == "check":
+        pod.hook_keys.extend(filter(None, (_secret_key(hook, pod) for hook in selected.after_recovery.hooks)))
     document = {
         "schema": SCHEMA,
         "cluster": inventory.cluster,
@@ -80,7 +75,7 @@ def _convert(task: Task) -> PodInventory:
         "clusters": {name: entries.deployment(spec) for name, spec in inventory.others.items()},
         "snapshots": snapshots,
         "accepted": entries.accepted(inventory),
-        hooks.KEY: [_hook(hook, pod, encrypted=encrypted) for hook in declared],
+        hooks.KEY: [_hook(hook, pod) for hook in declared],
         backup_section.KEY: _backups(inventory, pod, required=backup),
     }
     document = {key: value for key, value in document.items() if value}
@@ -104,27 +99,15 @@ def _host(host: Host, pod: PodInventory) -> dict[str, object]:
     }
 
 
-def _hook(hook: hooks.Hook, pod: PodInventory, *, encrypted: bool) -> dict[str, object]:
+def _secret_key(hook: hooks.Hook, pod: PodInventory) -> str:
+    """Return the key of the Secret that holds a hook's command, if it has arguments. Any of them could be a secret."""
+    return "" if re.fullmatch(r"[\w./-]+", " ".join(hook.command)) else f"{pod.name}.hook.{hook.name}"
+
+
+def _hook(hook: hooks.Hook, pod: PodInventory) -> dict[str, object]:
     if hook.run_on == hooks.LOCAL:
         pod.notes.append(f"hook {hook.name} runs in the pod, with only the image's programs and files")
-    if not encrypted and not _MAY_BE_SECRET.search(_HARMLESS_OPTION.sub("", " ".join(hook.command))):
-        return hooks.to_entry(hook)
-    key = f"{pod.name}.hook.{hook.name}"
-    pod.notes.append(f"hook {hook.name} may hold a secret, so a pod runs the key {key} of `files_secret` instead")
-    return hooks.to_entry(hook) | {"command": key}
-
-
-def _uses_vault(path: Path) -> bool:
-    """Return whether Ansible may have decrypted a file of an inventory. Its output does not mark such values."""
-    if detect.parse_if_native(path):
-        return False
-    patterns = ("**/*", "*_vars/*/**/*") if path.is_dir() else ("*_vars/*", "*_vars/*/**/*")
-    directory = path if path.is_dir() else path.parent
-    for file in filter(Path.is_file, (path, *(file for pattern in patterns for file in directory.glob(pattern)))):
-        with contextlib.suppress(OSError), file.open("rb") as content:
-            if content.read(len(VAULT_HEADER)) == VAULT_HEADER:
-                return True
-    return False
+    return hooks.to_entry(hook) | {"command": _secret_key(hook, pod) or [*hook.command]}
 
 
 def _backups(inventory: Inventory, pod: PodInventory, *, required: bool) -> dict[str, object]:
