@@ -9,6 +9,7 @@ from requorum.errors import Refused, UsageError
 from requorum.fleet.jobs import cron, layout, management, manifests, names
 from requorum.operations.hosts import HostSelection
 from requorum.reports.fleet import Approval
+from tests.cli.process import Requorum
 from tests.fleet.pod_inputs import fleet_of, task_for, write_inventory
 
 
@@ -31,23 +32,30 @@ def test_recovery_has_one_name_no_deadline_and_its_digest_in_the_arguments(task)
 def test_output_does_not_depend_on_the_checkout_directory(task, tmp_path):
     (tmp_path / "copy").mkdir()
     clusters = task.cluster, task_for(write_inventory(tmp_path / "copy")).cluster
-    first, second = (manifests.everything(fleet_of(cluster), [cluster]) for cluster in clusters)
+    first, second = (manifests.everything(fleet_of(cluster), [cluster], print) for cluster in clusters)
     assert first == second
 
 
 def test_cluster_without_a_store_is_still_checked(tmp_path):
     fleet, skipped = fleet_of(task_for(write_inventory(tmp_path, backups={})).cluster), []
-    (check,) = manifests.scheduled(fleet, fleet.clusters, skipped.append)
-    assert len(skipped) == 1
-    assert manifests.scheduled(replace(fleet, backup_every=0), fleet.clusters) == [check]
-    with pytest.raises(Refused):
-        manifests.scheduled(fleet, fleet.clusters)
+    (check,) = manifests.scheduled(fleet, fleet.clusters, lambda _, err: skipped.append(err.code))
+    assert skipped == ["not-portable"]
+    assert manifests.scheduled(replace(fleet, backup_every=0), fleet.clusters, print) == [check]
 
 
 def test_missing_image_or_inventory_is_never_skipped(task, tmp_path):
     for fleet in (fleet_of(task.cluster, image=""), fleet_of(task_for(tmp_path / "missing").cluster)):
         with pytest.raises(UsageError):
-            manifests.everything(fleet, fleet.clusters, str)
+            manifests.everything(fleet, fleet.clusters, print)
+
+
+def test_image_option_completes_a_new_fleet_file(task, tmp_path):
+    requorum = Requorum(tmp_path, in_process=True)
+    requorum("fleet", "init", task.cluster.inventory.parent, code=0)
+    assert "--image" in requorum("fleet", "manifests", code=2).hint
+    assert requorum("fleet", "manifests", "--image", "example/requorum:7", code=0).out.count("example/requorum:7") == 2
+    assert "--image" in requorum("fleet", "manifests", "--image", "https://example", code=2).err
+    assert "--namespace" in requorum("fleet", "manifests", "--image", "requorum", "-n", "a/b", code=2).err
 
 
 @pytest.mark.parametrize("minutes", [1, 7, 45, 60, 90, 300, 360, 1439, 1440, 2880, 7200, 10080, 43200])

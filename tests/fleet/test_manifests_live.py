@@ -39,7 +39,7 @@ def test_objects_are_valid_restricted_and_immutable(server, tmp_path, name, peri
     fleet = fleet_of(task.cluster, env_secret="env", files_secret="files", image_pull_secret="pull")
     fleet = replace(fleet, name=name, check_every=period)
     check, recover = (manifests.for_task(fleet, replace(task, operation=kind))[-1] for kind in ("check", "recover"))
-    apply(server, [*manifests.everything(fleet, fleet.clusters), check, recover])
+    apply(server, [*manifests.everything(fleet, fleet.clusters, print), check, recover])
     pod = recover["spec"]["template"]["spec"]
     server.request("POST", f"{NAMESPACE}/pods?dryRun=All", {"metadata": {"name": "pod"}, "spec": pod})
     pod["containers"][0]["env"][0]["value"] = "{}"

@@ -1,6 +1,6 @@
 """The interface between the fleet's workflows and the engines that run their tasks."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, Protocol
 
@@ -87,6 +87,11 @@ class Engine(Protocol):
 
     def running(self) -> set[tuple[Operation, str]]:
         """Return the operation and the cluster's ``key_of`` for each task that is pending or running now."""
+
+    def unrecorded(
+        self, clusters: Sequence[Cluster], stored: Mapping[str, Sequence[ClusterResult]], /
+    ) -> Iterable[ClusterResult]:
+        """Return what the ``stored`` results, by cluster, do not tell: why a task cannot start, or why it died."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

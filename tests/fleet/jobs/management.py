@@ -8,7 +8,7 @@ import yaml
 from requorum.fleet import results
 from requorum.fleet.definition import fleet_file
 from requorum.fleet.engine import Task
-from requorum.fleet.jobs import arguments, layout, names, states
+from requorum.fleet.jobs import arguments, layout, names, schedule, states
 from requorum.fleet.jobs.client import Api, Target, selector
 from requorum.fleet.jobs.engine import JobEngine
 from requorum.fleet.jobs.records import ConfigMapRecords
@@ -61,6 +61,12 @@ class Management:
         running = parallel.Task(lambda: self.run(tasks, **options), daemon=True)
         assert wait_until(lambda: self.activities or (running.wait(0) and running.result()), scaled_timeout(60))
         return running
+
+    def fire_cron_job(self, name):
+        """Schedule the first cluster, and create a Job from its check's CronJob."""
+        schedule.apply(self.fleet, self.fleet.clusters[:1], self.target, remove=False, skipped=print)
+        source = f"--from=cronjob/{names.cron_name('test', 'a', 'check')}"
+        self.server.kubectl("-n", self.namespace, "create", "job", name, source).check_returncode()
 
     def jobs(self):
         return [states.of_job(job) for job in self.api.list("Job")]
@@ -118,6 +124,7 @@ class Management:
     def execute(self, task, code, **options):
         """Run the command of a task's next pod, and check its exit code."""
         pod = self.pod(task)
+        self.set_status(pod, "Running")
         requorum, args = self.container(pod, **options)
         requorum(*args, code=code, answers=True)
         self.end(pod, code)

@@ -1,5 +1,6 @@
 """The engine creates, adopts and explains Jobs on a real API server."""
 
+import json
 from dataclasses import replace
 
 import pytest
@@ -161,3 +162,28 @@ def test_outage_ends_only_the_command_that_runs_out_of_patience(kube):
 def test_management_cluster_gets_a_local_command_instead_of_a_job(kube):
     task = replace(kube.task("recover"), cluster=replace(kube.fleet.clusters[0], management=True))
     assert (kube.run([task])[0].next_args, kube.jobs()) == (("recover",), [])
+
+
+def test_timeout_bounds_the_wait_for_a_pod_and_keeps_an_earlier_attempt(kube):
+    unrelated, tasks = kube.task(index=2), [kube.task(index=index, timeout=1) for index in range(2)]
+    kube.run([unrelated], wait=False)
+    kube.set_status(kube.pod(unrelated), "Running")
+    results.store(kube.records, results.of_task(tasks[1], "unreachable", 5, "no route"))
+    ended = kube.run(tasks, patience=Patience(start=0))
+    assert {result.cluster: result.state for result in ended} == {"a": "failed", "b": "unreachable"}
+    assert len(kube.jobs()) == 1
+
+
+def test_impersonation_and_server_name_apply(kube):
+    def user(server_name):
+        config = json.loads(kube.server.kubeconfig.read_text())
+        config["users"][0]["user"] |= {"as": "值班", "as-groups": ["system:masters"], "as-user-extra": {"a/b": ["c"]}}
+        config["clusters"][0]["cluster"]["tls-server-name"] = server_name
+        kube.target.kubeconfig.write_text(json.dumps(config))
+        with kube.engine() as engine:
+            return engine.user()
+
+    kube.target = Target(kube.root / "kubeconfig")
+    assert user("127.0.0.1") == "值班"
+    with pytest.raises(Unreachable, match="certificate"):
+        user("other.invalid")

@@ -1,16 +1,20 @@
 """A pod's command runs as a process, with the ServiceAccount's token."""
 
 import json
+import signal
 import socket
 from dataclasses import replace
 
 import pytest
 
 from requorum.fleet import results
-from requorum.fleet.jobs import names, schedule
+from requorum.fleet.jobs import first_backup, names
 from requorum.fleet.jobs.arguments import EXIT_NO_RETRY, EXIT_RETRY
-from tests.cli.process import Requorum
+from requorum.inventory.find import open_inventory
+from tests.cli.process import Requorum, wait_until
 from tests.fleet import clusters
+from tests.fleet.pod_inputs import write_inventory
+from tests.limits import scaled_timeout
 
 pytestmark = pytest.mark.slow
 
@@ -60,9 +64,7 @@ def test_silent_host_costs_one_timeout(kube):
 
 
 def test_scheduled_job_stores_a_setup_error_under_its_own_name(kube):
-    schedule.apply(kube.fleet, kube.fleet.clusters, kube.target, remove=False)
-    source = f"--from=cronjob/{names.cron_name('test', 'a', 'check')}"
-    kube.server.kubectl("-n", kube.namespace, "create", "job", "nightly", source).check_returncode()
+    kube.fire_cron_job("nightly")
     kube.execute(kube.task(), EXIT_NO_RETRY, secret={})
     result = results.load(kube.records, "check", "a")
     assert (result.batch, result.code) == ("nightly", "usage")
@@ -88,3 +90,64 @@ def test_new_pod_resumes_a_killed_recovery(kube, real, tmp_path):
     result = results.load(kube.records, "recover", "a")
     assert (result.approval.by, result.plan.digest) == ("admin", pod["metadata"]["annotations"][names.DIGEST])
     assert cluster.revision() >= result.revision
+
+
+def test_recovery_survives_an_eviction_and_an_api_outage(kube, real):
+    real.cut_power()
+    cluster, planning = real.clusters["c1"], kube.start([kube.task("plan")])
+    kube.execute(kube.task("plan"), 0, cluster=cluster)
+    task = kube.task("recover", digest=planning.result()[0].plan.digest)
+    kube.run([task], wait=False)
+    pod = kube.pod(task)
+    container, args = kube.container(pod, cluster)
+    try:
+        process = container.stopped_at("done", "fence", 1, *args)
+        process.terminate()
+        process.send_signal(signal.SIGCONT)
+        container.end(process, code=EXIT_RETRY, answers=True)
+        assert results.load(kube.records, "recover", "a").state == "unfinished"
+        kube.end(pod, EXIT_RETRY)
+        container, args = kube.container(kube.pod(task), cluster)
+        process = container.stopped_at("done", "lock", 1, *args)
+        kube.server.stop()
+        try:
+            process.send_signal(signal.SIGCONT)
+            wait_until(lambda: '"finished"' in container.journal(), "the run finishes without the API server", 60)
+        finally:
+            kube.server.start()
+        container.end(process, code=0)
+    finally:
+        container.kill_all()
+    assert results.load(kube.records, "recover", "a").state == "recovered"
+
+
+def test_evicted_check_is_retried(kube):
+    task = kube.task()
+    kube.run([task], wait=False)
+    container, args = kube.container(kube.pod(task))
+    with socket.create_server(("127.0.0.1", kube.ssh_port)) as host:
+        host.settimeout(scaled_timeout(60))
+        process = container.start(*args)
+        with host.accept()[0]:
+            process.terminate()
+            container.end(process, code=130)
+    assert results.load(kube.records, "check", "a").state == "running"
+
+
+def test_first_backups_with_one_name_take_turns(kube):
+    hosts = {"m1": {"address": "127.0.0.1", "port": kube.ssh_port}}
+    path = write_inventory(
+        kube.root / "a",
+        hosts=hosts,
+        backups={"stores": [{"url": "s3://bucket/a", "endpoint": f"http://127.0.0.1:{kube.ssh_port}"}]},
+    )
+    task = kube.task("backup", timeout=scaled_timeout(60))
+    kube.run([task], wait=False)
+    container, args = kube.container(kube.pod(task))
+    container.more |= {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_REGION": "us-east-1"}
+    with first_backup.exclusive(kube.api, kube.task("backup", 1), open_inventory(path), print):
+        process = container.start(*args)
+        assert "first backup of b" in process.stderr.readline()
+    container.end(process, code=EXIT_RETRY, answers=True)
+    assert results.load(kube.records, "backup", "a").state == "unreachable"
+    assert [*kube.api.list("ConfigMap", "app.kubernetes.io/name,!requorum/record")] == []

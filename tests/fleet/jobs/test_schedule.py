@@ -5,14 +5,20 @@ from dataclasses import replace
 
 import pytest
 
+from requorum.fleet import results
+from requorum.fleet.engine import Progress, Scope
 from requorum.fleet.jobs import schedule
+from requorum.fleet.jobs.tracker import Patience
+from requorum.fleet.workflows.status import status
+from tests.cli.process import Requorum, wait_until
+from tests.fleet.pod_inputs import write_inventory
 
 pytestmark = pytest.mark.slow
 
 
 def test_cron_jobs_follow_the_fleet_file(kube):
     def changes(fleet, count=None, remove=False):
-        lines = schedule.apply(fleet, fleet.clusters[:count], kube.target, remove=remove)
+        lines = schedule.apply(fleet, fleet.clusters[:count], kube.target, remove=remove, skipped=print)
         return Counter(line.split()[1] for line in lines)
 
     assert changes(replace(kube.fleet, name="other"), 1) == {"created": 2}
@@ -23,3 +29,36 @@ def test_cron_jobs_follow_the_fleet_file(kube):
     assert changes(smaller, 1, remove=True) == {"deleted": 1}
     assert changes(smaller, remove=True) == {"deleted": 1}
     assert len([*kube.api.list("CronJob")]) == 2
+
+
+def test_bad_inventories_keep_their_cron_jobs_and_block_no_others(kube):
+    requorum = Requorum(kube.root, in_process=True)
+    requorum("fleet", "schedule", "a", *kube.options, code=0)
+    kube.fleet.clusters[0].inventory.write_text("hosts: [")
+    write_inventory(kube.root / "b", backups={})
+    ended = requorum("fleet", "schedule", *kube.options, code=3)
+    assert (ended.out.count("created"), ended.err.count("warning:"), len([*kube.api.list("CronJob")])) == (3, 3, 5)
+    assert requorum("fleet", "manifests", code=2).out == ""
+
+
+def first_row(kube, **options):
+    fleet = replace(kube.fleet, backup_every=0)
+    with kube.engine(**options) as engine:
+        return status(Scope(fleet=fleet, clusters=fleet.clusters[:1], engine=engine, progress=Progress())).clusters[0]
+
+
+def test_status_explains_a_scheduled_job_that_stores_no_result(kube):
+    task, earlier = kube.task(), dict.fromkeys(("started", "finished"), "2020-01-01T00:00:00Z")
+    results.store(kube.records, results.of_task(task, "ok", 0, "healthy", **earlier))
+    kube.fire_cron_job("nightly")
+    pod = kube.pod(task)
+    assert (first_row(kube).exit_code, first_row(kube, patience=Patience(stalled=0)).state) == (0, "failed")
+    kube.set_status(pod, "Pending", {"waiting": {"reason": "ImagePullBackOff"}})
+    row = first_row(kube)
+    assert (row.state, "ImagePullBackOff" in row.summary, bool(row.last_check)) == ("failed", True, True)
+    kube.end(pod, 4, message="exec format error")
+    wait_until(lambda: kube.jobs()[0].phase == "failed", "the Job fails")
+    assert "exec format error" in first_row(kube).summary
+    for batch, state, code in (("nightly", "down", 1), ("later", "ok", 0)):
+        results.store(kube.records, results.of_task(kube.task(batch=batch), state, code, ""))
+        assert first_row(kube).state == state

@@ -31,6 +31,9 @@ _selector = click.option(
 namespace = click.option(
     "-n", "--namespace", default="", metavar="NAME", help="The namespace of the Jobs (default: as in the fleet file)."
 )
+image = click.option(
+    "--image", default="", metavar="IMAGE", help="requorum's OCI image, for the Jobs (default: as in the fleet file)."
+)
 _kubeconfig = click.option(
     "--kubeconfig",
     type=click.Path(path_type=Path, dir_okay=False),
@@ -79,8 +82,8 @@ def selection(func: F) -> F:
 
 
 def management_cluster(func: F) -> F:
-    """Add the options that locate the management cluster."""
-    return options.stack(_kubeconfig, _context, namespace)(func)
+    """Add the options that locate the management cluster and the image."""
+    return options.stack(_kubeconfig, _context, namespace, image)(func)
 
 
 def engine(func: F) -> F:

@@ -1,11 +1,14 @@
 """``requorum fleet schedule`` and ``manifests``."""
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from requorum import errors, shellwords
 from requorum.cli.fleet import options
+
+if TYPE_CHECKING:
+    from requorum.fleet.jobs.manifests import Skipped
 
 _engine = click.option("--engine", type=click.Choice(["kubernetes"]), default="kubernetes", hidden=True)
 """Lets a script pass ``--engine kubernetes`` to every fleet command."""
@@ -21,7 +24,7 @@ def schedule(remove: bool, **values: Any) -> int:
 
     The periods come from `every` in the fleet file. Run the command again after you change that file or an inventory.
     If all clusters are selected, it also deletes the CronJobs of clusters that have left the fleet. Exits with 3 if it
-    omits a CronJob that cannot work.
+    skips a CronJob, for example because of an invalid inventory. Any earlier version of that CronJob is kept.
 
     Without a management cluster, run `requorum fleet check` and `requorum fleet backup` from cron instead.
     """
@@ -32,7 +35,7 @@ def schedule(remove: bool, **values: Any) -> int:
     fleet, clusters = scope.select(values)
     skipped: list[str] = []
     console.print_lines(
-        *cron_jobs.apply(fleet, clusters, scope.target(fleet, values), remove=remove, skipped=skipped.append)
+        *cron_jobs.apply(fleet, clusters, scope.target(fleet, values), remove=remove, skipped=_collect(skipped))
     )
     if not remove:
         console.print_lines(f"next: {shellwords.requorum('fleet', 'status', *scope.repeated_args(values))}")
@@ -42,6 +45,7 @@ def schedule(remove: bool, **values: Any) -> int:
 @click.command()
 @options.selection
 @options.namespace
+@options.image
 @click.option(
     "-o", "--output", type=click.Choice(["yaml", "json"]), default="yaml", help="The output format (default: yaml)."
 )
@@ -61,7 +65,7 @@ def manifests(output: str, **values: Any) -> int:
 
     fleet, clusters = scope.select(values)
     skipped: list[str] = []
-    objects = everything(fleet, clusters, skipped.append)
+    objects = everything(fleet, clusters, _collect(skipped))
     if output == "json":
         render.print_data({"apiVersion": "v1", "kind": "List", "items": objects}, output)
     else:
@@ -69,6 +73,14 @@ def manifests(output: str, **values: Any) -> int:
             console.print_document("---\n")
             render.print_data(manifest, output)
     return _finish(fleet.notes, skipped)
+
+
+def _collect(lines: list[str]) -> "Skipped":
+    return lambda task, err: lines.append(
+        "; ".join(
+            filter(None, [f"skipped the {task.operation} CronJob of {task.cluster.name}: {err.message}", err.hint])
+        )
+    )
 
 
 def _finish(notes: tuple[str, ...], skipped: list[str]) -> int:

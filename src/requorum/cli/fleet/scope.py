@@ -14,7 +14,7 @@ from requorum.cli import auth_options, options
 from requorum.cli.fleet.progress import FleetProgress
 from requorum.cli.terminal.failures import print_error
 from requorum.errors import INTERRUPTED, UsageError
-from requorum.fleet.definition import fleet_file, selection
+from requorum.fleet.definition import fleet_file, job_settings, selection
 from requorum.fleet.engine import Engine, Scope
 from requorum.fleet.model import Cluster, Fleet
 from requorum.operations.hosts import HostSelection
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 Values = Mapping[str, Any]
 """The values of a command's options from :mod:`.options`, by parameter name."""
 
-_KUBERNETES_ONLY = ("--kubeconfig", "--context", "--namespace", "--no-wait")
+_KUBERNETES_ONLY = ("--kubeconfig", "--context", "--namespace", "--image", "--no-wait")
 _LOCAL_ONLY = (
     "--user",
     "--private-key",
@@ -41,14 +41,15 @@ _REPEATED = {
     "kubeconfig": "--kubeconfig",
     "context": "--context",
     "namespace": "-n",
+    "image": "--image",
 }
 
 
 def select(values: Values) -> tuple[Fleet, tuple[Cluster, ...]]:
     """Load the fleet file, and return the fleet and its selected clusters."""
     fleet = fleet_file.load(values["fleet_path"])
-    if values["namespace"]:
-        fleet = replace(fleet, kubernetes=replace(fleet.kubernetes, namespace=values["namespace"]))
+    settings = job_settings.override(fleet.kubernetes, namespace=values["namespace"], image=values["image"])
+    fleet = replace(fleet, kubernetes=settings)
     return fleet, selection.select(fleet, values.get("selectors", ()), values["names"])
 
 

@@ -4,8 +4,9 @@ No error quotes a value, which may be a credential that was pasted in place of a
 """
 
 import re
-from dataclasses import fields
+from dataclasses import fields, replace
 
+from requorum.errors import UsageError
 from requorum.fleet.model import JobSettings
 from requorum.inventory.fields import Field
 
@@ -36,6 +37,15 @@ def parse(section: Field) -> JobSettings:
         node_selector=_node_selector(section["node_selector"]),
         **{key: _matching(section[key], *rule) for key, rule in _FORMATS.items() if not section[key].unset},
     )
+
+
+def override(settings: JobSettings, *, namespace: str, image: str) -> JobSettings:
+    """Apply the command-line options that are not empty. Raises UsageError for a bad value."""
+    for key, value in (("namespace", namespace), ("image", image)):
+        pattern, expected = _FORMATS[key]
+        if value and not re.fullmatch(pattern, value):
+            raise UsageError(f"invalid --{key}: expected {expected}")
+    return replace(settings, namespace=namespace or settings.namespace, image=image or settings.image)
 
 
 def _matching(field: Field, pattern: str, expected: str) -> str:

@@ -1,7 +1,7 @@
 """Run each task as a Job on the management cluster."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from http import HTTPStatus
 from typing import Self
 
@@ -9,11 +9,11 @@ from requorum import errors
 from requorum.errors import Locked, RequorumError, UsageError
 from requorum.fleet import results
 from requorum.fleet.engine import Task
-from requorum.fleet.jobs import manifests, names, namespace, outcomes, states
+from requorum.fleet.jobs import manifests, names, namespace, outcomes, states, unrecorded
 from requorum.fleet.jobs.client import Api, Ignoring, Object, Rejected, Target, in_parallel, selector
 from requorum.fleet.jobs.records import ConfigMapRecords
 from requorum.fleet.jobs.tracker import Patience, Tracked, Tracker
-from requorum.fleet.model import Fleet
+from requorum.fleet.model import Cluster, Fleet
 from requorum.polling import attempts
 from requorum.reports.fleet import ClusterResult, Operation
 
@@ -35,7 +35,7 @@ class JobEngine:
         self._parallel = parallel
         self._wait = wait
         self._patience = patience or Patience()
-        self._labels = selector(names.labels(fleet.name))
+        self._labels = f"{selector(names.labels(fleet.name))},{names.OPERATION},{names.CLUSTER}"
         self._api = Api(target, fleet.kubernetes.namespace)
         self.records = ConfigMapRecords(self._api, fleet.name)
 
@@ -63,10 +63,17 @@ class JobEngine:
 
     def running(self) -> set[tuple[Operation, str]]:
         """Return the operation and cluster key of each unfinished Job, including those of CronJobs."""
-        labels = f"{self._labels},{names.OPERATION},{names.CLUSTER}"
-        jobs = self._api.list("Job", labels, "status.successful=0")
+        jobs = self._api.list("Job", self._labels, states.UNSUCCESSFUL_JOBS)
         active = (job["metadata"]["labels"] for job in jobs if states.of_job(job).phase == "active")
         return {(found[names.OPERATION], found[names.CLUSTER]) for found in active}
+
+    def unrecorded(
+        self, clusters: Sequence[Cluster], stored: Mapping[str, Sequence[ClusterResult]], /
+    ) -> Iterable[ClusterResult]:
+        """Return a result for each Job that is blocked, or that failed without storing one."""
+        return map(
+            results.bounded, unrecorded.explain(self._api, self._labels, self._patience.stalled, clusters, stored)
+        )
 
     def run(self, tasks: Iterable[Task], working: Callable[[str, str], None]) -> Iterator[ClusterResult]:
         """Create or adopt a Job for each task, and yield its result. The Jobs continue if this process ends."""

@@ -21,7 +21,6 @@ from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import files
 from requorum.inventory.kubespray import PROXY_OPTION
 from requorum.operations.hosts import HostSelection
-from requorum.shellwords import quote
 
 _RECOVERY = ("plan", "recover")
 _PUBLIC_KEYS = ("/etc/kubernetes/pki/sa.pub", "/etc/kubernetes/ssl/sa.pub")
@@ -55,7 +54,7 @@ def _refusal(task: Task, evidence: str) -> Refused:
         f"the management cluster cannot be recovered from within itself ({evidence})",
         code="management-cluster",
         changed="nothing was changed",
-        hint=f"run `requorum fleet recover {quote(task.cluster.name)} --engine local` on a machine outside it",
+        hint="recover it from a machine outside it, with `--engine local` in place of the Kubernetes options",
     )
 
 

@@ -4,14 +4,15 @@ import math
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from requorum.errors import Refused
+from requorum.abridge import abridged
+from requorum.errors import Refused, RequorumError, UsageError
 from requorum.fleet.engine import Task
 from requorum.fleet.jobs import arguments, cron, management, names, pod_spec
 from requorum.fleet.model import DAY_SECONDS, Cluster, Fleet
 from requorum.reports.fleet import Operation
 
 Manifest = dict[str, Any]
-Skipped = Callable[[str], object] | None
+Skipped = Callable[[Task, RequorumError], object]
 
 _RBAC = "rbac.authorization.k8s.io"
 _RETRIES, _RECOVERY_RETRIES = 2, 6
@@ -51,12 +52,9 @@ def for_task(fleet: Fleet, task: Task) -> list[Manifest]:
     return [_workload("Job", names.job_name(fleet.name, task), fleet, task, _job_spec(fleet, task))]
 
 
-def scheduled(fleet: Fleet, clusters: Iterable[Cluster], skipped: Skipped = None) -> list[Manifest]:
-    """Return the CronJobs for checks and backups.
-
-    One that cannot work in a pod is reported to ``skipped``, or else raises Refused. An unreadable inventory always
-    raises UsageError, because a GitOps tool would delete the CronJobs that are missing from the output.
-    """
+def scheduled(fleet: Fleet, clusters: Iterable[Cluster], skipped: Skipped) -> list[Manifest]:
+    """Return the CronJobs for checks and backups. Each one that cannot be built is reported to ``skipped``."""
+    pod_spec.require_image(fleet)
     timing: dict[Operation, tuple[int, int]] = {"check": (fleet.check_every, 900), "backup": (fleet.backup_every, 3600)}
     objects = []
     for cluster in sorted(clusters, key=lambda cluster: cluster.name):
@@ -66,16 +64,32 @@ def scheduled(fleet: Fleet, clusters: Iterable[Cluster], skipped: Skipped = None
             task = Task(operation=operation, cluster=cluster, batch="", timeout=timeout)
             try:
                 objects.append(_cron_job(fleet, task, period))
-            except Refused as err:
-                if skipped is None:
-                    raise
-                skipped(f"no {operation} is scheduled for {cluster.name}: {err.message}; {err.hint}")
+            except RequorumError as err:
+                skipped(task, err)
     return objects
 
 
-def everything(fleet: Fleet, clusters: Iterable[Cluster], skipped: Skipped = None) -> list[Manifest]:
-    """Return the objects of :func:`base` and :func:`scheduled`, in the order in which to apply them."""
-    return [*base(fleet), *scheduled(fleet, clusters, skipped)]
+def everything(fleet: Fleet, clusters: Iterable[Cluster], skipped: Skipped) -> list[Manifest]:
+    """Return the objects of :func:`base` and :func:`scheduled`, in the order in which to apply them.
+
+    Raises UsageError if any inventory is invalid, because a GitOps tool would delete its missing CronJobs.
+    """
+    invalid: dict[str, RequorumError] = {}
+
+    def omit(task: Task, err: RequorumError) -> None:
+        if isinstance(err, Refused):
+            skipped(task, err)
+        else:
+            invalid.setdefault(task.cluster.name, err)
+
+    objects = [*base(fleet), *scheduled(fleet, clusters, omit)]
+    if first := next(iter(invalid.values()), None):
+        raise UsageError(
+            f"cannot build the CronJobs of {abridged([*invalid])}: {first.message}",
+            changed="no manifest was printed, because a GitOps tool would delete the missing CronJobs",
+            hint=first.hint or "correct the inventory, or remove it from the fleet file",
+        )
+    return objects
 
 
 def _cron_job(fleet: Fleet, task: Task, period: int) -> Manifest:
@@ -119,8 +133,9 @@ def _job_spec(fleet: Fleet, task: Task) -> Manifest:
                 {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]},
             ]
         },
-        "ttlSecondsAfterFinished": DAY_SECONDS,
     }
+    if task.batch:  # a CronJob keeps its last failure for `fleet status`, however long the period is
+        spec["ttlSecondsAfterFinished"] = DAY_SECONDS
     if task.operation == "recover":
         spec["backoffLimit"] = _RECOVERY_RETRIES
         metadata["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict"] = "false"

@@ -31,13 +31,17 @@ def of_job(api: Api, records: Records, tracked: Tracked, stored: list[ClusterRes
         return found
     if job.phase == "deleted":
         return results.store(records, results.crashed(task, "its Job was deleted"))
-    pod = _last_pod(api, job.uid)
+    if job.reason == "DeadlineExceeded" and task.operation != "recover":
+        return results.store(records, replace(results.timed_out(task), details=(job.message,)))
+    pod = max(api.list("Pod", f"controller-uid={job.uid}"), key=states.created, default=None)
+    return results.store(records, of_failure(api, task, job, pod))
+
+
+def of_failure(api: Api, task: Task, job: states.JobState, pod: Object | None) -> ClusterResult:
+    """Return the result of a Job that ended without storing one, given its last pod."""
     cause = (states.cause_of_failure(pod) if pod else "") or job.message or "its pod stored no result"
     words = ("logs", pod["metadata"]["name"]) if pod else ("describe", "job", job.name)
-    result = replace(results.crashed(task, cause), hint=f"run `{api.kubectl(*words)}` for details")
-    if job.reason == "DeadlineExceeded" and task.operation != "recover":
-        result = replace(results.timed_out(task), details=(job.message,))
-    return results.store(records, result)
+    return replace(results.crashed(task, cause), hint=f"run `{api.kubectl(*words)}` for details")
 
 
 def _stored_result(tracked: Tracked, stored: list[ClusterResult]) -> ClusterResult | None:
@@ -60,14 +64,11 @@ def _give_up(api: Api, records: Records, tracked: Tracked, stored: ClusterResult
         hint = f"the Job resumes the run when it gets a pod; to resume it from another machine, first run `{delete}`"
     else:
         api.delete("Job", job.name, job.uid)
+        if stored and not _is_midway(stored) and _stored_result(tracked, [stored]):
+            return stored  # only a retry was blocked
         hint = "the Job was deleted; fix the cause and run the command again, or use `--engine local`"
     return not_run(records, tracked.task, RequorumError(f"the Job is stuck: {obstacle.text}", hint=hint))
 
 
 def _is_midway(stored: ClusterResult | None) -> bool:
     return stored is not None and stored.operation == "recover" and stored.state in ("running", "unfinished")
-
-
-def _last_pod(api: Api, job_uid: str) -> Object | None:
-    pods = api.list("Pod", f"controller-uid={job_uid}")
-    return max(pods, key=lambda pod: pod["metadata"]["creationTimestamp"], default=None)

@@ -22,7 +22,8 @@ def require_image(fleet: Fleet) -> str:
     if not fleet.kubernetes.image:
         raise UsageError(
             f"{fleet.path}: kubernetes.image is not set",
-            hint="push requorum's image to your registry, and add `kubernetes: {image: REGISTRY/requorum:VERSION}`",
+            hint="push requorum's image to your registry, then pass `--image REGISTRY/requorum:VERSION` or add "
+            "`kubernetes: {image: REGISTRY/requorum:VERSION}` to the fleet file",
         )
     return fleet.kubernetes.image
 

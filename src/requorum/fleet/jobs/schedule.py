@@ -9,12 +9,12 @@ from requorum.fleet.model import Cluster, Fleet, key_of
 
 
 def apply(
-    fleet: Fleet, clusters: Sequence[Cluster], target: Target, *, remove: bool, skipped: manifests.Skipped = None
+    fleet: Fleet, clusters: Sequence[Cluster], target: Target, *, remove: bool, skipped: manifests.Skipped
 ) -> list[str]:
     """Schedule the checks and backups of ``clusters``, or ``remove`` them. Return a line for each CronJob.
 
-    The CronJobs of clusters that left the fleet are deleted if the whole fleet is selected. A CronJob that cannot work
-    in a pod is reported to ``skipped``, and any earlier version of it is kept.
+    The CronJobs of clusters that left the fleet are deleted if the whole fleet is selected. A CronJob that cannot be
+    built is reported to ``skipped``, and any earlier version of it is kept.
     """
     wanted = [] if remove else manifests.scheduled(fleet, clusters, skipped)
     with Api(target, fleet.kubernetes.namespace) as api:

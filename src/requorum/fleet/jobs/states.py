@@ -7,6 +7,7 @@ from requorum.fleet.jobs import arguments
 from requorum.fleet.jobs.client import Object
 
 LIVE_PODS = "status.phase!=Succeeded,status.phase!=Failed"
+UNSUCCESSFUL_JOBS = "status.successful=0"
 _STARTING = ("ContainerCreating", "PodInitializing")
 
 
@@ -40,13 +41,18 @@ def of_job(job: Object, *, deleted: bool = False) -> JobState:
     return JobState(
         name=job["metadata"]["name"],
         uid=job["metadata"]["uid"],
-        created=job["metadata"]["creationTimestamp"],
-        batch=arguments.value_of(args, "batch"),
+        created=created(job),
+        batch=arguments.value_of(args, "batch") or job["metadata"]["name"],
         digest=arguments.value_of(args, "digest"),
         phase="complete" if "Complete" in conditions else "failed" if failure else "deleted" if deleted else "active",
         reason=failure.get("reason", ""),
         message=failure.get("message", ""),
     )
+
+
+def created(found: Object) -> str:
+    """Return when an object was created, rounded down to a second."""
+    return str(found["metadata"]["creationTimestamp"])
 
 
 def owner_uid(pod: Object) -> str:

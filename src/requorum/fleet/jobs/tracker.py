@@ -1,7 +1,7 @@
 """Follow any number of Jobs with one watch, and notice those that cannot run."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 
@@ -16,11 +16,13 @@ from requorum.reports.fleet import ClusterResult
 class Patience:
     """The seconds to wait before giving up.
 
+    - ``start``: for a pod to start, if the task's timeout is shorter
     - ``broken``: for a pod that cannot start, for example because its image cannot be pulled
     - ``stalled``: for a Job without a running pod, while no other Job of the fleet has one
     - ``outage``: for the API server
     """
 
+    start: float = 30.0
     broken: float = 60.0
     stalled: float = 360.0  # Kubernetes waits 320 s before the last attempt at a recovery
     outage: float = 60.0
@@ -48,7 +50,7 @@ class Tracker:
         self._patience = patience
         self._working = working
         self._version = ""
-        self._next_inspection = self._last_progress = 0.0
+        self._next_inspection = self._last_progress = self._last_own_progress = 0.0
 
     def poll(self) -> list[Tracked]:
         """Wait about a second. Remove and return the Jobs that have ended, and the active ones that are stuck."""
@@ -57,7 +59,7 @@ class Tracker:
             if job.uid in self.jobs:
                 self.jobs[job.uid].job = job
         if ended := [uid for uid, tracked in self.jobs.items() if tracked.job.phase != "active"]:
-            self._last_progress = time.monotonic()
+            self._last_progress = self._last_own_progress = time.monotonic()
         return [self.jobs.pop(uid) for uid in (*ended, *stuck.difference(ended))]
 
     def _changes(self) -> list[JobState]:
@@ -77,11 +79,14 @@ class Tracker:
 
     def _inspect_pods(self) -> set[str]:
         """Report what each Job is doing, and return the UIDs of those that have been blocked for too long."""
-        obstacles = self._obstacles()
+        blocked = any(tracked.obstacle for tracked in self.jobs.values())
+        obstacles = find_obstacles(self._api, self._labels, self.jobs, with_events=blocked)
         now = time.monotonic()
         self._next_inspection = now + 2 + len(obstacles) / 50  # long lists are expensive for the API server
         if None in obstacles.values():
             self._last_progress = now
+        if not all(obstacles[uid] for uid in self.jobs):
+            self._last_own_progress = now
         for uid, tracked in self.jobs.items():
             obstacle = obstacles[uid]
             if not (obstacle and tracked.obstacle and obstacle.broken == tracked.obstacle.broken):
@@ -93,20 +98,25 @@ class Tracker:
                 self._working(tracked.task.cluster.name, activity)
         return {uid for uid, tracked in self.jobs.items() if self._is_stuck(tracked, now)}
 
-    def _obstacles(self) -> dict[str, Obstacle | None]:
-        """Return what blocks each Job. Only events tell of a rejected pod or a failed mount."""
-        warnings = {}
-        if any(tracked.obstacle for tracked in self.jobs.values()):
-            with Ignoring(HTTPStatus.FORBIDDEN):
-                events = self._api.list("Event", fields="type=Warning,reason!=FailedScheduling")
-                warnings = {event["involvedObject"].get("uid"): f": {event.get('message')}" for event in events}
-        pods = self._api.list("Pod", self._labels, states.LIVE_PODS)
-        return {
-            **{uid: Obstacle(f"it has no pod{warnings.get(uid, '')}") for uid in self.jobs},
-            **{states.owner_uid(pod): states.obstacle(pod, warnings.get(pod["metadata"]["uid"], "")) for pod in pods},
-        }
-
     def _is_stuck(self, tracked: Tracked, now: float) -> bool:
+        # As with the local engine, waiting behind this command's other tasks does not count toward the timeout.
+        waited = now - max(tracked.blocked_since, self._last_own_progress)
+        if tracked.task.operation != "recover" and 0 < tracked.task.timeout < waited and waited > self._patience.start:
+            return True
         if tracked.obstacle and tracked.obstacle.broken:
             return now - tracked.blocked_since > self._patience.broken
         return now - max(tracked.blocked_since, self._last_progress) > self._patience.stalled
+
+
+def find_obstacles(api: Api, labels: str, uids: Iterable[str], *, with_events: bool) -> dict[str, Obstacle | None]:
+    """Return what blocks each given Job, and each other one with a pod. Only events tell of a rejected pod or mount."""
+    warnings = {}
+    if with_events:
+        with Ignoring(HTTPStatus.FORBIDDEN):
+            events = api.list("Event", fields="type=Warning,reason!=FailedScheduling")
+            warnings = {event["involvedObject"].get("uid"): f": {event.get('message')}" for event in events}
+    pods = api.list("Pod", labels, states.LIVE_PODS)
+    return {
+        **{uid: Obstacle(f"it has no pod{warnings.get(uid, '')}") for uid in uids},
+        **{states.owner_uid(pod): states.obstacle(pod, warnings.get(pod["metadata"]["uid"], "")) for pod in pods},
+    }

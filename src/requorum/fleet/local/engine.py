@@ -52,6 +52,10 @@ class LocalEngine:
 
         return current_operator()
 
+    def unrecorded(self, *_: object) -> Iterable[ClusterResult]:
+        """Return no results, because the command that starts a worker also records why it failed."""
+        return ()
+
     def running(self) -> set[tuple[Operation, str]]:
         """Return the operation and cluster key of each running task, whichever command started it."""
         return claims.claimed(self.records.directory)

@@ -26,6 +26,11 @@ def status(scope: Scope) -> FleetReport:
         result for operation in _OPERATIONS for result in results.load_with_previous(engine.records, operation, names)
     )
     live = live | engine.running()  # a task may have started or ended while the records were read
+    for extra in [*engine.unrecorded(scope.clusters, stored)]:
+        kept = [old for old in stored[extra.cluster] if (old.operation, old.state) != (extra.operation, "running")]
+        stored[extra.cluster] = [*kept, extra]
+        task = {(extra.operation, key_of(extra.cluster))}
+        live = live | task if extra.state == "running" else live - task
     rows = [_row(scope, cluster, _reconcile(cluster, stored[cluster.name], live)) for cluster in scope.clusters]
     return table.of_rows(scope, "status", rows)
 
