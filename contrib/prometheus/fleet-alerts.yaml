@@ -27,6 +27,13 @@ groups:
         annotations:
           summary: etcd cluster {{ $labels.etcd_cluster }} has warnings.
           description: Run `requorum fleet status` to see the warning and the next command.
+      - alert: EtcdFleetCommandFailed
+        expr: requorum_fleet_command_failed == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The command that writes {{ $labels.file }} failed, so the state of its clusters is unknown.
+          description: Run `requorum fleet status` to see the error.
       - alert: EtcdFleetMetricsMissing
         expr: >-
           count by (fleet) (last_over_time(requorum_fleet_report_timestamp_seconds[7d]))

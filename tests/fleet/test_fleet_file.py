@@ -89,6 +89,11 @@ def test_plain_entry_refines_the_globs_that_match_it(tmp_path):
     ]
 
 
+def test_glob_without_a_match_is_an_error_by_default(tmp_path):
+    with pytest.raises(UsageError, match="no inventory matches 'sites/"):
+        load(tmp_path, "clusters: [a.yaml, sites/*.yaml]")
+
+
 def test_inventory_with_two_names_is_noted(tmp_path):
     (note,) = load(tmp_path, "clusters: [a.ini, {inventory: a.ini, name: b}]").notes
     assert note.endswith("a, b")
@@ -97,7 +102,6 @@ def test_inventory_with_two_names_is_noted(tmp_path):
 @pytest.mark.parametrize(
     ("line", "problem"),
     [
-        ("- sites/*.yaml", "no inventory matches"),
         ("- other/a.yaml", "two clusters are named 'a'"),
         ("- {inventory: '*', name: x}", "a glob cannot have a name"),
         ("- {name: x}", "must have an `inventory`"),

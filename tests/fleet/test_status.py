@@ -150,3 +150,6 @@ def test_suggested_commands_select_the_same_cluster(tmp_path):
     command = f"requorum survey -i {cluster.inventory} --cluster events -u ops"
     assert table.command_line(scope, cluster, ("survey",)) == command
     assert row.results[0].hint == f"run `{command}`, or `requorum help`"
+    quoted = replace(result, summary=result.hint, details=(result.hint,))
+    row = table.row(scope, cluster, quoted, [quoted])
+    assert row.summary == row.results[0].summary == row.results[0].details[0] == row.results[0].hint

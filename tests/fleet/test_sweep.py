@@ -1,6 +1,8 @@
 """Checks, surveys and backups of a fleet, and continuing them after an interruption."""
 
+import os
 import shlex
+import signal
 import time
 from dataclasses import replace
 
@@ -13,7 +15,7 @@ from requorum.fleet.tasks.perform import perform
 from requorum.fleet.workflows import batches
 from requorum.fleet.workflows.sweep import sweep
 from requorum.operations.hosts import HostSelection
-from tests.cli.process import Requorum
+from tests.cli.process import Requorum, wait_until
 from tests.fleet import clusters
 from tests.fleet.stored import put, scope_of
 
@@ -36,13 +38,15 @@ def test_interrupted_command_continues_once(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("cause", ["restart", "old", "short period", "recovered", "complete", "detached"])
+@pytest.mark.parametrize("cause", ["restart", "old", "short period", "recovered", "down", "complete", "detached"])
 def test_outdated_results_are_not_kept(tmp_path, cause):
     scope = interrupted_check(tmp_path, 4000 if cause == "old" else 60, detached=cause == "detached")
     if cause == "short period":
         scope = replace(scope, fleet=replace(scope.fleet, check_every=60))
     elif cause == "recovered":
         put(scope, "recover", "recovered")
+    elif cause == "down":
+        put(scope, "survey", "down")
     elif cause == "complete":
         put(scope, "check", "ok", index=1, batch=batches.unfinished(scope, "check", 3600).id)
     report = sweep(scope, "check", timeout=0, wait=0, restart=cause == "restart")
@@ -108,7 +112,7 @@ def test_unnamed_inventories_in_one_directory_keep_separate_backups(tmp_path, fl
         cluster.start()
     rows(requorum, "backup", code=0)
     stored = sorted((requorum.state / "backups").glob("*/*/manifest.json"))
-    assert [path.parts[-3] for path in stored] == ["flat-c1", "flat-c2"]
+    assert [path.parts[-3].rpartition("-")[0] for path in stored] == ["flat-c1", "flat-c2"]
     lost = fleet.clusters["c2"]
     lost.kill()
     lost.data.rename(tmp_path / "lost")
@@ -134,3 +138,39 @@ def test_fenced_cluster_is_not_sent_to_recovery(fleet, requorum):
     for command in ("check", "survey"):
         (row,) = rows(requorum, command, "c1", code=1)
         assert row["next_command"] == f"requorum status -i {fenced.inventory}"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("operation", ["check", "backup"])
+def test_killed_command_continues_without_repeating_work(fleet, requorum, operation):
+    with fleet.path.open("w") as file:
+        file.write("clusters: [c1/inventory.yaml, c2/inventory.yaml, {inventory: c2/inventory.yaml, name: copy}]")
+    command = requorum.start("fleet", operation, "-j", 1)
+    wait_until(lambda: [*requorum.state.glob(f"fleets/*/claims/c2-*.{operation}")], "the second task has started", 120)
+    os.kill(command.pid, signal.SIGKILL)
+    requorum.end(command, code=-9, answers=True)
+    killed = time.time()
+    found = {row["name"]: row["results"][0] for row in rows(requorum, operation, code=(0, 3))}
+    assert results.seconds(found["c1"]["finished"]) < killed
+    assert len({result["batch"] for result in found.values()}) == 1
+    assert len([*requorum.state.glob("backups/*/*/manifest.json")]) == (3 if operation == "backup" else 0)
+
+
+@pytest.mark.slow
+def test_cluster_that_was_shut_down_says_so_and_stays_down_after_a_backup(fleet, requorum):
+    stopped = fleet.clusters["c1"]
+    requorum("shutdown", "-i", stopped.inventory, *stopped.yes, code=(0, 3))
+    for command in ("check", "survey"):
+        (row,) = rows(requorum, command, "c1", code=1)
+        assert row["summary"].startswith("shut down by ")
+        assert row["next_command"] == f"requorum startup -i {stopped.inventory}"
+    print(rows(requorum, "backup", "c1", code=(0, 1, 3, 4, 5)))
+    assert rows(requorum, "status", "c1", code=1)[0]["state"] == "down"
+
+
+def test_backups_that_outlived_their_command_are_not_repeated(tmp_path):
+    scope, batch = scope_of(tmp_path, "a"), batches.new()
+    batches.save(scope, "backup", batch)
+    put(scope, "backup", "ok", batch=batch.id)
+    assert sweep(scope, "backup", timeout=0, wait=0, restart=False).exit_code == 0
+    assert batches.unfinished(scope, "backup", 3600) is None

@@ -1,18 +1,22 @@
-"""Keep the backups of unnamed inventories that share a directory apart in the default store.
+"""Keep the backups of unnamed inventories apart in the default store.
 
-Such inventories all take their directory's name. A fleet backs each one up as ``DIRECTORY-FILE`` instead, and every
-command uses that name once it is in the store. Configured stores are left out, because other machines must be able to
-derive the name from the inventory alone.
+An unnamed inventory takes its directory's name, which ``edge/a.yaml`` shares with ``edge/b.yaml``, and
+``a/inventory/hosts.ini`` with ``b/inventory/hosts.ini``. A fleet backs each one up under a longer name instead, and
+every command uses that name once it is in the store. Configured stores are left out, because other machines must be able
+to derive the name from the inventory alone.
 """
 
 import glob
 import os
 import re
 from dataclasses import replace
+from pathlib import Path
 
 from requorum.inventory.inventory import Inventory, other_clusters, select_cluster
+from requorum.state import file_key
 
 _USUAL_STEMS = ("requorum", "hosts", "inventory")
+_USUAL_DIRECTORIES = (*_USUAL_STEMS, "inventories", "ansible", "kubespray", "mycluster", "sample", "etcd")
 
 
 def for_reading(inventory: Inventory, store: str) -> Inventory:
@@ -21,11 +25,13 @@ def for_reading(inventory: Inventory, store: str) -> Inventory:
     return renamed if renamed and _is_stored(renamed, store) else inventory
 
 
-def for_writing(inventory: Inventory, store: str) -> Inventory:
-    """Return the inventory with its file's backup name, if it needs one and that hides no backups in ``store``."""
+def for_writing(inventory: Inventory, store: str, root: Path) -> Inventory:
+    """Return the inventory with its file's backup name, if it needs one and that hides no backups in ``store``.
+
+    ``root`` is the fleet file's directory. Its name is not a site's, and may change with each release.
+    """
     renamed = _renamed(inventory)
-    shared = any(path != inventory.path for path in inventory.directory.glob(f"*{glob.escape(inventory.path.suffix)}"))
-    return renamed if renamed and shared and not _is_stored(inventory, store) else inventory
+    return renamed if renamed and _is_shared(inventory.path, root) and not _is_stored(inventory, store) else inventory
 
 
 def _renamed(inventory: Inventory) -> Inventory | None:
@@ -33,10 +39,27 @@ def _renamed(inventory: Inventory) -> Inventory | None:
     settings, path = main.backups, main.path
     if settings.name or settings.stores or settings.every or settings.problem:
         return None
-    if main.cluster != _safe(path.parent.name) or path.stem in (*_USUAL_STEMS, main.cluster):
+    directory = path if os.path.isdir(path) else path.parent
+    stem = "" if path.stem in (*_USUAL_STEMS, main.cluster) or path == directory else path.stem
+    site = directory if stem else _site(directory)
+    if main.cluster != _safe(directory.name) or (site == directory and not stem):
         return None
-    main = replace(main, backups=replace(settings, name=f"{main.cluster}-{_safe(path.stem)}"))
+    # Without the hash, prod/eu.yaml would take the backups of a cluster that is named prod-eu.
+    words = site.name[:24], stem[:24], file_key(*path.relative_to(site.parent).parts)[:6]
+    main = replace(main, backups=replace(settings, name=_safe("-".join(filter(None, words))).lstrip(".-")))
     return select_cluster(main, inventory.cluster_option) if inventory.main else main
+
+
+def _site(directory: Path) -> Path:
+    """Return the nearest directory whose name says which cluster this is."""
+    return next(path for path in (directory, *directory.parents) if path.name not in _USUAL_DIRECTORIES)
+
+
+def _is_shared(path: Path, root: Path) -> bool:
+    """Return whether other inventories are likely to have the same default name as ``path``."""
+    if path.stem in (*_USUAL_STEMS, path.parent.name) or os.path.isdir(path):
+        return not root.is_relative_to(_site(path.parent))
+    return any(other != path for other in path.parent.glob(f"*{glob.escape(path.suffix)}"))
 
 
 def _safe(name: str) -> str:

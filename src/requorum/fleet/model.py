@@ -25,6 +25,7 @@ class Cluster:
     - ``select``: the value for ``--cluster``, if the inventory has several clusters
     - ``priority``: higher values start first
     - ``management``: whether the fleet's Jobs run on this cluster
+    - ``root``: the fleet file's directory
     - ``glob``: the pattern that matched the inventory, unless it is listed by path
     - ``error``: why the inventory must not be opened
     """
@@ -35,6 +36,7 @@ class Cluster:
     labels: dict[str, str] = field(default_factory=dict)
     priority: int = 0
     management: bool = False
+    root: Path = field(default=Path("/"), compare=False)
     glob: str = field(default="", compare=False)
     error: RequorumError | None = None
 

@@ -91,7 +91,9 @@ class HostSelection:
                 "file, add every other etcd and control-plane host under `hosts` (with `address` in place of "
                 f"`local`), and then delete `{BACKUPS_ONLY}` from the copy",
             )
-        return file_names.for_reading(inventory, recovery_stores.default_store().url)
+        with contextlib.suppress(RuntimeError):  # an account without a home directory has no default store
+            return file_names.for_reading(inventory, recovery_stores.default_store().url)
+        return inventory
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

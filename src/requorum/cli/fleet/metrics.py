@@ -1,9 +1,16 @@
 """Render a fleet's report in the Prometheus text format."""
 
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+
 from prometheus_client import CollectorRegistry, Gauge, generate_latest
 
+from requorum.cli.terminal import console
+from requorum.errors import RequorumError
 from requorum.fleet.results import seconds
 from requorum.fleet.workflows.table import RANK
+from requorum.hosts.system.files import write_durably
 from requorum.reports.fleet import FleetReport
 
 _CLUSTER = "etcd_cluster"
@@ -44,3 +51,24 @@ def render(report: FleetReport) -> str:
             put("last_success_timestamp_seconds", seconds(time), row.name, operation)
             put("overdue", operation in row.overdue, row.name, operation)
     return generate_latest(registry).decode()
+
+
+def write(path: Path, text: str) -> None:
+    """Replace a file of metrics. A failure only prints a warning, so that the report is not lost."""
+    try:
+        write_durably(path, text.encode(), 0o644)  # the exporter runs as another user
+    except OSError as err:
+        console.print_lines(f"warning: cannot write {path}: {err.strerror}", err=True)
+
+
+@contextlib.contextmanager
+def recording_failure(path: Path | None) -> Iterator[None]:
+    """If the block fails, say so in the file ``path``. Its old metrics would go on showing the clusters as ok."""
+    try:
+        yield
+    except (RequorumError, OSError):
+        if path:
+            registry, text = CollectorRegistry(), "1 if the command that writes this file failed without a report."
+            Gauge("requorum_fleet_command_failed", text, ["file"], registry=registry).labels(path.name).set(1)
+            write(path, generate_latest(registry).decode())
+        raise

@@ -11,11 +11,13 @@ import click
 from click.core import ParameterSource
 
 from requorum.cli import auth_options, options
+from requorum.cli.fleet import metrics
 from requorum.cli.fleet.progress import FleetProgress
 from requorum.cli.terminal.failures import print_error
 from requorum.errors import INTERRUPTED, UsageError
 from requorum.fleet.definition import fleet_file, job_settings, selection
 from requorum.fleet.engine import Engine, Scope
+from requorum.fleet.local import matches, records
 from requorum.fleet.model import Cluster, Fleet
 from requorum.operations.hosts import HostSelection
 
@@ -46,8 +48,21 @@ _REPEATED = {
 
 
 def select(values: Values) -> tuple[Fleet, tuple[Cluster, ...]]:
-    """Load the fleet file, and return the fleet and its selected clusters."""
-    fleet = fleet_file.load(values["fleet_path"])
+    """Load the fleet file, and return the fleet and its selected clusters. Any unusable entry raises its error."""
+    return _select(fleet_file.load(values["fleet_path"]), values)
+
+
+def _select_usable(values: Values) -> tuple[Fleet, tuple[Cluster, ...], tuple[Cluster, ...]]:
+    """Return the fleet, and the selected clusters without and with an error. If all have one, raise the first."""
+    fleet, selected = _select(matches.with_missing(fleet_file.load(values["fleet_path"], keep_unusable=True)), values)
+    usable = tuple(cluster for cluster in selected if not cluster.error)
+    if not usable and (error := selected[0].error):
+        raise error
+    fleet = replace(fleet, clusters=tuple(cluster for cluster in fleet.clusters if not cluster.error))
+    return fleet, usable, tuple(cluster for cluster in selected if cluster.error)
+
+
+def _select(fleet: Fleet, values: Values) -> tuple[Fleet, tuple[Cluster, ...]]:
     settings = job_settings.override(fleet.kubernetes, namespace=values["namespace"], image=values["image"])
     fleet = replace(fleet, kubernetes=settings)
     return fleet, selection.select(fleet, values.get("selectors", ()), values["names"])
@@ -71,10 +86,10 @@ def open_scope(values: Values, *, runs_tasks: bool = True) -> Iterator[Scope]:
 
     Without ``runs_tasks``, the connection options only go into suggested commands, and no password is requested.
     """
-    with contextlib.ExitStack() as stack:
+    with metrics.recording_failure(values["textfile"]), contextlib.ExitStack() as stack:
         engine: Engine
         login_args: tuple[str, ...] = ()
-        fleet, clusters = select(values)
+        fleet, clusters, unusable = _select_usable(values)
         if values["engine"] == "kubernetes":
             from requorum.fleet.jobs.engine import JobEngine
 
@@ -89,14 +104,21 @@ def open_scope(values: Values, *, runs_tasks: bool = True) -> Iterator[Scope]:
             _reject(_KUBERNETES_ONLY, "Kubernetes", "add `--engine kubernetes`")
             where = _connection(values)
             login_args = tuple(options.selection_args(where))
-            where = where if runs_tasks else HostSelection()
+            if not runs_tasks:
+                where, fleet = HostSelection(), replace(fleet, notes=(*fleet.notes, *records.moved_notes(fleet)))
             engine = LocalEngine(fleet, where, parallel=values.get("parallel"), logins=values.get("logins"))
         progress = FleetProgress()
         stack.callback(progress.end)
         args = (*repeated_args(values), *login_args)
         try:
             yield Scope(
-                fleet=fleet, clusters=clusters, engine=engine, progress=progress, args=args, login_args=login_args
+                fleet=fleet,
+                clusters=clusters,
+                engine=engine,
+                progress=progress,
+                args=args,
+                login_args=login_args,
+                unusable=unusable,
             )
         except KeyboardInterrupt:
             changed = "any Jobs that were created keep running" if values["engine"] == "kubernetes" else ""

@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from requorum.abridge import abridged
-from requorum.errors import Refused
+from requorum.errors import Refused, UsageError
 from requorum.fleet.definition import globs, names
 from requorum.fleet.model import Cluster
 from requorum.inventory import limits
@@ -33,7 +33,14 @@ def clusters(section: Field, fleet_path: Path) -> tuple[Cluster, ...]:
                 f"two clusters are named {cluster.name!r}: {first.inventory} and {cluster.inventory}",
                 "remove one, or list it as {inventory: PATH, name: NAME} with another name",
             )
-    return tuple(sorted(by_name.values(), key=lambda cluster: -cluster.priority))
+    ordered = sorted(by_name.values(), key=lambda cluster: -cluster.priority)
+    return tuple(replace(cluster, root=fleet_path.parent) for cluster in ordered)
+
+
+def patterns(section: Field) -> tuple[str, ...]:
+    """Return the entries' paths that contain a wildcard."""
+    paths = (_as_mapping(entry)["inventory"].name() for entry in section.entries(_EXAMPLE))
+    return tuple(filter(globs.WILDCARD.search, paths))
 
 
 def duplicate_notes(listed: Sequence[Cluster]) -> tuple[str, ...]:
@@ -63,9 +70,8 @@ def _expand(entries: Sequence[Field], fleet_path: Path) -> Iterator[tuple[Field,
     for entry in entries:
         path = Path(os.path.expanduser(entry["inventory"].name()))
         if globs.WILDCARD.search(entry["inventory"].name()) and not os.path.lexists(fleet_path.parent / path):
-            for inventory, name in _glob(entry, path, fleet_path, lister).items():
-                cluster = _cluster(entry, inventory, name, matches)
-                matches[inventory, cluster.select] = entry, cluster
+            for cluster in _glob(entry, path, fleet_path, lister, matches):
+                matches[cluster.inventory, cluster.select] = entry, cluster
         else:
             plain.append((entry, globs.normalize(fleet_path.parent / path)))
     listed = [(entry, _cluster(entry, path, names.of_inventory(path), matches)) for entry, path in plain]
@@ -73,19 +79,28 @@ def _expand(entries: Sequence[Field], fleet_path: Path) -> Iterator[tuple[Field,
     for _, cluster in listed:
         matches.pop((cluster.inventory, cluster.select), None)
     for entry, cluster in matches.values():
-        _require_trusted(cluster.inventory, fleet_path)
-        yield entry, cluster
+        yield entry, replace(cluster, error=cluster.error or _distrust(cluster.inventory, fleet_path))
 
 
-def _glob(entry: Field, pattern: Path, fleet_path: Path, lister: Lister) -> dict[Path, str]:
+def _glob(entry: Field, pattern: Path, fleet_path: Path, lister: Lister, matches: _Matches) -> list[Cluster]:
+    """Return a glob's clusters. If it has none, return an unusable one that is named after the glob."""
     if not entry["name"].unset:
         raise entry["name"].invalid("a glob cannot have a name", "add an entry with the cluster's path and its name")
+    text = entry["inventory"].name()
+    try:
+        inventories = _inventories(pattern, fleet_path, lister)
+    except UsageError as err:
+        return [replace(_cluster(entry, fleet_path.parent / pattern, text, matches), error=err)]
+    return [replace(_cluster(entry, path, name, matches), glob=text) for path, name in inventories.items()]
+
+
+def _inventories(pattern: Path, fleet_path: Path, lister: Lister) -> dict[Path, str]:
     matched = globs.expand(fleet_path.parent, pattern, lister)
     inventories = {path: name for path, name in matched.items() if os.path.realpath(path) != str(fleet_path)}
     if not inventories:
-        raise entry["inventory"].invalid(
-            f"no inventory matches {str(pattern)[:200]!r}",
-            f"correct or remove the entry; paths are relative to {fleet_path.parent}",
+        raise UsageError(
+            f"{fleet_path}: no inventory matches {str(pattern)[:200]!r}",
+            hint=f"correct or remove the entry; paths are relative to {fleet_path.parent}",
         )
     return inventories
 
@@ -125,12 +140,17 @@ def _labels(section: Field) -> dict[str, str]:
     return {key: Field(label.text(), label.keys).name() for key, label in labels.items()}
 
 
-def _require_trusted(inventory: Path, fleet_path: Path) -> None:
-    if reason := globs.distrust_reason(inventory):
-        raise Refused(
+def _distrust(inventory: Path, fleet_path: Path) -> Refused | UsageError | None:
+    try:
+        reason = globs.distrust_reason(inventory)
+    except UsageError as err:
+        return err
+    if reason:
+        return Refused(
             f"{fleet_path}: a glob matches {inventory}, but {reason}; an untrusted inventory can run commands on this "
             "machine",
             code="inventory-not-trusted",
             changed="nothing was changed",
             hint="review the inventory; if you trust it, add its path to `clusters`, or correct the owner and mode",
         )
+    return None

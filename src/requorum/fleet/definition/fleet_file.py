@@ -1,6 +1,7 @@
 """Read ``fleet.yaml``. The inventories are not opened, so a broken one affects only its own cluster."""
 
 import os
+from dataclasses import replace
 from pathlib import Path
 
 from requorum import input_files
@@ -15,18 +16,26 @@ SCHEMA = "requorum/Fleet/v1"
 _FILE_HINT = "specify the fleet file with `-f FILE`, or create one with `requorum fleet init DIR`"
 
 
-def load(path: Path | None) -> Fleet:
+def load(path: Path | None, *, keep_unusable: bool = False) -> Fleet:
     """Read the fleet file at ``path``, or the one in the current directory.
 
     Raises UsageError with the line and key of an invalid value. Raises Refused if another user can modify a file that
-    the operator did not name.
+    the operator did not name. With ``keep_unusable``, an empty glob or an untrusted match sets a cluster's ``error``
+    instead.
     """
     path = _locate(path)
-    return parse(input_files.read(path), path)
+    fleet = parse(input_files.read(path), path)
+    for cluster in fleet.clusters:
+        if cluster.error and not keep_unusable:
+            raise cluster.error
+    # Only PWD tells whether the shell entered the current directory through a symbolic link.
+    given = Path(os.path.abspath(Path(os.environ.get("PWD", ""), path)))
+    given = given if os.path.realpath(given) == str(fleet.path) else path.absolute()
+    return fleet if given == fleet.path else replace(fleet, link=given)
 
 
 def parse(content: bytes, path: Path) -> Fleet:
-    """Parse ``content`` as the fleet file at ``path``. Raises the same errors as :func:`load`."""
+    """Parse ``content`` as the fleet file at ``path``. Raises UsageError for an invalid value."""
     with input_files.parsing(path):
         tree = native_yaml.parse(input_files.decode(content))
         try:
@@ -50,7 +59,7 @@ def _fleet(root: Field, path: Path) -> Fleet:
     if root["clusters"].unset and not (root["hosts"].unset and root["all"].unset):
         raise root.invalid("expected a fleet file, found an inventory", _FILE_HINT)
     root["schema"].choice([SCHEMA], SCHEMA)
-    root.allow("schema", "fleet", "every", "clusters", "kubernetes")
+    root.allow("schema", "fleet", "every", "clusters", "retired", "kubernetes")
     every = root["every"]
     if not every.unset and not isinstance(every.value, dict):
         raise every.wrong_type("a mapping", "write the periods as {check: 1d, backup: 1d}")
@@ -64,6 +73,8 @@ def _fleet(root: Field, path: Path) -> Fleet:
         backup_every=_period(every["backup"]),
         kubernetes=job_settings.parse(root["kubernetes"]),
         notes=entries.duplicate_notes(clusters),
+        globs=entries.patterns(root["clusters"]),
+        retired=tuple(map(names.parse, root["retired"].entries("list cluster names, as in `retired: [paris]`"))),
     )
 
 

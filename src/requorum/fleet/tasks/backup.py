@@ -27,7 +27,7 @@ def run(
     """Take, test and store a backup, and apply the inventory's retention policy."""
     working("backing up")
     with open_cluster(replace(where, for_backups=True)) as access:
-        inventory = file_names.for_writing(access.inventory, default_store().url)
+        inventory = file_names.for_writing(access.inventory, default_store().url, task.cluster.root)
         with contextlib.nullcontext() if _has_backup(task, records) else _exclusive_name(inventory):
             report = create(replace(access, inventory=inventory), CreateOptions(prune=bool(inventory.backups.keep)))
     return _result(task, report)

@@ -2,6 +2,7 @@
 
 import time
 from dataclasses import replace
+from typing import get_args
 
 from requorum.errors import RequorumError
 from requorum.fleet import results
@@ -14,6 +15,8 @@ from requorum.reports.fleet import ClusterResult, FleetReport, Operation
 
 CONTINUE_SECONDS = {"check": 3600, "survey": 3600, "backup": 6 * 3600}
 """How long after its start an interrupted command can be continued."""
+COMPLETE_BACKUP_SECONDS = 600
+"""How long a repeated command only reports the backups that a killed one completed."""
 
 
 def sweep(scope: Scope, operation: Operation, *, timeout: float, wait: float, restart: bool) -> FleetReport:
@@ -64,9 +67,24 @@ def _interrupted(scope: Scope, operation: Operation) -> tuple[Batch, dict[str, C
         return None
     stored = results.load_many(records, operation, names)
     kept = {name: result for name, result in stored.items() if results.completes(result, batch.id)}
-    recoveries = results.load_many(records, "recover", kept).values()
-    outdated = any(results.seconds(result.finished or result.started) > batch.started for result in recoveries)
-    return None if outdated or len(kept) == len(names) else (batch, kept)
+    if len(kept) == len(names):  # the workers outlived their command
+        idle = time.time() - max(results.seconds(result.finished) for result in kept.values())
+        if operation != "backup" or idle > COMPLETE_BACKUP_SECONDS:
+            return None
+    return None if _outdated(scope, kept, batch) else (batch, kept)
+
+
+def _outdated(scope: Scope, kept: dict[str, ClusterResult], batch: Batch) -> bool:
+    """Return whether a cluster was recovered since the batch began, or has failed since its kept result passed."""
+    passed = [name for name, result in kept.items() if result.state in ("ok", "warning")]
+    return any(
+        results.seconds(result.finished or result.started) > batch.started
+        and (operation == "recover" or table.RANK[result.state] <= table.RANK["critical"])
+        for operation in get_args(Operation)
+        for result in results.load_many(
+            scope.engine.records, operation, kept if operation == "recover" else passed
+        ).values()
+    )
 
 
 def _record(scope: Scope, operation: Operation, batch: Batch | None) -> list[str]:

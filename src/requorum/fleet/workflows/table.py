@@ -1,5 +1,7 @@
 """Build a fleet's report: one row per cluster, worst first, each with its next command."""
 
+import contextlib
+import functools
 import re
 import time
 import typing
@@ -8,9 +10,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from requorum import errors, shellwords
-from requorum.fleet.engine import Scope
+from requorum.abridge import abridged
+from requorum.fleet.engine import Scope, Task
 from requorum.fleet.model import Cluster, Fleet
-from requorum.fleet.results import load_many, now, seconds
+from requorum.fleet.results import bounded, from_error, load_many, now, seconds
 from requorum.grammar import format_duration
 from requorum.reports.fleet import ClusterResult, ClusterState, FleetReport, FleetRow, Operation
 
@@ -20,8 +23,8 @@ OVERDUE_PERIODS = 2
 CLOCK_SKEW_SECONDS = 900
 _CLUSTER_FAULTS = ("failed", "no-quorum", "member-diverged")
 _HINTED_COMMAND = re.compile(
-    r"(?<=`)requorum (backup|check|fence|harden|maintain|member|plan|recover|restore|resume|rollback|startup|status|survey)"
-    r"\b[^`]*?(?= -- |`)"
+    r"(?<=`)requorum (backup|check|cleanup|evidence|fence|harden|hooks|maintain|member|plan|recover|restore|resume"
+    r"|rollback|runs|shutdown|startup|status|survey)\b[^`]*?(?= -- |`)"
 )
 _SINGLE_COMMANDS = {"check": ("check",), "backup": ("backup", "create")}
 
@@ -41,12 +44,14 @@ def report(scope: Scope, command: str, results: Iterable[ClusterResult], notes: 
         for cluster in scope.clusters
         if (own := shown[cluster.name])
     ]
+    if command == "check" and (overdue := [row.name for row in rows if "backup" in row.overdue]):
+        notes = [*notes, f"no backup in the last two periods: {abridged(overdue)}"]
     return of_rows(scope, command, rows, notes)
 
 
 def of_rows(scope: Scope, command: str, rows: Iterable[FleetRow], notes: Iterable[str] = ()) -> FleetReport:
     """Sort rows into a report. Its exit code is that of the worst row that failed, or else 3 or 0."""
-    ordered = sorted(rows, key=lambda row: (RANK[row.state], -row.priority, row.name))
+    ordered = sorted([*rows, *_unusable_rows(scope)], key=lambda row: (RANK[row.state], -row.priority, row.name))
     codes = [row.exit_code for row in ordered if row.exit_code]
     return FleetReport(
         fleet=scope.fleet.name,
@@ -58,6 +63,20 @@ def of_rows(scope: Scope, command: str, rows: Iterable[FleetRow], notes: Iterabl
         clusters=tuple(ordered),
         notes=tuple(dict.fromkeys((*scope.fleet.notes, *notes))),
     )
+
+
+def _unusable_rows(scope: Scope) -> list[FleetRow]:
+    stored, names = list[ClusterResult](), [cluster.name for cluster in scope.unusable]
+    with contextlib.suppress(errors.RequorumError):  # reported with the other rows
+        for operation in periods(scope.fleet):
+            stored += load_many(scope.engine.records, operation, names).values()
+    rows, history = [], by_cluster(stored)
+    for cluster in scope.unusable:
+        assert cluster.error is not None
+        result = from_error(Task(operation="check", cluster=cluster, batch=""), cluster.error)
+        result = bounded(replace(result, next_args=("fleet", "check")))
+        rows.append(with_dates(row(scope, cluster, result, [result]), scope.fleet, history[cluster.name]))
+    return rows
 
 
 def by_cluster(results: Iterable[ClusterResult]) -> defaultdict[str, list[ClusterResult]]:
@@ -75,15 +94,24 @@ def periods(fleet: Fleet) -> dict[Operation, int]:
 
 def row(scope: Scope, cluster: Cluster, deciding: ClusterResult, results: Sequence[ClusterResult]) -> FleetRow:
     """Return a cluster's row, with the state and next command of the ``deciding`` result."""
+    complete = functools.partial(_with_inventory, scope, cluster)
     return FleetRow(
         name=cluster.name,
         labels=cluster.labels,
         priority=cluster.priority,
         state=deciding.state,
         exit_code=deciding.exit_code,
-        summary=deciding.summary,
+        summary=complete(deciding.summary),
         next_command=command_line(scope, cluster, deciding.next_args or _default_args(deciding)),
-        results=tuple(replace(result, hint=_completed_hint(scope, cluster, result.hint)) for result in results),
+        results=tuple(
+            replace(
+                result,
+                summary=complete(result.summary),
+                details=tuple(map(complete, result.details)),
+                hint=complete(result.hint),
+            )
+            for result in results
+        ),
     )
 
 
@@ -138,8 +166,8 @@ def _cluster_args(scope: Scope, cluster: Cluster) -> tuple[str, ...]:
     return ("-i", str(cluster.inventory), *select, *scope.login_args)
 
 
-def _completed_hint(scope: Scope, cluster: Cluster, hint: str) -> str:
-    """Add the cluster's inventory to the commands in a hint. Without it, they could act on another cluster."""
+def _with_inventory(scope: Scope, cluster: Cluster, text: str) -> str:
+    """Add the cluster's inventory to the commands in a text. Without it, they could act on another cluster."""
 
     def complete(command: re.Match[str]) -> str:
         words = command[0].split()
@@ -148,7 +176,7 @@ def _completed_hint(scope: Scope, cluster: Cluster, hint: str) -> str:
         target = replace(cluster, select="") if "--cluster" in words else cluster
         return f"{command[0]} {shellwords.join(_cluster_args(scope, target))}"
 
-    return _HINTED_COMMAND.sub(complete, hint)
+    return _HINTED_COMMAND.sub(complete, text)
 
 
 def _default_args(result: ClusterResult) -> tuple[str, ...]:
