@@ -37,6 +37,13 @@ def test_native_and_ansible_inventories_are_listed_with_their_other_clusters(tmp
     assert open_inventory(events.inventory, cluster=events.select).cluster == "own-events"
 
 
+def test_two_kubespray_files_for_the_same_hosts_are_one_cluster(tmp_path):
+    same = {"a/hosts.yaml": "etcd: {hosts: {m1: {ansible_host: 127.0.0.1}}}", "a/inventory.ini": ANSIBLE}
+    listed, (note,) = write(tmp_path, {**same, "b/inventory.ini": ANSIBLE})
+    assert listed == {"a": "a/hosts.yaml", "b": "b/inventory.ini"}
+    assert "a/inventory.ini" in note
+
+
 def test_colliding_names_fall_back_to_paths(tmp_path):
     paths = {"a": "a.yaml", "a-2": "a.yml", "b": "s/b.yaml", "x-prod": "x/prod.yaml", "y-prod": "y/prod.yaml"}
     assert write(tmp_path, dict.fromkeys(paths.values(), NATIVE + "cluster: same"))[0] == paths

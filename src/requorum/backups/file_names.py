@@ -45,7 +45,7 @@ def _renamed(inventory: Inventory) -> Inventory | None:
     if main.cluster != _safe(directory.name) or (site == directory and not stem):
         return None
     # Without the hash, prod/eu.yaml would take the backups of a cluster that is named prod-eu.
-    words = site.name[:24], stem[:24], file_key(*path.relative_to(site.parent).parts)[:6]
+    words = site.name[:24], stem[:24], file_key(*directory.relative_to(site.parent).parts, stem)[:6]
     main = replace(main, backups=replace(settings, name=_safe("-".join(filter(None, words))).lstrip(".-")))
     return select_cluster(main, inventory.cluster_option) if inventory.main else main
 

@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from requorum import input_files
@@ -18,11 +18,15 @@ from requorum.inventory.fields import CONTROL_CHARS, Field
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """An inventory, with the cluster ``name`` that it sets and the ``others`` that run on the same hosts."""
+    """An inventory, with the cluster ``name`` that it sets and the ``others`` that run on the same hosts.
+
+    ``members`` holds the etcd hosts of an Ansible inventory.
+    """
 
     path: Path
     name: str = ""
     others: tuple[str, ...] = ()
+    members: frozenset[kubespray.KubesprayHost] = frozenset()
 
 
 def search(directory: Path, fleet_path: Path) -> tuple[list[Found], list[str]]:
@@ -43,7 +47,18 @@ def search(directory: Path, fleet_path: Path) -> tuple[list[Found], list[str]]:
             found[identity] = _read(path, notes)
         except UsageError as err:
             notes.append(f"skipped {err.message}")
-    return sorted(found.values(), key=lambda inventory: inventory.path), notes
+    return [*_distinct(sorted(found.values(), key=lambda inventory: inventory.path), notes)], notes
+
+
+def _distinct(found: list[Found], notes: list[str]) -> Iterator[Found]:
+    """Skip a directory's second inventory of one cluster, such as Kubespray's inventory.ini next to hosts.yaml."""
+    seen: dict[object, Found] = {}
+    for inventory in found:
+        first = seen.setdefault((inventory.path.parent, inventory.members), inventory)
+        if first is inventory or not inventory.members or not names.is_generic(inventory.path.name):
+            yield inventory
+        else:
+            notes.append(f"skipped {inventory.path}: the same etcd hosts as {first.path}")
 
 
 def _candidates(directory: Path, notes: list[str]) -> Iterator[Path]:
@@ -84,6 +99,9 @@ def _read(path: Path, notes: list[str]) -> Found:
 
 def _ansible(path: Path) -> Found:
     hosts = kubespray.kubespray_hosts(ansible.load_with_groups(path, kubespray.DERIVED_GROUPS, use_ansible=False))
-    if not any(kubespray.ETCD in host.roles for host in hosts):
+    members = frozenset(replace(host, notes=(), etcd_member_name="") for host in hosts if kubespray.ETCD in host.roles)
+    if not members:
         raise UsageError(f"{path}: no host is in the 'etcd' group")
-    return Found(path, others=("events",) if any(host.etcd_events_cluster_enabled for host in hosts) else ())
+    return Found(
+        path, members=members, others=("events",) if any(host.etcd_events_cluster_enabled for host in hosts) else ()
+    )

@@ -17,6 +17,7 @@ from requorum.inventory import native_yaml
 
 _HEADER = """\
 schema: {schema}
+# Results and plans are stored under the names in this file, so choose them before the first check.
 fleet: {name}
 
 # A cluster is overdue after two periods without a check or a backup. Write `never` if none is expected.
@@ -42,7 +43,7 @@ def write(directory: Path, target: Path, *, force: bool) -> Fleet:
         raise UsageError(
             f"{target} already exists",
             changed="nothing was changed",
-            hint="write another file with `-f FILE`, or add `--force` to replace it, with its labels and priorities",
+            hint="write another file with `-f FILE`, or add `--force` to replace it and discard its labels and priorities",
         )
     found, notes = discovery.search(directory, path)
     if not found:

@@ -35,6 +35,11 @@ def of_inventory(path: Path, parts: Sequence[str] = ()) -> str:
     return join(*_distinctive(parts)) or join(*_distinctive(path.parts[1:])[-1:]) or "etcd"
 
 
+def is_generic(file_name: str) -> bool:
+    """Return whether a file's name says nothing about its cluster, like ``hosts.ini``."""
+    return not _distinctive([file_name])
+
+
 def join(*words: str) -> str:
     """Join words with hyphens, and remove what :func:`parse` would reject."""
     text = CONTROL_CHARS.sub("_", "-".join(filter(None, words)))

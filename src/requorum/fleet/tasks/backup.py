@@ -9,7 +9,7 @@ from requorum import errors
 from requorum.backups import file_names
 from requorum.fleet import results
 from requorum.fleet.engine import Records, Task
-from requorum.grammar import format_count
+from requorum.grammar import format_count, join_names
 from requorum.hosts.system import files
 from requorum.inventory.inventory import Inventory
 from requorum.operations.backup import targets
@@ -67,11 +67,16 @@ def _result(task: Task, report: BackupCreate) -> ClusterResult:
     assert report.manifest is not None
     details += [f"stored in {upload.location}" for upload in report.stores if upload.location]
     details += [f"pruned {format_count(len(item.removed), 'backup')} from {item.store}" for item in report.pruned]
+    summary = f"backed up revision {report.manifest.revision}"
+    if stores := [upload.store for upload in report.stores if upload.location]:
+        summary += f" to {join_names(stores)}"
+    if any(note.code == "backup-unencrypted" for note in report.notes):
+        summary += ", not encrypted"
     return results.of_task(
         task,
         "warning" if report.warnings else "ok",
         errors.DONE_WITH_WARNINGS if report.warnings else errors.DONE,
-        "; ".join([f"backed up revision {report.manifest.revision}", *report.warnings[:1]]),
+        "; ".join([summary, *report.warnings[:1]]),
         details=tuple(details),
         revision=report.manifest.revision,
     )

@@ -82,7 +82,7 @@ def _row(scope: Scope, cluster: Cluster, history: Sequence[ClusterResult]) -> Fl
         row,
         state="overdue",
         exit_code=errors.DONE_WITH_WARNINGS,
-        summary="; ".join([*gaps, row.summary] if history else gaps),
+        summary="; ".join([row.summary, *gaps] if history else gaps),
         next_command=table.command_line(scope, cluster, ("fleet", row.overdue[0], cluster.name)),
     )
 

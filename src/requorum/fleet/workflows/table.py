@@ -184,6 +184,8 @@ def _default_args(result: ClusterResult) -> tuple[str, ...]:
     match result.state:
         case "ok" | "recovered":
             return ()
+        case "running" if result.operation == "recover":
+            return ("status",)
         case "running":
             return ("fleet", "status", result.cluster)
         case "needs-approval":
