@@ -11,6 +11,7 @@ from requorum.fleet.local import matches, records
 from requorum.inventory.find import open_inventory
 from tests.cli.process import Requorum
 from tests.fleet.test_fleet_file import load
+from tests.fleet.test_init import NATIVE
 
 GLOB = "fleet: prod\nclusters:\n- {inventory: s/*.ini, labels: {site: x}}\n"
 
@@ -70,11 +71,13 @@ def test_unusable_entries_cost_only_their_rows_and_a_failure_replaces_the_metric
 
 def inventory_at(path):
     path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text("[etcd]\nm1 ansible_host=127.0.0.1\n")
+    path.write_text(NATIVE)
     return open_inventory(path)
 
 
-@pytest.mark.parametrize("layout", ["{}.ini", "{}/hosts.ini", "{}/inventory/hosts.ini", "{}/inventory/mycluster/hosts"])
+@pytest.mark.parametrize(
+    "layout", ["{}.yaml", "{}/hosts.yaml", "{}/inventory/hosts.yaml", "{}/inventory/mycluster/hosts.yaml"]
+)
 def test_each_site_finds_its_own_backups(tmp_path, layout):
     store = tmp_path / "store"
     inventories = [inventory_at(tmp_path / "sites" / layout.format(site)) for site in "ab"]
@@ -85,17 +88,17 @@ def test_each_site_finds_its_own_backups(tmp_path, layout):
 
 
 def test_existing_backups_keep_their_name_beside_a_cluster_with_a_similar_one(tmp_path):
-    inventory, _ = (inventory_at(tmp_path / "prod" / name) for name in ("eu.ini", "us.ini"))
+    inventory, _ = (inventory_at(tmp_path / "prod" / name) for name in ("eu.yaml", "us.yaml"))
     for name in ("prod", "prod-eu"):
         (tmp_path / "store" / name).mkdir(parents=True)
     assert file_names.for_reading(inventory, str(tmp_path / "store")).backup_name == "prod"
     assert file_names.for_writing(inventory, str(tmp_path / "store"), tmp_path).backup_name == "prod"
 
 
-@pytest.mark.parametrize("path", ["inventory/mycluster/hosts.ini", "inventories/a.ini", "a/inventory/hosts.ini"])
+@pytest.mark.parametrize("path", ["inventory/mycluster/hosts.yaml", "inventories/a.yaml", "a/inventory/hosts.yaml"])
 def test_backup_name_is_the_same_in_each_release(tmp_path, path):
     names = set()
     for root in (tmp_path / "v1", tmp_path / "v2"):
-        inventory_at((root / path).with_name("other.ini"))
+        inventory_at((root / path).with_name("other.yaml"))
         names.add(file_names.for_writing(inventory_at(root / path), str(tmp_path / "store"), root).backup_name)
     assert len(names) == 1
