@@ -35,6 +35,16 @@ def test_crash_loop_does_not_invalidate_the_cache(disks: Path, etcd_dir: Path, t
     assert cache.read(str(db)) is first
 
 
+def test_write_in_place_by_another_program_invalidates_the_cache(disks: Path) -> None:
+    data_dir = disks / "m1/data"
+    db = str(data_dir / "member/snap/db")
+    first, fingerprint = cache.read(db), fingerprint_of(db)
+    damage.value_flipped(data_dir, random.Random(1))
+    assert fingerprint_of(db) == fingerprint
+    assert not cache.known_sound(db)
+    assert cache.read(db) is not first
+
+
 def test_expected_keys_are_read_in_the_first_scan(disks: Path) -> None:
     """Replaying other members' entries needs keys that the member's own WAL does not touch."""
     db = str(disks / "m1/data/member/snap/db")

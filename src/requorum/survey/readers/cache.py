@@ -2,14 +2,26 @@
 
 from __future__ import annotations
 
+import os
+from typing import NamedTuple
+
+from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
+from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import verify
 from requorum.etcdfiles.mvcc.fingerprint import Fingerprint, fingerprint_of
 from requorum.etcdfiles.mvcc.records import KeyFilter
 from requorum.etcdfiles.mvcc.verify import NO_KEYS, DbScan
 
+
+class _Version(NamedTuple):
+    content: Fingerprint
+    txid: int
+    mtime_ns: int
+
+
 MAX_RESULTS = 2
 """The maximum number of cached scans per db. One is used to replay the member's own WAL, the other a merged WAL."""
-_RESULTS: dict[str, tuple[Fingerprint, list[tuple[KeyFilter, DbScan]]]] = {}
+_RESULTS: dict[str, tuple[_Version, list[tuple[KeyFilter, DbScan]]]] = {}
 _EXPECTED: dict[str, KeyFilter] = {}
 """The extra etcd keys that a later WAL replay needs, by db path. The next full read of the db collects their state."""
 
@@ -21,9 +33,9 @@ def expect(path: str, wanted: KeyFilter) -> None:
 
 def read(path: str, wanted: KeyFilter = NO_KEYS) -> DbScan:
     """Read and verify a whole db, or return the cached result. Results for a damaged db are not cached."""
-    content = fingerprint_of(path)
-    cached_content, results = _RESULTS.pop(path, (None, []))
-    if content is None or content != cached_content:
+    version = _version_of(path)
+    cached, results = _RESULTS.pop(path, (None, []))
+    if not _is_unchanged(cached, version):
         results = []
     verified = next((verified for collected, verified in results if collected.covers(wanted)), None)
     if verified is None:
@@ -31,12 +43,26 @@ def read(path: str, wanted: KeyFilter = NO_KEYS) -> DbScan:
         verified = verify.verify_db(path, wanted)
         if verified.sound:
             results = [*results, (wanted, verified)][-MAX_RESULTS:]
-    if content is not None and content == fingerprint_of(path):
-        _RESULTS[path] = content, results
+    if version and _is_unchanged(version, _version_of(path)):
+        _RESULTS[path] = version, results
     return verified
 
 
 def known_sound(path: str) -> bool:
     """Return whether this process has read the db in full without finding damage, and the db has not changed since."""
-    content, results = _RESULTS.get(path, (None, []))
-    return bool(results) and content == fingerprint_of(path)
+    cached, results = _RESULTS.get(path, (None, []))
+    return bool(results) and _is_unchanged(cached, _version_of(path))
+
+
+def _version_of(path: str) -> _Version | None:
+    content = fingerprint_of(path)
+    try:
+        with Bolt(path) as bolt:
+            return _Version(content, bolt.meta.txid, os.fstat(bolt.fd).st_mtime_ns) if content else None
+    except (EtcdFileError, BadPage, OSError):
+        return None
+
+
+def _is_unchanged(old: _Version | None, new: _Version | None) -> bool:
+    """Return whether a scan still applies. Only a commit explains a new mtime; other writes may have changed any page."""
+    return bool(old and new and old.content == new.content and (old == new or old.txid < new.txid))
