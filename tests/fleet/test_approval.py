@@ -76,7 +76,7 @@ def test_fence_invalidates_a_plan_and_makes_the_next_one_need_approval(make_site
 def test_change_to_a_disk_that_the_plan_does_not_need_is_refused(make_site, three, change):
     site, member = make_site(three), most_lagging(three)
     corrupt_wal(member)
-    plan = site.recover(dry_run=True)[0].plan  # in a worker, because a process caches the dbs that it has read
+    plan = site.perform("plan").plan
     change(member.data_dir, Random(1))
     before = three.disks(), three.configs()
     result = site.run(plan.digest)
@@ -164,8 +164,6 @@ def test_success_resets_the_count_of_failures(make_site, etcd_dir, tmp_path):
         assert [result.state for result in site.recover()] == ["needs-approval", "ok"] * 2
         assert site.approve().state == "recovered"
         assert lost_writes(down[0]) == []
-        with pytest.raises(Refused):
-            site.approve()
 
 
 @pytest.mark.slow

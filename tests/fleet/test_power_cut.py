@@ -13,7 +13,7 @@ import pytest
 
 from requorum.rehearsal import damage, scenarios, wreck
 from requorum.rehearsal.audit import audit
-from tests.cli.process import Requorum, logged_error, wait_until
+from tests.cli.process import Requorum, wait_until
 
 from . import clusters
 
@@ -118,9 +118,7 @@ def approve(requorum, row, victims, step):
     assert words[:2] == ["fleet", "approve"]
     if victims:
         kill_midway(requorum, words, victims, step)
-    result = requorum("--log-json", *words, code=(0, 3, 4) if victims == "parent" else (0, 3), answers=True)
-    if result.code == 4:  # the worker outlived its parent, and has already finished
-        logged_error(result, "plan-outdated")
+    requorum(*words, code=(0, 3), answers=True)
 
 
 def assert_ran(requorum, row, plan):

@@ -1,6 +1,7 @@
 """Show one cluster's saved plan, record who approves it, and run it."""
 
 from collections.abc import Callable
+from dataclasses import replace
 
 from requorum import errors
 from requorum.errors import Refused
@@ -8,14 +9,16 @@ from requorum.fleet import plans, results
 from requorum.fleet.engine import Scope, Task
 from requorum.fleet.model import Cluster
 from requorum.fleet.plans import SavedPlan
-from requorum.fleet.workflows import batches, table
+from requorum.fleet.workflows import batches, sweep, table
 from requorum.fleet.workflows.confirmation import confirm, require_named
 from requorum.fleet.workflows.rollout import Candidate, Rollout
 from requorum.operations.operator import Operator
 from requorum.procedures.model import Plan
-from requorum.reports.fleet import FleetReport, PlanSummary
+from requorum.reports.fleet import ClusterResult, FleetReport, PlanSummary
+from requorum.verdict import model
 
 MIN_DIGEST_DIGITS = 12
+SURVEY_SECONDS = 300.0
 
 
 def approve(
@@ -32,7 +35,10 @@ def approve(
     Raises Refused if there is no such plan, or if the operator does not confirm it.
     """
     (cluster,) = scope.clusters
-    saved = _load(scope, cluster, digest)
+    prefix, stored = _digest_prefix(digest), plans.load(scope.engine.records, cluster.name)
+    if finished := _finished(scope, cluster, stored, prefix):
+        return table.report(scope, "approve", [_with_present_state(scope, cluster, finished, wait)])
+    saved = _require_plan(scope, cluster, stored, prefix)
     if not dry_run:
         require_named(operator, cluster.name, "cluster")
     show(saved.plan, saved.summary)
@@ -52,21 +58,46 @@ def approve(
     return table.report(scope, "approve", rollout.outcomes or [waiting])
 
 
-def _load(scope: Scope, cluster: Cluster, digest: str) -> SavedPlan:
-    """Return the plan to approve. Raises Refused if it is missing, has another digest, or has already run."""
+def _digest_prefix(digest: str) -> str:
     digits = digest.lower().removeprefix("sha256:")
     if digest and len(digits) < MIN_DIGEST_DIGITS:
         raise errors.UsageError(f"--digest needs at least {MIN_DIGEST_DIGITS} hex digits of the plan's digest")
-    saved = plans.load(scope.engine.records, cluster.name)
+    return digest and f"sha256:{digits}"
+
+
+def _finished(scope: Scope, cluster: Cluster, saved: SavedPlan | None, prefix: str) -> ClusterResult | None:
+    """Return the result of the requested plan, if that plan has already recovered the cluster."""
     last = results.load(scope.engine.records, "recover", cluster.name)
+    wanted = prefix or (saved.digest if saved else "")
+    matches = (
+        wanted and last and last.state == "recovered" and last.approval and last.approval.digest.startswith(wanted)
+    )
+    return last if matches else None
+
+
+def _with_present_state(scope: Scope, cluster: Cluster, finished: ClusterResult, wait: float) -> ClusterResult:
+    """Survey the cluster. An earlier recovery counts as a success only if the cluster has quorum now."""
+    task = Task(operation="survey", cluster=cluster, batch=batches.new().id, timeout=SURVEY_SECONDS, wait=wait)
+    now = sweep.run_all(scope, "survey", [task])[cluster.name]
+    earlier = f"the plan already ran {table.age(finished.finished)} ago"
+    if now.exit_code and now.verdict not in (model.HEALTHY, model.REPLACE_MEMBERS):
+        return replace(now, summary=f"{earlier}; now: {now.summary}")
+    return replace(
+        finished,
+        exit_code=errors.DONE_WITH_WARNINGS if now.exit_code else finished.exit_code,
+        summary=f"{earlier} ({finished.summary}); now: {now.summary}",
+        next_args=now.next_args or (("fleet", "check", cluster.name) if finished.exit_code else ()),
+    )
+
+
+def _require_plan(scope: Scope, cluster: Cluster, saved: SavedPlan | None, prefix: str) -> SavedPlan:
+    """Return the plan to approve. Raises Refused if it is missing or has another digest."""
     command, purpose = "recover", "make a plan if the cluster is down"
     if saved is None:
         problem = f"{cluster.name} has no saved plan"
-    elif not saved.digest.startswith(f"sha256:{digits}"):
+    elif not saved.digest.startswith(prefix):
         problem = f"the saved plan of {cluster.name} has a different digest, {saved.digest}"
         command, purpose = "approve", "review it"
-    elif last and last.state == "recovered" and last.approval and last.approval.digest == saved.digest:
-        problem = f"the saved plan of {cluster.name} has already run, approved by {last.approval.by}"
     else:
         return saved
     line = table.command_line(scope, cluster, ("fleet", command, cluster.name, "--dry-run"))
