@@ -39,8 +39,14 @@ class Site:
         self.records = engine.records
         self.scope = Scope(fleet=fleet, clusters=fleet.clusters, engine=engine, progress=Progress())
 
-    def perform(self, operation, approval=None):
-        task = Task(operation=operation, cluster=self.scope.clusters[0], batch=batches.new().id, approval=approval)
+    def perform(self, operation, approval=None, choices=None):
+        task = Task(
+            operation=operation,
+            cluster=self.scope.clusters[0],
+            batch=batches.new().id,
+            approval=approval,
+            choices=choices,
+        )
         return perform(task, self.records, HostSelection(), str, bool)
 
     def run(self, digest):
@@ -86,7 +92,7 @@ def make_site(requorum, monkeypatch):
     return lambda *clusters, parallel=1: Site(requorum, clusters, parallel)
 
 
-def lost_writes(cluster):
-    result = audit(cluster.operations, {member.name: member.client_url for member in cluster.members})
+def lost_writes(cluster, members=()):
+    result = audit(cluster.operations, {member.name: member.client_url for member in members or cluster.members})
     assert result.acknowledged
     return [*result.lost, *result.wrong]

@@ -28,6 +28,24 @@ class Records(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Choices:
+    """The decisions about a plan that only an operator can make. They match the options of ``requorum recover``."""
+
+    source: str = ""
+    powered_off: tuple[str, ...] = ()
+    without: tuple[str, ...] = ()
+
+    @property
+    def args(self) -> tuple[str, ...]:
+        """The command-line options that make these choices, each followed by its value."""
+        options = {"--source": (self.source,), "--powered-off": self.powered_off, "--without": self.without}
+        return tuple(word for flag, values in options.items() for value in values if value for word in (flag, value))
+
+
+NO_CHOICES = Choices()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Task:
     """One operation on one cluster. Running it again is safe.
 
@@ -35,6 +53,7 @@ class Task:
     - ``timeout``: the seconds after which the engine stops the task, or 0 for no limit
     - ``wait``: the seconds to wait for hosts that are booting
     - ``approval``: for "recover", the plan to run
+    - ``choices``: for "plan", the operator's decisions; None keeps those of the saved plan while it is valid
     """
 
     operation: Operation
@@ -43,6 +62,7 @@ class Task:
     timeout: float = 0.0
     wait: float = 0.0
     approval: Approval | None = None
+    choices: Choices | None = None
 
 
 class Progress:

@@ -65,19 +65,23 @@ def take(survey: Survey, plan: Plan) -> Fingerprint:
 
 def changes(before: Fingerprint, survey: Survey, plan: Plan, skipped_hosts: Collection[str] = ()) -> Iterator[str]:
     """Describe each difference between the fingerprint of ``plan`` and a later full survey."""
-    now = take(survey, plan)
+    yield from disk_changes(before, survey, skipped_hosts)
+    if not _same_db(before.backup, take(survey, plan).backup):
+        yield "the backup to restore has changed"
+
+
+def disk_changes(before: Fingerprint, survey: Survey, skipped_hosts: Collection[str]) -> Iterator[str]:
+    """Describe each member whose files in a later full survey differ from the fingerprint."""
     for member in survey.members:
         if member.host in skipped_hosts:
             continue
-        old, new = before.disks.get(member.name), now.disks[member.name]
+        old, new = before.disks.get(member.name), _disk(member)
         if old is None or old.location != new.location:
             yield f"{member.name}'s directories or peer URLs have changed"
         elif not _same_writes(old.wal, member.wal):
             yield f"{member.name}'s WAL has changed"
         elif not (_same_db(old.db, new.db) or _applied_own_wal(old, new)):
             yield f"{member.name}'s db has changed"
-    if not _same_db(before.backup, now.backup):
-        yield "the backup to restore has changed"
 
 
 def _disk(member: MemberEvidence) -> Disk:

@@ -9,7 +9,7 @@ import msgspec
 from requorum.errors import UsageError
 from requorum.evidence import codec
 from requorum.fleet import results
-from requorum.fleet.engine import Records
+from requorum.fleet.engine import NO_CHOICES, Choices, Records
 from requorum.fleet.fingerprint import Fingerprint
 from requorum.procedures.model import Plan
 from requorum.reports.fleet import Approval, PlanSummary
@@ -30,6 +30,8 @@ class Proposal:
     - ``stopped_by``: the shutdowns and fences that keep the cluster down on purpose
     - ``risks``: the reasons why the plan needs approval, other than its kind and its loss
     - ``resources``: IDs of the machines and files that no other recovery may use at the same time
+    - ``choices``: the operator's decisions
+    - ``unreachable``: the hosts that were declared powered off, and did not respond
     """
 
     schema: Literal["requorum/FleetPlan/v1"] = "requorum/FleetPlan/v1"
@@ -39,6 +41,8 @@ class Proposal:
     stopped_by: tuple[str, ...]
     risks: tuple[str, ...]
     resources: tuple[str, ...]
+    choices: Choices = NO_CHOICES
+    unreachable: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,16 +60,14 @@ class SavedPlan:
     @property
     def summary(self) -> PlanSummary:
         """The plan's entry in a report."""
-        plan = self.plan
-        loss = Loss(at_most=plan.loss_at_most, exact=False, why=(), unproven=plan.unproven, since=plan.since)
-        text = loss_text(plan.source.loss if plan.source else loss, with_time=False)
+        plan, loss = self.plan, _loss(self.plan)
         lossless = loss.proven_none and not plan.rolled_back_writes
         return PlanSummary(
             digest=self.digest,
             run=plan.run,
             verdict=plan.kind,
             loss_at_most=loss.at_most if loss.known else None,
-            loss=text + rolled_back.format_caveat(plan.rolled_back_writes),
+            loss=describe_loss(plan),
             automatic=plan.kind == "start as is" and lossless and not self.proposal.risks,
         )
 
@@ -85,6 +87,12 @@ class Approvals:
 
     schema: Literal["requorum/FleetApprovals/v1"] = "requorum/FleetApprovals/v1"
     approvals: tuple[Approval, ...]
+
+
+def describe_loss(plan: Plan) -> str:
+    """Return a plan's loss in one line."""
+    text = loss_text(plan.source.loss if plan.source else _loss(plan), with_time=False)
+    return text + rolled_back.format_caveat(plan.rolled_back_writes)
 
 
 def store(records: Records, name: str, proposal: Proposal) -> SavedPlan:
@@ -116,6 +124,10 @@ def approve(records: Records, name: str, digest: str, by: str) -> Approval:
     log = Approvals(approvals=(*approvals(records, name), approval)[-MAX_APPROVALS:])
     records.write("approvals", name, msgspec.json.encode(log))
     return approval
+
+
+def _loss(plan: Plan) -> Loss:
+    return Loss(at_most=plan.loss_at_most, exact=False, why=(), unproven=plan.unproven, since=plan.since)
 
 
 def _digest(content: bytes) -> str:

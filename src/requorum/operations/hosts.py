@@ -3,7 +3,7 @@
 import contextlib
 import os
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -177,6 +177,12 @@ def unavailable_hosts(connections: Connections, without: Sequence[str] = ()) -> 
 
     names = connections.names()
     return {name: reason for name, reason in zip(names, parallel_map(absence_reason, names), strict=True) if reason}
+
+
+def unreachable_among(connections: Connections, names: Collection[str]) -> dict[str, str]:
+    """Return those of the named hosts that are unreachable, each mapped to the reason. No other host is contacted."""
+    others = [name for name in connections.names() if name not in names]
+    return {name: reason for name, reason in unavailable_hosts(connections, others).items() if name in names}
 
 
 def binaries_for_plan(plan: "Plan", at: HostSelection) -> Binaries | None:

@@ -7,6 +7,8 @@ from typing import Any
 
 import click
 
+from requorum.cli import options
+
 
 @click.command(hidden=True)
 @click.argument("operation", type=click.Choice(["check", "survey", "backup", "plan", "recover"]))
@@ -21,6 +23,10 @@ import click
 @click.option("--digest", default="", metavar="DIGEST", help="The digest of the approved plan.")
 @click.option("--approved-by", default="", metavar="USER", help="Who approved the plan.")
 @click.option("--approved-at", default="", metavar="TIME", help="When the plan was approved.")
+@click.option("--replan", is_flag=True, help="Plan with the following options, instead of those of the saved plan.")
+@options.source
+@options.powered_off
+@options.without()
 def job(
     fleet_name: str,
     namespace: str,
@@ -30,6 +36,7 @@ def job(
     digest: str,
     approved_by: str,
     approved_at: str,
+    replan: bool,
     **fields: Any,
 ) -> int:
     """Run one task of a fleet in a pod."""
@@ -39,14 +46,15 @@ def job(
     signal.signal(signal.SIGTERM, (lambda *_: stopping.set()) if recovering else signal.default_int_handler)
 
     from requorum.cli.terminal import console
-    from requorum.fleet.engine import Task
+    from requorum.fleet.engine import Choices, Task
     from requorum.fleet.jobs import pod
     from requorum.fleet.model import Cluster
     from requorum.reports.fleet import Approval
 
     approval = Approval(digest=digest, by=approved_by, at=approved_at) if digest else None
     cluster = Cluster(name=name, inventory=Path(), select=select, management=management)
-    task = Task(cluster=cluster, approval=approval, **fields)
+    choices = Choices(**{key: fields.pop(key) for key in ("source", "powered_off", "without")})
+    task = Task(cluster=cluster, approval=approval, choices=choices if replan else None, **fields)
     result = pod.run(fleet_name, namespace, task, lambda text: console.print_lines(text, err=True), stopping.is_set)
     hint = [f"hint: {result.hint}"] if result.hint else []
     console.print_lines(*result.details, f"{name}: {result.state}: {result.summary}", *hint)

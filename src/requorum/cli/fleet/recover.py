@@ -15,6 +15,9 @@ from requorum.cli.fleet import options
 @click.command()
 @options.batch("plan", "30m")
 @click.option("--dry-run", is_flag=True, help="Save and list the plans, but start no cluster.")
+@cli_options.source
+@cli_options.powered_off
+@cli_options.without()
 @cli_confirm.options_for("The name of the fleet that --yes applies to.")
 @options.engine
 def recover(timeout: float, wait: float, restart: bool, dry_run: bool, yes: bool, confirm: str, **values: Any) -> int:
@@ -25,10 +28,15 @@ def recover(timeout: float, wait: float, restart: bool, dry_run: bool, yes: bool
 
     For the other clusters, it saves a plan and shows the loss. Run such a plan with `requorum fleet approve NAME`.
 
+    A cluster with a dead host or an undecided verdict needs your decision first. Name that one cluster, and add
+    --powered-off, --without or --source. The plan is then only saved, and is kept until the cluster changes or you
+    pass --restart.
+
     After an interruption, the same command continues. --timeout never stops a recovery that has begun. Exits with the
     code of the worst cluster: 4 if it needs approval, and 7 if its run stopped partway.
     """
     from requorum.cli.fleet import output, scope, table
+    from requorum.fleet.engine import Choices
     from requorum.fleet.workflows import recover as workflow
 
     operator = replace(
@@ -43,6 +51,7 @@ def recover(timeout: float, wait: float, restart: bool, dry_run: bool, yes: bool
             wait=wait,
             restart=restart,
             dry_run=dry_run,
+            choices=Choices(source=values["source"], powered_off=values["powered_off"], without=values["without"]),
         )
     return output.report(report, values)
 
@@ -65,6 +74,8 @@ def approve(cluster: str, digest: str, dry_run: bool, wait: float, yes: bool, co
 
     The command shows the plan that `requorum fleet recover` saved for CLUSTER, asks once for confirmation, and records
     who approved. It then runs exactly that plan. If the disks have changed since the plan was made, it exits with 4.
+
+    If the plan has already run, the command reports that result and the cluster's present state.
 
     In a script, pass --digest, so that a newer plan cannot run in place of the one that was reviewed.
     """

@@ -29,6 +29,8 @@ def to_args(fleet: Fleet, task: Task) -> list[str]:
     if task.approval:
         options |= {"digest": task.approval.digest, "approved-by": task.approval.by, "approved-at": task.approval.at}
     flags = [escape(f"--{name}={value}") for name, value in options.items() if value]
+    if task.choices:
+        flags += ["--replan", *map(escape, task.choices.args)]
     return ["fleet", "job", task.operation, *flags, *(["--management"] if task.cluster.management else [])]
 
 

@@ -12,6 +12,7 @@ from requorum.hosts.system import files
 from requorum.operations import hosts, recover, run_hosts
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
+from requorum.operations.plan import require_powered_off
 from requorum.operations.survey import survey_hosts
 from requorum.polling import attempts
 from requorum.procedures.gates import NothingToRecover, members_with_leader
@@ -44,7 +45,7 @@ def claim(plan: Plan, cluster: ClusterAccess) -> Journal:
     A claim lasts as long as its connection. This call thus waits until every earlier process of the run has left the
     hosts, which makes it safe to take over the run's locks. Raises Locked if another run is active.
     """
-    absent = hosts.unavailable_hosts(cluster.connections)
+    absent = hosts.unreachable_among(cluster.connections, [host.name for host in plan.hosts])
     for member in (member for member in plan.members if member.host not in absent):
         host, path = cluster.connections[member.host], lock.path_of(member)
         holder = lock.read(host, member)
@@ -66,7 +67,7 @@ def finish(
         _require_startable(proposal, journal, cluster)
     elif not journal.state:
         _require_resumable(proposal, journal, cluster)
-    elif not _has_leader(cluster):
+    elif not _has_leader(cluster, plan):
         raise outdated(f"run {plan.run} has already finished, but the cluster is down again")
     journals.adopt(plan)
     origin.remember(plan.run, cluster.inventory)
@@ -122,6 +123,7 @@ def _require_startable(proposal: Proposal, journal: Journal, cluster: ClusterAcc
         raise
     except RequorumError as err:
         raise outdated(f"the cluster has changed since the plan was made: {err.message}") from err
+    _require_still_off(proposal, survey, cluster)
     if not proposals.same_setup(plan, current):
         raise outdated("etcd's configuration has changed since the plan was made")
     space.require_space(plan, survey)
@@ -130,6 +132,14 @@ def _require_startable(proposal: Proposal, journal: Journal, cluster: ClusterAcc
     for member in plan.members:
         disk_probe.probe_disk(context, member, disk_probe.space_needed(context, member))
         require_binaries_and_image(context, member)
+
+
+def _require_still_off(proposal: Proposal, survey: Survey, cluster: ClusterAccess) -> None:
+    """Raise Refused if a host that was declared off is back. It would not be fenced, and may have newer writes."""
+    unreachable = hosts.unreachable_among(cluster.connections, proposal.unreachable)
+    if back := [name for name in proposal.unreachable if name not in unreachable]:
+        raise outdated("; ".join(f"{name} was declared powered off, but now responds" for name in back))
+    require_powered_off(cluster, survey, proposal.plan.powered_off)
 
 
 def _clear_earlier_attempt(journal: Journal, cluster: ClusterAccess) -> None:
@@ -156,13 +166,16 @@ def _require_resumable(proposal: Proposal, journal: Journal, cluster: ClusterAcc
             text = f"{report.host} was fenced by {fence} after run {run} started"
             raise Refused(text, code="run-unfinished", hint=hints.hint(journal))
     # A resumed run does not read the disks again, and they now hold writes that the plan knows nothing about.
-    if verify.STEP.result_in(journal) and not _has_leader(cluster):
+    if verify.STEP.result_in(journal) and not _has_leader(cluster, journal.plan):
         text = f"the cluster served during run {run}, but is down again"
         hint = f"check the disks with `requorum survey --verify`; then {hints.hint(journal)}"
         raise Refused(text, code="run-unfinished", hint=hint)
     member_api.require_root(context)
 
 
-def _has_leader(cluster: ClusterAccess) -> bool:
+def _has_leader(cluster: ClusterAccess, plan: Plan) -> bool:
     """Return whether a member has a leader, allowing for an election."""
-    return any(members_with_leader(survey_hosts(cluster, in_full=False)) for _ in attempts(ELECTION_SECONDS, 1))
+    return any(
+        members_with_leader(survey_hosts(cluster, (), plan.powered_off, in_full=False))
+        for _ in attempts(ELECTION_SECONDS, 1)
+    )

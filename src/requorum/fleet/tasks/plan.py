@@ -4,20 +4,19 @@ import shlex
 from collections.abc import Callable
 from dataclasses import replace
 
-from requorum import errors
+from requorum import errors, shellwords
 from requorum.errors import RequorumError
-from requorum.fleet import plans, results
-from requorum.fleet.engine import Records, Task
+from requorum.fleet import fingerprint, plans, results
+from requorum.fleet.engine import NO_CHOICES, Choices, Records, Task
 from requorum.fleet.plans import Proposal, SavedPlan
-from requorum.fleet.tasks import diagnosis, proposals
+from requorum.fleet.tasks import alternatives, diagnosis, proposals
 from requorum.operations.blockers import Blockers
-from requorum.operations.hosts import ClusterAccess, HostSelection, open_cluster
-from requorum.operations.plan import plan_from_verdict
+from requorum.operations.hosts import ClusterAccess, HostSelection, open_cluster, unreachable_among
+from requorum.operations.plan import plan_from_verdict, survey_for_plan
 from requorum.operations.survey import assess, survey_hosts
-from requorum.procedures import gates
+from requorum.procedures.model import Plan
 from requorum.proof import access
 from requorum.reports.fleet import ClusterResult
-from requorum.reports.plan import PlanReport
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import journal as journals
 from requorum.verdict import model
@@ -31,11 +30,12 @@ def run(
 ) -> ClusterResult:
     """Report what the cluster needs. The result has a ``plan`` only if a "recover" task can start or resume it."""
     working("surveying")
-    with open_cluster(where) as cluster:
-        judged = assess(survey_hosts(cluster, in_full=False))
+    choices = task.choices or NO_CHOICES
+    with open_cluster(where, choices.powered_off) as cluster:
+        judged = assess(survey_hosts(cluster, powered_off=choices.powered_off, in_full=False))
         if judged.verdict.kind not in _SERVING:
             working("reading the disks in full")
-            judged = assess(survey_hosts(cluster, in_full=True))
+            judged, choices = _survey(cluster, choices)
         saved, blockers = plans.load(records, task.cluster.name), Blockers(cluster, judged)
         last = results.load(records, "recover", task.cluster.name)
         last = last if saved and last and last.approval and last.approval.digest == saved.digest else None
@@ -45,19 +45,57 @@ def run(
             if saved and judged.verdict.kind == model.HEALTHY:
                 records.delete("saved-plan", task.cluster.name)
             return _serving(task, judged, blockers)
+        used = bool(saved and blockers.standing(saved.plan.run).hosts) or bool(last and last.state == "recovered")
+        chosen = _still_chosen(cluster, judged, saved.proposal) if saved and task.choices is None and not used else None
         try:
-            planned = _plan(cluster, judged)
+            judged, proposal = chosen or (judged, _propose(cluster, judged, choices))
         except RequorumError as err:
-            return _without_plan(task, judged, err)
-        proposal = proposals.propose(planned, cluster.inventory)
-        if not saved or _has_run(saved, blockers, last) or not _is_current(saved.proposal, proposal, planned):
+            if saved and saved.proposal.choices.args and task.choices == NO_CHOICES and not used:
+                records.delete("saved-plan", task.cluster.name)
+            return _without_plan(task, judged, err, alternatives.find(cluster, judged, choices))
+        if not saved or used or (last and last.finished) or not _is_current(saved.proposal, proposal, judged):
             saved = plans.store(records, task.cluster.name, proposal)
     return _with_plan(task, judged, saved)
 
 
-def _plan(cluster: ClusterAccess, judged: SurveyAndVerdict) -> PlanReport:
-    planned = plan_from_verdict(cluster, judged, powered_off=())
-    return replace(planned, plan=access.check_for_recovery(planned.plan, judged.survey, cluster.connections))
+def _survey(cluster: ClusterAccess, choices: Choices) -> tuple[SurveyAndVerdict, Choices]:
+    """Return a full survey, and the choices with ``without`` resolved to member names."""
+    judged, without = survey_for_plan(
+        cluster, (), choices.powered_off, choices.without, 0, choices.source, salvage=True
+    )
+    return judged, replace(choices, without=without)
+
+
+def _propose(cluster: ClusterAccess, judged: SurveyAndVerdict, choices: Choices) -> Proposal:
+    planned = plan_from_verdict(
+        cluster, judged, powered_off=choices.powered_off, without=choices.without, source=choices.source
+    )
+    planned = replace(planned, plan=access.check_for_recovery(planned.plan, judged.survey, cluster.connections))
+    unreachable = unreachable_among(cluster.connections, [host.name for host in judged.survey.powered_off])
+    return proposals.propose(planned, cluster.inventory, choices, unreachable)
+
+
+def _still_chosen(
+    cluster: ClusterAccess, plain: SurveyAndVerdict, saved: Proposal
+) -> tuple[SurveyAndVerdict, Proposal] | None:
+    """Plan again with a saved plan's choices. Return None if it has none, or if the cluster has changed since.
+
+    Raises RequorumError if the disks are unchanged but the chosen source is unusable, as when its store is down.
+    """
+    if not saved.choices.args:
+        return None
+    try:
+        judged, choices = _survey(cluster, saved.choices)
+        proposal = _propose(cluster, judged, choices)
+    except RequorumError as err:
+        changed = any(fingerprint.disk_changes(saved.fingerprint, plain.survey, saved.plan.powered_off))
+        if changed or not saved.choices.source:
+            return None
+        raise RequorumError(
+            f"the plan that was saved with {shellwords.join(saved.choices.args)} cannot run now: {err.message}",
+            hint="; ".join(filter(None, [err.hint, "to discard that plan, add `--restart`"])),
+        ) from err
+    return (judged, proposal) if _is_current(saved, proposal, judged) else None
 
 
 def _other_run(task: Task, blockers: Blockers, saved: SavedPlan | None) -> ClusterResult | None:
@@ -92,12 +130,7 @@ def _own_run(
     return replace(result, plan=saved.summary, verdict=saved.plan.kind, next_args=saved.command(task.cluster.name))
 
 
-def _has_run(saved: SavedPlan, blockers: Blockers, last: ClusterResult | None) -> bool:
-    """Return whether a plan's run ID is used up, or a task has rejected the plan."""
-    return bool(blockers.standing(saved.plan.run).hosts or (last and last.finished))
-
-
-def _is_current(saved: Proposal, new: Proposal, planned: PlanReport) -> bool:
+def _is_current(saved: Proposal, new: Proposal, judged: SurveyAndVerdict) -> bool:
     """Return whether to keep a saved plan, so that a digest that is being reviewed stays valid."""
 
     def facts(proposal: Proposal) -> tuple[object, ...]:
@@ -106,7 +139,7 @@ def _is_current(saved: Proposal, new: Proposal, planned: PlanReport) -> bool:
         return proposal.hosts, proposal.risks, proposal.resources, plan.hosts, plan.hooks, plan.stores, loss
 
     unchanged = facts(saved) == facts(new) and proposals.same_setup(saved.plan, new.plan)
-    return unchanged and not proposals.differences(saved, planned.survey, new.plan)
+    return unchanged and not proposals.differences(saved, judged.survey, new.plan)
 
 
 def _with_plan(task: Task, judged: SurveyAndVerdict, saved: SavedPlan) -> ClusterResult:
@@ -117,20 +150,36 @@ def _with_plan(task: Task, judged: SurveyAndVerdict, saved: SavedPlan) -> Cluste
         errors.Refused.exit_code,
         saved.headline,
         details=(saved.plan.summary, *saved.plan.warnings),
-        next_args=("startup",) if shut_down else saved.command(task.cluster.name),
+        next_args=("startup",) if shut_down and not saved.proposal.choices.args else saved.command(task.cluster.name),
         verdict=judged.verdict.kind,
         plan=saved.summary,
     )
 
 
-def _without_plan(task: Task, judged: SurveyAndVerdict, err: RequorumError) -> ClusterResult:
+def _without_plan(
+    task: Task, judged: SurveyAndVerdict, err: RequorumError, drafts: dict[Choices, Plan]
+) -> ClusterResult:
     """Report a cluster that needs a repair or a decision, such as a source, before it can have a plan."""
-    unreachable = any(not member.reachable for member in judged.survey.members)
-    advice = "" if gates.members_with_leader(judged.survey) else "options for one cluster belong to `requorum recover`"
+    options = [
+        f"with {shellwords.join(choices.args) or 'no options'}: {plan.kind}, {plans.describe_loss(plan)}"
+        for choices, plan in drafts.items()
+    ]
+    given, best = task.choices or NO_CHOICES, next(iter(drafts), None)
+    # The next command never declares a host off, because only the operator can know that.
+    if any(not member.reachable for member in judged.survey.members):
+        next_args = ("fleet", "recover", task.cluster.name, *given.args, "--wait", "10m")
+    elif best and best.powered_off == given.powered_off:
+        next_args = ("fleet", "recover", task.cluster.name, *(best.args or ["--dry-run"]))
+    else:
+        next_args = ("survey", "--verify")
+    needs_backup = isinstance(err, errors.NoSource) or err.code == "undecided"
+    advice = "for `--snapshot`, use `requorum recover`, or list the file in the inventory" if needs_backup else ""
     return replace(
         results.from_error(task, err),
-        hint="; ".join(filter(None, [err.hint, advice])),
-        next_args=("check", "--ready") if unreachable else ("survey", "--verify"),
+        summary="; ".join([err.message, *options[:1]]),
+        details=tuple(options),
+        hint="; ".join(filter(None, [*options[1:], err.hint, advice])),
+        next_args=next_args,
         verdict=judged.verdict.kind,
     )
 

@@ -2,10 +2,12 @@
 
 from collections.abc import Collection, Iterator
 
+from requorum import shellwords
 from requorum.deployments.run_names import is_power_run
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.evidence.model import Survey
 from requorum.fleet import fingerprint
+from requorum.fleet.engine import Choices
 from requorum.fleet.plans import Proposal
 from requorum.inventory.inventory import Inventory
 from requorum.procedures.model import Plan
@@ -16,15 +18,17 @@ from requorum.run.hooks import origin
 from requorum.verdict.cluster import shutdown_record
 
 
-def propose(planned: PlanReport, inventory: Inventory) -> Proposal:
+def propose(planned: PlanReport, inventory: Inventory, choices: Choices, unreachable: Collection[str]) -> Proposal:
     """Return a new plan in the form in which it is saved."""
     return Proposal(
         plan=origin.without_commands(planned.plan),
         fingerprint=fingerprint.take(planned.survey, planned.plan),
         hosts=host_names(inventory),
         stopped_by=_stopped_by(planned.survey, planned.plan),
-        risks=tuple(_risks(planned)),
+        risks=(*_choice_risks(planned.survey, choices, unreachable), *_risks(planned)),
         resources=tuple(sorted(set(_resources(planned.survey)))),
+        choices=choices,
+        unreachable=tuple(sorted(unreachable)),
     )
 
 
@@ -70,6 +74,14 @@ def _stopped_by(survey: Survey, plan: Plan) -> tuple[str, ...]:
     if record := shutdown_record.active_record(survey.members):
         runs.add(record.run)
     return tuple(sorted(runs - {"", plan.run}))
+
+
+def _choice_risks(survey: Survey, choices: Choices, unreachable: Collection[str]) -> Iterator[str]:
+    if choices.args:
+        yield f"planned with {shellwords.join(choices.args)}"
+    for host in survey.powered_off:
+        if host.name not in unreachable:
+            yield f"{host.name} responds, although it was declared powered off"
 
 
 def _risks(planned: PlanReport) -> Iterator[str]:

@@ -43,7 +43,7 @@ def run(
     observer = _Observer(working, interrupted)
     operator = Operator(yes=True, confirm=saved.plan.cluster, watch=lambda: nullcontext(observer))
     working("comparing the cluster with the plan")
-    with open_cluster(where) as cluster:
+    with open_cluster(where, saved.plan.powered_off) as cluster:
         if proposals.host_names(cluster.inventory) != saved.proposal.hosts:
             error = approved_run.outdated("the inventory's hosts have changed since the plan was made")
             error.hint += f"; if the run has started, use `requorum resume {saved.plan.run}` instead"

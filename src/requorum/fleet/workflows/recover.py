@@ -4,11 +4,11 @@ import contextlib
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from requorum import errors
+from requorum import errors, shellwords
 from requorum.abridge import abridged
 from requorum.errors import RequorumError, UsageError
 from requorum.fleet import plans, results
-from requorum.fleet.engine import Scope, Task
+from requorum.fleet.engine import NO_CHOICES, Choices, Scope, Task
 from requorum.fleet.model import DAY_SECONDS
 from requorum.fleet.workflows import batches, sweep, table
 from requorum.fleet.workflows.confirmation import confirm, require_named
@@ -27,6 +27,7 @@ def recover(
     wait: float,
     restart: bool,
     dry_run: bool,
+    choices: Choices = NO_CHOICES,
 ) -> FleetReport:
     """Save a plan for each cluster that is down and, after one confirmation, run the plans that need no approval.
 
@@ -34,17 +35,24 @@ def recover(
 
     - ``show``: receives the plans before the confirmation
     - ``timeout``: the limit for planning one cluster; a recovery has none
-    - ``restart``: forget an interrupted command, and delete unreadable plans. Unfinished runs are still resumed.
+    - ``restart``: forget an interrupted command, earlier choices and unreadable plans. Unfinished runs still resume.
+    - ``choices``: decisions for the scope's only cluster. With any of them, the plan is only saved.
     """
+    if choices.args and len(scope.clusters) != 1:
+        raise UsageError(
+            f"{choices.args[0]} applies to exactly one cluster, but {len(scope.clusters)} are selected",
+            hint="add the name of one cluster to the command",
+        )
+    dry_run = dry_run or bool(choices.args)
     if not dry_run:
         require_named(operator, scope.fleet.name, "fleet")
     if restart:
         _delete_unreadable_plans(scope)
     earlier = None if restart else batches.unfinished(scope, "recover", DAY_SECONDS)
     running = in_progress(scope)
-    planned = _plan(scope, running, timeout=timeout, wait=wait)
+    planned = _plan(scope, running, choices if choices.args or restart else None, timeout=timeout, wait=wait)
     shown = [*planned.values(), *(_recovered_since(scope, earlier.started, planned) if earlier else ())]
-    report = table.report(scope, "recover", shown)
+    report = table.report(scope, "recover", shown, _unused(choices, shown))
     if dry_run:
         return report
     rollout = Rollout(scope=scope, pending=_automatic(scope, planned), wait=wait)
@@ -68,11 +76,13 @@ def _delete_unreadable_plans(scope: Scope) -> None:
             scope.engine.records.delete("saved-plan", cluster.name)
 
 
-def _plan(scope: Scope, running: dict[str, Candidate], *, timeout: float, wait: float) -> dict[str, ClusterResult]:
+def _plan(
+    scope: Scope, running: dict[str, Candidate], choices: Choices | None, *, timeout: float, wait: float
+) -> dict[str, ClusterResult]:
     """Return a "plan" result for each cluster. A cluster that is being recovered keeps its plan."""
     batch, planned, tasks = batches.new().id, {}, []
     for cluster in scope.clusters:
-        task = Task(operation="plan", cluster=cluster, batch=batch, timeout=timeout, wait=wait)
+        task = Task(operation="plan", cluster=cluster, batch=batch, timeout=timeout, wait=wait, choices=choices)
         if candidate := running.get(cluster.name):
             result = results.from_error(task, errors.Locked(f"run {candidate.saved.plan.run} is in progress"))
             next_args = ("fleet", "status", cluster.name)
@@ -80,6 +90,13 @@ def _plan(scope: Scope, running: dict[str, Candidate], *, timeout: float, wait: 
         else:
             tasks.append(task)
     return planned | sweep.run_all(scope, "plan", tasks)
+
+
+def _unused(choices: Choices, planned: Sequence[ClusterResult]) -> list[str]:
+    """Return a note if the operator's choices led to no plan, so that an earlier plan is not mistaken for theirs."""
+    if not choices.args or any(result.state == "needs-approval" for result in planned):
+        return []
+    return [f"no plan was saved with {shellwords.join(choices.args)}"]
 
 
 def _recovered_since(scope: Scope, started: float, planned: dict[str, ClusterResult]) -> list[ClusterResult]:
