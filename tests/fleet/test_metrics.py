@@ -10,6 +10,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from lab import promtool
 from requorum.cli.fleet import metrics
+from requorum.errors import UsageError
+from requorum.fleet.definition import fleet_file
 from requorum.fleet.workflows.status import status
 from tests.fleet.stored import put, scope_of
 
@@ -34,15 +36,20 @@ def test_hostile_names_stay_inside_their_label(tmp_path):
         ("ok", 150, ["ClusterOverdue"]),
         ("ok", 260, ["MetricsMissing"]),
         ("down", 10, ["ClusterFailing"]),
+        ("error", 10, ["CommandFailed"]),
         ("warning", 70, ["ClusterWarning"]),
     ],
 )
 def test_alerts_fire_once_although_the_metrics_are_never_refreshed(tmp_path, state, minute, alerts):
     scope = scope_of(tmp_path, HOSTILE, check_every=3600, backup_every=0)
-    put(scope, "check", state)
+    put(scope, "check", "ok" if state == "error" else state)
     report = status(scope)
     rows = (replace(report.clusters[0], last_check="1970-01-01T00:01:00Z"),)  # promtool's clock starts at 0
     texts = [metrics.render(replace(report, command=command, clusters=rows)) for command in ("status", "check")]
+    if state == "error":
+        with pytest.raises(UsageError), metrics.recording_failure(tmp_path / "fleet.prom"):
+            fleet_file.load(tmp_path / "missing.yaml")
+        texts[0] = (tmp_path / "fleet.prom").read_text()
     subprocess.run([promtool.binary(), "check", "metrics"], input=texts[0], text=True, check=True)
     samples = dict(line.rsplit(" ", 1) for line in "".join(texts).splitlines() if line[0] != "#")
     series = [{"series": name, "values": f"{float(value):f}+0x200"} for name, value in samples.items()]

@@ -159,12 +159,13 @@ def test_killed_command_continues_without_repeating_work(fleet, requorum, operat
 @pytest.mark.slow
 def test_cluster_that_was_shut_down_says_so_and_stays_down_after_a_backup(fleet, requorum):
     stopped = fleet.clusters["c1"]
-    requorum("shutdown", "-i", stopped.inventory, *stopped.yes, code=(0, 3))
+    words = ("shutdown", "-i", stopped.inventory, "--yes")
+    requorum(*words, *requorum(*words, code=4).hint.split("`")[1].split(), code=(0, 3))
     for command in ("check", "survey"):
         (row,) = rows(requorum, command, "c1", code=1)
         assert row["summary"].startswith("shut down by ")
         assert row["next_command"] == f"requorum startup -i {stopped.inventory}"
-    print(rows(requorum, "backup", "c1", code=(0, 1, 3, 4, 5)))
+    assert rows(requorum, "backup", "c1", code=1)[0]["next_command"].startswith("requorum fleet check c1")
     assert rows(requorum, "status", "c1", code=1)[0]["state"] == "down"
 
 

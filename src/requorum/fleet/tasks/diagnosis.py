@@ -19,7 +19,7 @@ def is_down(judged: SurveyAndVerdict) -> bool:
 def headline(judged: SurveyAndVerdict) -> str:
     """Return the verdict in one line. A loss is always given with its confidence."""
     summary = summarize(judged.survey, judged.verdict)
-    text = summary.description + (f"; loss ({summary.confidence}): {summary.loss}" if summary.loss else "")
+    text = summary.description + (f"; loss: {summary.loss} (confidence: {summary.confidence})" if summary.loss else "")
     if is_down(judged) and (record := shutdown_record.active_record(judged.survey.members)):
         return f"shut down by {record.by} on {shutdown_record.format_time(record)}; {text}"
     return text

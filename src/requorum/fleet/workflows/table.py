@@ -195,7 +195,7 @@ def _default_args(result: ClusterResult) -> tuple[str, ...]:
         case "unreachable":
             return ("check", "--ready")
         case "failed" | "refused" if result.operation == "backup" and result.code in _CLUSTER_FAULTS:
-            return ("check",)
+            return ("fleet", "check", result.cluster)
         case "failed" | "timed-out" | "unfinished" | "not-started":
             return ("fleet", "recover" if result.operation == "plan" else result.operation, result.cluster)
         case _:
