@@ -73,7 +73,10 @@ def _failure(task: Task, saved: SavedPlan, journal: Journal, err: RequorumError)
     if isinstance(err, errors.Locked):
         return result
     if not isinstance(err, errors.Refused):
-        return replace(result, next_args=saved.command(task.cluster.name))
+        advice = "the next command also resumes the run" if isinstance(err, errors.StoppedMidway) else ""
+        return replace(
+            result, hint="; ".join(filter(None, [err.hint, advice])), next_args=saved.command(task.cluster.name)
+        )
     if journal.state == journals.FINISHED or not hints.has_changed(journal):
         return _plan_again(task, err)
     # The state stays "refused", because engines retry an "unfinished" task.
@@ -86,7 +89,7 @@ def _failure(task: Task, saved: SavedPlan, journal: Journal, err: RequorumError)
 
 
 def _success(task: Task, saved: SavedPlan, report: Recovery) -> ClusterResult:
-    next_args: tuple[str, ...] = ("check",) if report.warnings else ()
+    next_args: tuple[str, ...] = ("fleet", "check", task.cluster.name) if report.warnings else ()
     if report.left_fenced:
         next_args = ("member", "replace", report.left_fenced[0].member)
     elif any(reason.code.startswith("hook-") for reason in report.warning_reasons):

@@ -94,9 +94,12 @@ class Rollout:
     def _approved(self, task: Task, candidate: Candidate, user: str) -> Task:
         """Log the approval and add it to the task. If an earlier command's task is still running, return that one."""
         records, name, running = self.scope.engine.records, task.cluster.name, in_progress(self.scope)
-        last = results.load(records, "recover", name) if name in running else None
+        last = results.load(records, "recover", name)
         if last and last.approval and last.approval.digest == candidate.saved.digest:
-            return replace(task, batch=last.batch, approval=last.approval)
+            if name in running:
+                return replace(task, batch=last.batch, approval=last.approval)
+            if last.state == "recovered":  # it finished during this command; the task only confirms that it is still up
+                return replace(task, approval=last.approval)
         own = {name, *(result.cluster for result in self.outcomes)}
         if others := [key for key, other in running.items() if key not in own and candidate.overlaps(other)]:
             raise errors.Locked(
