@@ -21,6 +21,7 @@ from requorum.proof import access
 from requorum.reports.fleet import Approval
 from requorum.reports.runs import Recovery
 from requorum.run.engine import hints
+from requorum.run.engine.registry import data_moved
 from requorum.run.hooks import origin
 from requorum.run.state import journal as journals
 from requorum.run.state import lock, takeover
@@ -29,6 +30,7 @@ from requorum.run.steps.common import resurvey, verify
 from requorum.run.steps.common.lock import require_binaries_and_image
 from requorum.run.support import disk_probe, member_api, space
 from requorum.verdict.decide import decide
+from requorum.verdict.model import START_AS_IS
 
 ELECTION_SECONDS = 10.0
 
@@ -165,12 +167,27 @@ def _require_resumable(proposal: Proposal, journal: Journal, cluster: ClusterAcc
         if report.deployment and (fence := report.deployment.fenced_by) not in known:
             text = f"{report.host} was fenced by {fence} after run {run} started"
             raise Refused(text, code="run-unfinished", hint=hints.hint(journal))
-    # A resumed run does not read the disks again, and they now hold writes that the plan knows nothing about.
-    if verify.STEP.result_in(journal) and not _has_leader(cluster, journal.plan):
-        text = f"the cluster served during run {run}, but is down again"
+    if data_moved(journal) and (text := _second_outage(journal, cluster)):
         hint = f"check the disks with `requorum survey --verify`; then {hints.hint(journal)}"
         raise Refused(text, code="run-unfinished", hint=hint)
     member_api.require_root(context)
+
+
+def _second_outage(journal: Journal, cluster: ClusterAccess) -> str:
+    """Explain why the plan may no longer describe disks that etcd has run on. The run itself does not read them again."""
+    plan, verified = journal.plan, verify.STEP.result_in(journal)
+    if not (verified or plan.kind == START_AS_IS) or _has_leader(cluster, plan):
+        return ""
+    if verified:
+        return f"the cluster served during run {plan.run}, but is down again"
+    survey = resurvey.survey_again(plan, cluster.connections, cluster.programs)
+    resurvey.require_reachable(survey)
+    verdict = decide(survey)
+    startable = verdict.start and {member.name for member in plan.started} <= set(verdict.start.members)
+    weaker = verdict.basis and verdict.basis.unproven and not plan.unproven
+    if members_with_leader(survey) or (startable and not weaker):
+        return ""
+    return f"the disks can no longer be started as planned: {verdict.summary}"
 
 
 def _has_leader(cluster: ClusterAccess, plan: Plan) -> bool:
