@@ -89,3 +89,10 @@ def test_own_node_is_refused_unless_the_address_is_behind_a_bastion(tmp_path, mo
     management.require_outside(task_for(path, "plan"), HostSelection(inventory_path=path))
     with pytest.raises(Refused):
         management.require_outside(task_for(write_inventory(tmp_path), "plan"), HostSelection(inventory_path=path))
+
+
+def test_default_engine_points_to_configured_jobs(task, tmp_path):
+    (tmp_path / "fleet.yaml").write_text(f"clusters: [{task.cluster.inventory.name}]\nkubernetes: {{image: requorum}}")
+    requorum = Requorum(tmp_path, in_process=True)
+    assert "--engine kubernetes" in requorum("fleet", "status", "-o", "json", code=3).err
+    assert requorum("fleet", "status", "--engine", "local", code=3).err == ""

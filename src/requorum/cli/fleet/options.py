@@ -49,7 +49,8 @@ _engine = click.option(
     "--engine",
     type=click.Choice(["local", "kubernetes"]),
     envvar="REQUORUM_FLEET_ENGINE",
-    help="Where the work runs and its results are kept: on this machine (the default), or on a management cluster.",
+    help="Where the work runs and its results are kept: on this machine (the default), or on a management cluster. "
+    "Jobs use Secrets instead of the ssh, sudo, etcd and --identity options.",
 )
 _parallel = click.option(
     "-j",
@@ -57,7 +58,7 @@ _parallel = click.option(
     type=click.IntRange(min=1),
     metavar="N",
     help="Work on at most N clusters at once. The local default is 4 for recoveries, and otherwise 4 per CPU, from "
-    "8 to 32.",
+    "8 to 32. The default for Jobs is 4 for recoveries, and otherwise no limit.",
 )
 _logins = click.option(
     "--logins",

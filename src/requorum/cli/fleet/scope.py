@@ -18,7 +18,7 @@ from requorum.errors import INTERRUPTED, UsageError
 from requorum.fleet.definition import fleet_file, job_settings, selection
 from requorum.fleet.engine import Engine, Scope
 from requorum.fleet.local import matches, records
-from requorum.fleet.model import Cluster, Fleet
+from requorum.fleet.model import Cluster, Fleet, JobSettings
 from requorum.operations.hosts import HostSelection
 
 if TYPE_CHECKING:
@@ -109,6 +109,8 @@ def open_scope(values: Values, *, runs_tasks: bool = True) -> Iterator[Scope]:
             engine = LocalEngine(fleet, where, parallel=values.get("parallel"), logins=values.get("logins"))
         progress = FleetProgress()
         stack.callback(progress.end)
+        if not values["engine"] and fleet.kubernetes != JobSettings():
+            progress.note("note: using the local engine; for the Jobs' results and plans, add `--engine kubernetes`")
         args = (*repeated_args(values), *login_args)
         try:
             yield Scope(

@@ -11,7 +11,7 @@ def require(api: Api) -> None:
     if api.lacks("Namespace", api.namespace):
         raise UsageError(
             f"the management cluster has no namespace {api.namespace}",
-            hint=f"check --context and --namespace, or run `{api.kubectl('create', 'namespace', api.namespace)}`",
+            hint=f"check --context and --namespace; for a new setup, run `{api.kubectl('create', 'namespace', api.namespace)}`",
         )
 
 

@@ -10,6 +10,7 @@ from requorum import decoding
 from requorum.errors import RequorumError, UsageError
 from requorum.fleet.jobs import layout
 from requorum.fleet.jobs.portable import PodInventory
+from requorum.fleet.model import JobSettings
 from requorum.inventory import backup_section, hooks, native_yaml
 from requorum.operations.credentials import EtcdAuth
 from requorum.operations.hosts import HostSelection
@@ -82,7 +83,8 @@ def _set_up_ssh(home: Path, secret: Mapping[str, bytes], preferred: Sequence[str
     if not keys or not secret.get("known_hosts", b"").strip():
         raise UsageError(
             f"the ssh Secret has no {'known_hosts' if keys else 'private key'}",
-            hint=f"create it with `--from-file={_DEFAULT_KEY}=KEY --from-file=known_hosts=FILE`",
+            hint=f"the Secret that `kubernetes.ssh_secret` names (default: {JobSettings().ssh_secret}) needs the keys "
+            f"{_DEFAULT_KEY} and known_hosts; delete it, and create it again with both",
         )
     program = shutil.which("ssh")
     if not program:

@@ -118,7 +118,7 @@ def _backups(inventory: Inventory, pod: PodInventory, *, required: bool) -> dict
     if required and not stores:
         raise _refusal(
             "the inventory has no S3 or ssh store, and a backup on a pod's own disk would be deleted with the pod",
-            "add s3://BUCKET/PREFIX or HOST:/PATH to `backups.stores`",
+            f"add s3://BUCKET/PREFIX or HOST:/PATH to `backups.stores` (Ansible: `{backup_section.ANSIBLE_VARIABLE}.stores`)",
         )
     if len(stores) < len(settings.stores):
         pod.notes.append("a pod cannot use the inventory's directory stores; `--engine local` uses them")
