@@ -29,6 +29,8 @@ def test_unreachable_host_is_retried_and_warnings_succeed(kube, real):
     task = kube.task(index=2, timeout=600)
     running = kube.start([task])
     kube.execute(task, EXIT_RETRY)
+    failure = results.load(kube.records, "check", task.cluster.name)
+    assert ("ssh_secret" in failure.hint, failure.next_args[:2]) == (True, ("fleet", "check"))
     kube.execute(task, 0, cluster=real.clusters["c1"])
     (result,) = running.result()
     assert (result.cluster, result.exit_code, kube.jobs()[0].phase) == (task.cluster.name, 3, "complete")

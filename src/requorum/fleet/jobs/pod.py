@@ -17,6 +17,10 @@ from requorum.hosts.parallel import call_with_timeout
 from requorum.reports.fleet import ClusterResult
 
 _OUTAGE_SECONDS = 60.0
+_UNREACHABLE_HINT = (
+    "check that pods can reach the hosts, and check the ssh user and the keys and known_hosts in the Secret that "
+    "`kubernetes.ssh_secret` names"
+)
 
 
 def run(
@@ -78,6 +82,11 @@ def _has_succeeded(task: Task, records: Records) -> bool:
 
 def _with_notes(result: ClusterResult) -> ClusterResult:
     """Add what the pod lacks to a result. A check warns about it, so that it is fixed before an outage."""
+    if result.state == "unreachable" and result.operation != "recover":
+        # The usual hint and next command would test the operator's machine.
+        command = "recover" if result.operation == "plan" else result.operation
+        hint = _UNREACHABLE_HINT + (f"; outside a Job: {result.hint}" if result.hint else "")
+        result = replace(result, hint=hint, next_args=("fleet", command, result.cluster))
     warnings = pod_setup.warnings()
     if warnings and (result.operation, result.state) == ("check", "ok"):
         summary, again = f"{result.summary}; {warnings[0]}", ("fleet", "check", result.cluster)
