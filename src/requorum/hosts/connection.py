@@ -264,9 +264,9 @@ class SshConnection:
     def _adopt_master(self, master: client.Session) -> None:
         try:
             self._shells.prepare()
-            if self._locked_paths and self._shell is not None:
-                self._hold_without_python(self._shell, self._locked_paths)
-                self._require_ownership(functools.partial(self._shell.call, files.read_file))
+            if self._locked_paths and (shell := self._shell) is not None:
+                self._hold_without_python(shell, self._locked_paths)
+                self._require_ownership(lambda path: shell.call(files.read_file, path))
         except BaseException:
             master.end()  # unsafe to use without the locks; the next connection retries them
             raise
