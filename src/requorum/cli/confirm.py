@@ -90,13 +90,12 @@ def ask_any_name(text: str, names: Sequence[str], noun: str = "cluster") -> bool
     previous_handler = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         question = terminal_console.printable(f"Type the {noun}'s name ({names[0]}) to continue")
-        for _ in range(MAX_ATTEMPTS):
+        for remaining in reversed(range(MAX_ATTEMPTS)):
             answer = click.prompt(question, err=True, default="", show_default=False).strip()
             if answer in ("", *names):
                 return bool(answer)
-            terminal_console.print_lines(
-                f"{answer!r} is not the {noun}'s name; try again, or press Enter to cancel", err=True
-            )
+            advice = "; try again, or press Enter to cancel" if remaining else ""
+            terminal_console.print_lines(f"{answer!r} is not the {noun}'s name{advice}", err=True)
     except click.Abort:
         return False
     finally:
