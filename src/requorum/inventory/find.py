@@ -27,7 +27,7 @@ _ACCEPTED_VARIABLE = "requorum_accepted"
 
 
 def open_inventory(
-    path: Path | None, hosts: str = "", *, user: str = "", key: str = "", cluster: str = ""
+    path: Path | None, hosts: str = "", *, user: str = "", key: str = "", cluster: str = "", mention_others: bool = True
 ) -> Inventory:
     """Open the inventory at ``path``, or the default inventory in the current directory.
 
@@ -35,6 +35,7 @@ def open_inventory(
     - ``user``: the ssh user for hosts that do not set their own.
     - ``key``: the ssh private key for hosts that do not set their own.
     - ``cluster``: the etcd cluster to select if the hosts run several. The default is the main cluster.
+    - ``mention_others``: whether to add a note about each cluster that this default leaves out.
     """
     if hosts and path is None:
         inventory = _from_host_names(hosts, user, key)
@@ -55,6 +56,7 @@ def open_inventory(
             "select it"
         )
         for name in inventory.others
+        if mention_others
     )
     return replace(inventory, notes=(*inventory.notes, *cluster_notes))
 

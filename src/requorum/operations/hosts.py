@@ -55,6 +55,7 @@ class HostSelection:
     - ``identities``: the age identity files that decrypt backups
     - ``stores``: the URLs of backup stores to read, besides those in the inventory
     - ``for_backups``: whether to accept an inventory that is marked ``backups_only``
+    - ``mention_others``: whether to suggest ``--cluster`` for the inventory's other clusters
     """
 
     inventory_path: Path | None = None
@@ -72,6 +73,7 @@ class HostSelection:
     identities: tuple[Path, ...] = ()
     stores: tuple[str, ...] = ()
     for_backups: bool = False
+    mention_others: bool = True
 
     @property
     def given(self) -> bool:
@@ -81,7 +83,9 @@ class HostSelection:
     def inventory(self) -> Inventory:
         """Load the selected inventory. If both ``hosts`` and an explicit inventory are given, keep only those hosts."""
         path = self.inventory_path if self.typed or not self.hosts else None
-        inventory = find.open_inventory(path, self.hosts, user=self.user, key=self.key, cluster=self.cluster)
+        inventory = find.open_inventory(
+            path, self.hosts, user=self.user, key=self.key, cluster=self.cluster, mention_others=self.mention_others
+        )
         if inventory.backups_only and not self.for_backups:
             raise UsageError(
                 f"{inventory.path} is only for backups: it omits the cluster's other hosts, so a recovery with it "

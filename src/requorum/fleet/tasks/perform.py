@@ -53,6 +53,7 @@ def perform(
         wait=task.wait,
         accept=None,
         tell=working,
+        mention_others=False,
     )
     try:
         result = _runner(task.operation)(task, records, where, working, interrupted)
