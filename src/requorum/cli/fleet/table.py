@@ -2,8 +2,6 @@
 
 from collections.abc import Sequence
 
-from rich.text import Text
-
 from requorum.abridge import abridged
 from requorum.cli.fleet import rows
 from requorum.cli.terminal import console, text
@@ -52,7 +50,7 @@ def _print_table(screen: console.Screen, report: FleetReport, *, wide: bool, adv
         max(width for width in map(text.width, column) if width <= _MAX_CELL_COLUMNS)
         for column in zip(header, *cells, strict=False)
     ]
-    _print_row(screen, console.styled(("".join(_padded(header, widths)), "bold")), Text("summary", "bold"))
+    _print_row(screen, console.styled(("".join(_padded(header, widths)), "bold")), console.styled(("summary", "bold")))
     for row, line in zip(shown, cells, strict=True):
         name, state, *ages = _padded(line, widths)
         _print_row(screen, console.styled(name, (state, rows.style(row.state)), *ages), console.styled(row.summary))
@@ -66,16 +64,16 @@ def _padded(cells: Sequence[str], widths: Sequence[int]) -> list[str]:
     return [cell + " " * (width - text.width(cell)) + _GAP for cell, width in zip(cells, widths, strict=False)]
 
 
-def _print_row(screen: console.Screen, cells: Text, summary: Text) -> None:
+def _print_row(screen: console.Screen, cells: console.StyledText, summary: console.StyledText) -> None:
     """Print a row. On a terminal, wrap the summary in its column, or put it below if that is too narrow."""
     room = screen.columns() - cells.cell_len
     if not screen.is_terminal or summary.cell_len <= room:
         lines = [cells + summary]
     elif room < _MIN_SUMMARY_COLUMNS:
-        lines = [cells, Text(_GAP) + summary]
+        lines = [cells, console.styled(_GAP) + summary]
     else:
         first, *rest = summary.wrap(screen, room)
-        lines = [cells + first, *(Text(" " * cells.cell_len) + line for line in rest)]
+        lines = [cells + first, *(console.styled(" " * cells.cell_len) + line for line in rest)]
     for line in lines:
         line.rstrip()
         screen.print(line)

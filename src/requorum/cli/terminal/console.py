@@ -107,7 +107,11 @@ def console(*, err: bool = False) -> Screen:
     return Screen(file=stream, highlight=False, width=width, emoji=False, markup=False)
 
 
-def styled(*parts: str | tuple[str, str]) -> Text:
+StyledText = Text
+"""The result of :func:`styled`, for annotations in modules that must not import rich."""
+
+
+def styled(*parts: str | tuple[str, str]) -> StyledText:
     """Join plain strings and (text, style) pairs into one sanitized line."""
     return Text.assemble(
         *(_display_text(part) if isinstance(part, str) else (_display_text(part[0]), part[1]) for part in parts)
