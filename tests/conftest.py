@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from lab import etcds
 from requorum.rehearsal import cluster
@@ -17,8 +17,8 @@ from requorum.rehearsal.gateway import Gateway
 from tests.fixtures import store
 from tests.suites.plugin import default_etcd
 
-settings.register_profile("fixed", derandomize=True, print_blob=True)
-settings.register_profile("fresh", derandomize=False, print_blob=True)
+settings.register_profile("fixed", derandomize=True, print_blob=True, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("fresh", derandomize=False, print_blob=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("fresh" if "REQUORUM_SEED" in os.environ else "fixed")
 
 signal.signal(signal.SIGINT, signal.default_int_handler)
