@@ -10,33 +10,9 @@ from requorum.operations.operator import Operator
 from requorum.rehearsal import damage
 from requorum.rehearsal.cluster import kill_at_once
 from tests.cli.clusters import corrupt_wal, most_lagging
-from tests.cli.conftest import (
-    copies,
-    crashed_one,
-    crashed_three,
-    one,
-    requorum,
-    startable_one,
-    startable_three,
-    starts_etcd,
-    three,
-)
 from tests.cli.process import wait_until
 from tests.fleet import clusters
-from tests.fleet.recovery_site import lost_writes, make_site
-
-__all__ = [
-    "copies",
-    "crashed_one",
-    "crashed_three",
-    "make_site",
-    "one",
-    "requorum",
-    "startable_one",
-    "startable_three",
-    "starts_etcd",
-    "three",
-]
+from tests.fleet.recovery_site import lost_writes
 
 
 def test_plain_power_cut_needs_no_approval_and_keeps_its_digest(make_site, one):

@@ -14,33 +14,10 @@ from requorum.hosts.system import files
 from requorum.rehearsal.cluster import kill_processes_under
 from requorum.run.state import lock
 from tests.cli.clusters import corrupt_wal
-from tests.cli.conftest import (
-    copies,
-    crashed_one,
-    crashed_three,
-    one,
-    requorum,
-    startable_one,
-    startable_three,
-    starts_etcd,
-    three,
-)
 from tests.cli.slow_hosts import SlowHosts
-from tests.fleet.recovery_site import lost_writes, make_site
+from tests.fleet.recovery_site import lost_writes
 from tests.limits import scaled_timeout
 
-__all__ = [
-    "copies",
-    "crashed_one",
-    "crashed_three",
-    "make_site",
-    "one",
-    "requorum",
-    "startable_one",
-    "startable_three",
-    "starts_etcd",
-    "three",
-]
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
 

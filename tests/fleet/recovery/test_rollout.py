@@ -11,21 +11,9 @@ from requorum.fleet.local.engine import PARALLEL_RECOVERIES
 from requorum.fleet.workflows.rollout import Candidate, Rollout
 from requorum.rehearsal.cluster import kill_processes_under
 from tests.cli.clusters import corrupt_wal, truncate_wal_before_db
-from tests.cli.conftest import copies, crashed_one, one, requorum, startable_one, startable_three, starts_etcd, three
 from tests.fleet import clusters
-from tests.fleet.recovery_site import lost_writes, make_site
+from tests.fleet.recovery_site import lost_writes
 
-__all__ = [
-    "copies",
-    "crashed_one",
-    "make_site",
-    "one",
-    "requorum",
-    "startable_one",
-    "startable_three",
-    "starts_etcd",
-    "three",
-]
 pytestmark = pytest.mark.slow
 
 

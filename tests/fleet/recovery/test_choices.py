@@ -10,22 +10,10 @@ from requorum.fleet import plans
 from requorum.fleet.engine import NO_CHOICES, Choices
 from requorum.rehearsal import damage
 from tests.cli.clusters import corrupt_wal
-from tests.cli.conftest import copies, crashed_one, crashed_three, one, requorum, startable_three, starts_etcd, three
 from tests.cli.slow_hosts import SlowHosts
 from tests.fleet import clusters
-from tests.fleet.recovery_site import lost_writes, make_site
+from tests.fleet.recovery_site import lost_writes
 
-__all__ = [
-    "copies",
-    "crashed_one",
-    "crashed_three",
-    "make_site",
-    "one",
-    "requorum",
-    "startable_three",
-    "starts_etcd",
-    "three",
-]
 OFF = Choices(powered_off=("m3",))
 
 
