@@ -45,7 +45,8 @@ def _reconcile(
         record = started.get(operation)
         task = Task(operation=operation, cluster=cluster, batch="")
         if (operation, key_of(cluster.name)) in live:
-            found.append(record or results.of_task(task, "running", errors.DONE, f"the {operation} task is pending"))
+            waiting = f"the {operation} task is waiting to start or resume"
+            found.append(record or results.of_task(task, "running", errors.DONE, waiting))
         elif record:
             lost = results.crashed(task, "it was interrupted, or could not save its result")
             found.append(
