@@ -16,6 +16,7 @@ from .process import argv
 from .terminal import Terminal, dialogue
 
 YES = ("--yes", "--confirm", "prod")
+MANIFESTS = ("fleet", "manifests", "--image", "requorum:1")
 INVENTORY = "schema: requorum/Inventory/v1\nhosts:\n  h: {{roles: [etcd], user: ops, address: {}, port: {}}}\n"
 
 
@@ -28,7 +29,7 @@ def fleet(requorum):
             {"name": name, "inventory": str(path), "labels": {"site": name}} for name, path in inventories.items()
         ]
         path = requorum.state / "fleet.yaml"
-        path.write_text(json.dumps({"fleet": "prod", "clusters": entries, "kubernetes": {"image": "requorum:1"}}))
+        path.write_text(json.dumps({"fleet": "prod", "clusters": entries}))
         return path
 
     return write
@@ -121,11 +122,18 @@ def test_shell_completes_clusters_and_labels(requorum, fleet, words, completion)
 def test_manifests_exit_3_if_a_cron_job_cannot_work(requorum, fleet):
     inventory = fleet(a="a.yaml").with_name("a.yaml")
     inventory.write_text(INVENTORY.format("h.example", 22))
-    assert "warning: " in requorum("fleet", "manifests", code=3).err
+    assert "warning: " in requorum(*MANIFESTS, code=3).err
     inventory.write_text(inventory.read_text() + "backups: {stores: ['s3://bucket/a']}\n")
-    objects = list(YAML(typ="safe").load_all(requorum("fleet", "manifests", "-n", "ops", code=0).out))
-    assert objects == requorum.json("fleet", "manifests", "-n", "ops")["items"]
+    objects = list(YAML(typ="safe").load_all(requorum(*MANIFESTS, "-n", "ops", code=0).out))
+    assert objects == requorum.json(*MANIFESTS, "-n", "ops")["items"]
     assert [item["metadata"]["namespace"] for item in objects if item["kind"] == "CronJob"] == ["ops", "ops"]
+
+
+def test_default_engine_is_pointed_out_if_the_fleet_uses_jobs(requorum, fleet):
+    path = fleet(a="missing.yaml")
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"kubernetes": {"image": "requorum:1"}}))
+    assert "`--engine kubernetes`" in requorum("fleet", "status", code=3).err
+    assert not requorum("fleet", "status", "--engine", "local", code=3).err
 
 
 def test_cluster_that_is_down_exits_1_with_events_on_stderr(requorum, fleet, one):
