@@ -6,17 +6,18 @@ from dataclasses import fields, replace
 import msgspec
 import pytest
 
-from requorum.evidence.model import Survey
+from requorum.evidence.model import MergedWal, Survey, WalSlice
 from requorum.procedures import effective_plan
 from requorum.procedures.model import Plan, Step
 from requorum.procedures.recover import make_plan
 from requorum.procedures.regressions import find_regressions
 from requorum.reasons import Reason, add_warnings
 from requorum.run.engine import runbook
+from requorum.run.steps.common import resurvey
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Finding, Loss, RolledBackWrites, Source
 
-from .evidence import db, log, member, sound, survey
+from .evidence import db, log, member, replay_result, sound, survey
 
 NONE_LOST = Loss(at_most=0, exact=True, why=(), unproven="")
 BAD_DISK = Finding(code="disk-io-errors", level="danger", subject="m1", text="its disk gives errors")
@@ -124,6 +125,23 @@ def test_different_source_is_a_regression_unless_it_loses_less() -> None:
     assert find_regressions(lossy, other) == ()
     assert find_regressions(replace(lossy, loss_at_most=-1), other) == ()
     assert any("m2: bare db" in sentence for sentence in find_regressions(REBUILD, other))
+
+
+def test_approved_merged_wal_is_kept_when_another_source_becomes_as_good():
+    """m3's host has no Python, so its own replay is exact only after fencing."""
+
+    def evidence(doubts):
+        wal = log(3, 100, hole=50)
+        behind = (member(n, db(90), log(n, 95, hole=50)) for n in (1, 2))
+        pieces = (WalSlice(member="m3", first=91, last=100, why="same term"),)
+        merged = MergedWal(follows="m3", base="m2", pieces=pieces, tail=replay_result(db(90), wal))
+        return replace(survey(*behind, member(3, db(80), wal, doubts=doubts)), merged=(merged,))
+
+    approved, fenced = plan_of(evidence(("the revision is an upper bound",))), evidence(())
+    assert (approved.source.member, plan_of(fenced).source.member) == ("m2", "m3")
+    current = resurvey.replan(approved, fenced, resurvey.decide_again(approved, fenced))
+    assert current.source == approved.source
+    assert find_regressions(approved, current) == ()
 
 
 def test_revision_below_an_inexact_bound_is_not_a_regression() -> None:

@@ -42,7 +42,6 @@ from requorum.run.support.context import Context
 from requorum.state import state_directory
 from requorum.survey.snapshots import access as backups
 from requorum.verdict.checks import distributions
-from requorum.verdict.decide import decide
 
 
 def recover(
@@ -313,7 +312,7 @@ def _require_plan_current(plan: Plan, connections: Connections, binaries: Binari
         backups.contents_of(LocalConnection(), plan.source.db)  # its error names the missing key or store
     survey = resurvey.survey_again(plan, connections, binaries)
     distributions.require_none(survey)
-    verdict = decide(survey)
+    verdict = resurvey.decide_again(plan, survey)
     try:
         current_plan = resurvey.replan(plan, survey, verdict)
         cause = resurvey.describe_plan_change(plan, current_plan)

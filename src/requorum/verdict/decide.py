@@ -86,14 +86,17 @@ class _Observed:
         )
 
 
-def decide(survey: Survey) -> Verdict:
-    """Return the verdict for a survey. The result depends only on ``survey``."""
+def decide(survey: Survey, *, keep_source: str = "") -> Verdict:
+    """Return the verdict for a survey. The result depends only on the arguments.
+
+    ``keep_source`` is the ID of an approved source. It stays listed even if a simpler source is now just as good.
+    """
     views = cluster_views(survey)
     torn_tails: tuple[Finding, ...] = ()
     if len(views) == 1:
         survey, torn_tails = drop_torn_tails(survey, views[0])
         views = cluster_views(survey) if torn_tails else views
-    cases = [_with_origin(_with_stores(survey, evaluate_timeline(survey, view))) for view in views]
+    cases = [_with_origin(_with_stores(survey, evaluate_timeline(survey, view, keep_source))) for view in views]
     case, choice = choose_timeline(survey, cases)
     cluster = case.cluster
     observed = _observe(survey, case, cases, choice)

@@ -45,11 +45,11 @@ class TimelineCase:
         return not any(divergent.writes for divergent in self.baseline.other_timelines)
 
 
-def evaluate_timeline(survey: Survey, cluster: ClusterView) -> TimelineCase:
+def evaluate_timeline(survey: Survey, cluster: ClusterView, keep_source: str = "") -> TimelineCase:
     """Rank the recovery sources of one timeline, and report the members that diverge from it."""
     merged_wals = replays.trusted_merges(survey, cluster)
     baseline = compute_baseline(survey, cluster, merged_wals)
-    sources, findings = rank_sources(survey, cluster, merged_wals, baseline)
+    sources, findings = rank_sources(survey, cluster, merged_wals, baseline, keep_source)
     divergent = tuple(
         Finding(
             code="divergent-timeline",

@@ -119,7 +119,7 @@ def _require_startable(proposal: Proposal, journal: Journal, cluster: ClusterAcc
     survey = resurvey.survey_again(plan, cluster.connections, cluster.programs)
     resurvey.require_reachable(survey)
     try:
-        current = resurvey.replan(plan, survey, decide(survey))
+        current = resurvey.replan(plan, survey, resurvey.decide_again(plan, survey))
         _require_unchanged(proposal, (), survey, current)
     except NothingToRecover:
         raise

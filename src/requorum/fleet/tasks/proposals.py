@@ -16,6 +16,7 @@ from requorum.reasons import reasons_of
 from requorum.reports.plan import PlanReport
 from requorum.run.hooks import origin
 from requorum.verdict.cluster import shutdown_record
+from requorum.verdict.model import Source
 
 
 def propose(planned: PlanReport, inventory: Inventory, choices: Choices, unreachable: Collection[str]) -> Proposal:
@@ -45,7 +46,7 @@ def differences(saved: Proposal, survey: Survey, current: Plan, skipped_hosts: C
         found.append(f"the cluster was stopped on purpose by {', '.join(stops)}")
     if current.full and not plan.full:
         found.append("a db has reached its quota")
-    if not found and _actions(plan) != _actions(current):
+    if not found and (_actions(plan) != _actions(current) or _revision_differs(plan.source, current.source)):
         found.append(f"the plan would now be different: {current.summary}")
     return found
 
@@ -59,7 +60,14 @@ def same_setup(plan: Plan, current: Plan) -> bool:
 def _actions(plan: Plan) -> tuple[object, ...]:
     """Return what a plan does to the data. The start order and the last index are omitted, as elections change them."""
     roles = {member.name: (member.role, member.rejoins) for member in plan.members}
-    return plan.kind, roles, plan.source and (plan.source.id, plan.source.revision)
+    return plan.kind, roles, plan.source and plan.source.id
+
+
+def _revision_differs(before: Source | None, after: Source | None) -> bool:
+    """Return whether a source now ends at a revision that the plan rules out. An inexact revision is an upper bound."""
+    if before is None or after is None:
+        return False
+    return after.revision != before.revision if before.revision_exact else after.revision > before.revision
 
 
 def _stopped_by(survey: Survey, plan: Plan) -> tuple[str, ...]:

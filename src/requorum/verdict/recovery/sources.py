@@ -20,11 +20,16 @@ _KIND_ORDER = {OWN_LOG: 0, MERGED_LOG: 1, BARE_DB: 2, SNAPSHOT: 3}
 
 
 def rank_sources(
-    survey: Survey, cluster: ClusterView, merged_wals: tuple[MergedWal, ...], baseline: LossBaseline
+    survey: Survey,
+    cluster: ClusterView,
+    merged_wals: tuple[MergedWal, ...],
+    baseline: LossBaseline,
+    keep_source: str = "",
 ) -> tuple[tuple[Source, ...], tuple[Finding, ...]]:
     """Return all recovery sources, smallest loss first, and the problems found while evaluating them.
 
-    Ties are broken in favor of a loss that is proven, and then by the kind of source.
+    Ties are broken in favor of a loss that is proven, and then by the kind of source. A merged WAL is listed only if
+    it loses less than every member's own files, or if its ID is ``keep_source``.
     """
     findings: list[Finding] = []
     sources = [source for member in cluster.counted for source in _member_sources(member, baseline, cluster)]
@@ -33,7 +38,11 @@ def rank_sources(
     merged = [
         _demote_if_altered(replays.merged_source(merged, survey, cluster, baseline), cluster) for merged in merged_wals
     ]
-    sources += [source for source in merged if smallest_loss is None or loss_order(source.loss) < smallest_loss]
+    sources += [
+        source
+        for source in merged
+        if smallest_loss is None or loss_order(source.loss) < smallest_loss or source.id == keep_source
+    ]
     if not sources and baseline.wal is not None:
         # A removed member's db is usable as a fallback, because all of its records match the cluster's WAL.
         sources = [

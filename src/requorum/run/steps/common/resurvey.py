@@ -55,7 +55,7 @@ def do(context: Context, _: None) -> ResurveyResult:
     readers = mirrors.survey_readers(context)
     survey = survey_again(agreed, context.connections, context.local_binaries, readers)
     require_reachable(survey)
-    verdict = decide(survey)
+    verdict = decide_again(agreed, survey)
     changed = f"etcd is fenced on {', '.join(member.name for member in context.members)}; no member's data was changed"
     hint = (
         f"run `requorum rollback {agreed.run}` to lift the fences, then make a new plan from the current state of "
@@ -156,6 +156,11 @@ def _retrace(
     judged = discarded.judge_disks(survey) if before.counted_to and before.discarded.known else verdict
     route = rewind.require_route(finder_for(survey, judged, before.at.revision, readers), verdict, before.snapshot)
     return route.lineage, route
+
+
+def decide_again(agreed: Plan, survey: Survey) -> Verdict:
+    """Return the verdict for a later survey, with the approved source still listed if it is usable."""
+    return decide(survey, keep_source=agreed.source.id if agreed.source else "")
 
 
 def replan(
