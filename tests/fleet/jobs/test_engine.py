@@ -152,6 +152,7 @@ def test_outage_ends_only_the_command_that_runs_out_of_patience(kube):
     impatient = kube.start([task], patience=Patience(outage=0))
     kube.server.stop()
     impatient.wait()
+    wait_until(lambda: any("management cluster" in text for text in kube.activities), "the outage is reported")
     kube.server.start()
     with pytest.raises(Unreachable) as raised:
         impatient.result()

@@ -53,13 +53,17 @@ class Rejected(RequorumError):
 
 
 class Api:
-    """A thread-safe client for one namespace. An outage that lasts over ``patience`` seconds raises Unreachable."""
+    """A thread-safe client for one namespace. An outage that lasts over ``patience`` seconds raises Unreachable.
+
+    ``on_outage`` is called before each repetition of a request.
+    """
 
     def __init__(self, target: Target, namespace: str, *, patience: float = 3.0) -> None:
         from requorum.fleet.jobs import kubeconfig
 
         self.namespace = namespace
         self.patience = patience
+        self.on_outage: Callable[[], None] = lambda: None
         self._target = target
         self._http = kubeconfig.connect(target.kubeconfig, target.context)
 
@@ -150,7 +154,9 @@ class Api:
 
         scope = "" if kind in _CLUSTER_SCOPED else f"namespaces/{self.namespace}"
         path = "/".join(filter(None, (_GROUPS.get(kind, "api/v1"), scope, f"{kind.lower()}s", name)))
-        for _ in attempts(self.patience, 1.0):
+        for repeated, _ in enumerate(attempts(self.patience, 1.0)):
+            if repeated:
+                self.on_outage()
             try:
                 response = self._http.request(method, path, **options)
             except httpx2.LocalProtocolError:  # its message would quote the token

@@ -79,6 +79,7 @@ class JobEngine:
         """Create or adopt a Job for each task, and yield its result. The Jobs continue if this process ends."""
         namespace.prepare(self._api, self._fleet)
         pending, tracker = iter(tasks), Tracker(self._api, self._labels, self._patience, working)
+        self._api.on_outage = tracker.report_outage
         try:
             while True:
                 yield from self._fill(pending, tracker)

@@ -62,6 +62,16 @@ class Tracker:
             self._last_progress = self._last_own_progress = time.monotonic()
         return [self.jobs.pop(uid) for uid in (*ended, *stuck.difference(ended))]
 
+    def report_outage(self) -> None:
+        """Report that the Jobs cannot be observed at the moment."""
+        for tracked in [*self.jobs.values()]:
+            self._report(tracked, "waiting for the management cluster to respond")
+
+    def _report(self, tracked: Tracked, activity: str) -> None:
+        if activity != tracked.activity:
+            tracked.activity = activity
+            self._working(tracked.task.cluster.name, activity)
+
     def _changes(self) -> list[JobState]:
         events = self._api.watch("Job", self._labels, self._version) if self._version else None
         if events is None:
@@ -93,9 +103,7 @@ class Tracker:
                 tracked.blocked_since = now
             tracked.obstacle = obstacle
             activity = f"the Job is waiting: {obstacle.text}" if obstacle else f"running as Job {tracked.job.name}"
-            if activity != tracked.activity:
-                tracked.activity = activity
-                self._working(tracked.task.cluster.name, activity)
+            self._report(tracked, activity)
         return {uid for uid, tracked in self.jobs.items() if self._is_stuck(tracked, now)}
 
     def _is_stuck(self, tracked: Tracked, now: float) -> bool:

@@ -21,13 +21,16 @@ from requorum.run.state import journal as journals
 from requorum.run.state.journal import Journal
 
 
-@dataclass(frozen=True)
+@dataclass
 class _Observer(NullObserver):
     working: Callable[[str], None]
     should_stop: Callable[[], bool]
+    last_title: str = ""
 
     def phase(self, number: int, of: int, title: str) -> None:
-        self.working(f"{number}/{of} {title}" if of else title)
+        if title != self.last_title:  # the run pauses after locking, and then repeats that phase
+            self.last_title = title
+            self.working(f"{number}/{of} {title}" if of else title)
 
     def interrupted(self) -> bool:
         return self.should_stop()

@@ -37,7 +37,8 @@ class LockHolder:
     seconds: float
 
     def __str__(self) -> str:
-        return f"{self.command[:200]!r} (pid {self.pid or 'unknown'}, running for {self.seconds:.0f} s)"
+        name = "requorum's agent" if "requorum.hosts.rpc" in self.command else repr(self.command[:200])
+        return f"{name} (pid {self.pid or 'unknown'}, running for {self.seconds:.0f} s)"
 
 
 def acquire(path: str, seconds: float = TRY_SECONDS) -> LockHolder | None:
