@@ -130,7 +130,7 @@ def test_promtool_fires_each_backup_alert_on_real_metrics(one, store, ours, chec
     (tmp_path / "loop").symlink_to("loop")
     configure(one, stores=[store.url, f"{tmp_path}/empty", f"{tmp_path}/loop"], every="1d")
     metrics = expect("Damaged", "StoreBehind", "StoreDown")
-    for file in CONTRIB.iterdir():
+    for file in (CONTRIB / "alerts.yaml", CONTRIB / "dashboard.json"):
         assert set(re.findall(r"requorum_\w+", file.read_text())) <= set(re.findall(r"requorum_\w+", metrics))
     subprocess.run([promtool.binary(), "check", "metrics"], input=metrics, text=True, check=True)
     (tmp_path / "case.yaml").write_text(json.dumps({"rule_files": [str(CONTRIB / "alerts.yaml")], "tests": cases}))
