@@ -299,6 +299,17 @@ def test_a_partly_written_commit_never_parts_the_records_from_the_index(
                 assert not result.lossless or old.after[b"key"] == (new if committed else old).before[b"key"]
 
 
+def test_the_index_of_a_root_that_two_later_roots_follow_is_not_trusted(written: Path, tmp_path: Path) -> None:
+    """The write of the newest root was lost, and its page still holds the root of an early commit."""
+    early, *_, freed, _, case = (Case(written.with_suffix(f".{commit}"), tmp_path) for commit in range(COMMITS))
+    for pgid, source in ((case.meta.root, early), (case.meta.hwm, freed)):
+        root = source.raw[source.meta.root * PAGE :][:PAGE]
+        case.raw[pgid * PAGE : (pgid + 1) * PAGE] = pgid.to_bytes(8, "little") + root[8:]
+    result = case.run()
+    assert result.rolled_back
+    assert result.consistent_index != main_of(early.before[b"meta"][b"consistent_index"])
+
+
 def test_two_processes_find_the_same_as_one(case: Case) -> None:
     intact = bytes(case.raw)
     for seed in range(25):

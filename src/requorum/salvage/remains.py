@@ -167,11 +167,14 @@ class DbRemains:
             for other in (scan.roots if root.whole else ())
             if other.index > root.index and buckets.read(file, other, "members").items == members
         ]
-        if any(other.last is not None and other.last < self.tree.pieces.last for other in later):
+        newest = scan.newest if self._has_newer(scan) else self.tree.pieces.last
+        if any(other.last is not None and other.last < newest for other in later):
             return True
-        if len(file.metas) < 2:  # the lost meta page explains one commit, but a second one may have reused pages
-            return len({other.index for other in later}) > 1
-        return any(other.last is None or other.buckets["key"] == root.buckets["key"] for other in later)
+        if len({other.index for other in later}) > 1:  # an unfinished commit or a lost meta page explains only one
+            return True
+        return len(file.metas) == 2 and any(
+            other.last is None or other.buckets["key"] == root.buckets["key"] for other in later
+        )
 
     def _rewritten_without_change(self) -> bool:
         """Return whether the last transaction rewrote the tree, although it shows no new record and no compaction."""
