@@ -108,6 +108,11 @@ class Orphans:
             for run in _neighbors(foreign):
                 yield pgid, raw, run, False
 
+    def has_branch_before(self, key: bytes) -> bool:
+        """Return whether a branch of the ``key`` bucket lists only children that start before ``key``."""
+        ends = (last for pgid in self.branches for last in pages.branch(self.file.node(pgid), pgid)[0][-1:])
+        return any(leaves.KEY.fullmatch(last) and last < key for last in ends)
+
     def links(self, whole: dict[int, bytes]) -> Iterator[Gap]:
         """Yield the ranges between leaves that a branch lists as neighbors, which therefore hold no record.
 

@@ -128,8 +128,7 @@ class DbRemains:
             short = False  # each entry of the last transaction has its revision
         short = short or (not later and self._rewritten_without_change())
         if later and self._root_may_be_stale(scan):
-            self.damage |= tree.damage | {root.pgid: "the root page may be older than its tree"}
-            self.basis = replace(self.basis, rolled_back=True, loose=True)
+            self._distrust_root()
         if short or later:  # an unfinished commit reuses the pages of the older tree
             self.basis = replace(self.basis, older=None, tail_disputed=short)
         if later and self._has_newer(scan) and not self.file.is_snapshot:
@@ -143,15 +142,24 @@ class DbRemains:
         outdated = (tree.misplaced or short) and self._predates_compaction()
         if top and (tree.starts_late or outdated or (tree.leaf_depth == 0 and ends_early)):
             self.basis = replace(self.basis, older=None if later else older, tail_disputed=False)
+            if not (older or outdated or self.basis.loose or self.file.is_snapshot):
+                self._distrust_root()  # nothing shows which of the two pages is the stale one
             self.tree = KeyTree(self.file, root)
             self.tree.gaps, self.tree.damage = [Gap(START, END)], {top: "the page may be stale"}
             self.tree.lost_depths = {0}
             return self._scan(contents)
         if short or self.basis.loose:
             tree.gaps.append(Gap(ranges.after(last), END))
-        if top and self.basis.loose and (first := next(tree.pieces.between(), None)):
-            tree.gaps.append(Gap(START, first.first))
+        if top and (first := next(tree.pieces.between(), None)):
+            # A stale top page can be an inner branch of an earlier tree. Compaction then hides the late start.
+            suspect = ends_early or tree.misplaced or (tail_lost and self._has_newer(scan))
+            if self.basis.loose or (suspect and scan.has_branch_before(first.first)):
+                tree.gaps.append(Gap(START, first.first))
         return scan
+
+    def _distrust_root(self) -> None:
+        self.damage |= self.tree.damage | {self.basis.root.pgid: "the root page may be older than its tree"}
+        self.basis = replace(self.basis, rolled_back=True, loose=True)
 
     def _root_may_be_stale(self, scan: Orphans) -> bool:
         """Return whether a root with a higher index is explained by neither an unfinished commit nor a restore.
