@@ -15,7 +15,7 @@ _MIN_ZEROED_END = SECTOR - 8
 """A zeroed sector can reach into the next record's revision and leave its key well-formed."""
 _BLANKS = re.compile(rb"\0{%d,}|\xff{%d,}" % (_MIN_ZEROED_END, SECTOR))
 _ZEROS, _ONES = bytes(_MIN_ZEROED_END // _STEP), b"\xff" * (SECTOR // _STEP)
-_ASCII = bytes(range(128))
+_HIGH_BIT = bytes(byte >> 7 for byte in range(256))
 _PAGE_HEADER = re.compile(rb"....\0{4}(?:[\x01\x02\x10]\0....\0\0|\x04\0{7}\xed\xda\x0c\xed)", re.DOTALL)
 _PRINTABLE = bytes(range(32, 127))
 _LENGTH = re.compile(rb"[\x0a\x12\x1a]([\x80-\xff]{1,2}[\x01-\x7f])")
@@ -69,7 +69,7 @@ def _assess_blanks(raw: bytes, start: int, end: int) -> int:
 
 
 def _high_bytes(data: bytes) -> int:
-    return len(data.translate(None, _ASCII))
+    return int.from_bytes(data.translate(_HIGH_BIT)).bit_count()  # on random data, twice as fast as count()
 
 
 def _is_noise(data: bytes) -> bool:
@@ -78,8 +78,8 @@ def _is_noise(data: bytes) -> bool:
 
 def _may_mix_text_and_noise(raw: bytes, start: int, sample: bytes) -> bool:
     """Rule out plain text and encrypted values cheaply."""
-    high = len(sample.translate(None, _ASCII))
-    return high > 5 and (high * 4 < len(sample) or len(raw[start : start + 128].translate(None, _ASCII)) < 20)
+    high = _high_bytes(sample)
+    return high > 5 and (high * 4 < len(sample) or _high_bytes(raw[start : start + 128]) < 20)
 
 
 def _has_noise(raw: bytes, start: int, end: int) -> bool:

@@ -17,7 +17,7 @@ from requorum.etcdfiles.bolt.layout import FIRST_PAGE, Layout, encode_leaf, enco
 from requorum.salvage.pieces import Piece, Pieces
 
 _BATCH_BYTES = 4 << 20
-_BATCHES_IN_FLIGHT = 3
+_BATCHES_IN_FLIGHT = 8
 
 
 def write(
