@@ -1,7 +1,6 @@
 """Plan a recovery from a full survey without changing the cluster, and save or load the plan."""
 
 import datetime
-import os
 import secrets
 from collections.abc import Sequence
 from dataclasses import replace
@@ -19,6 +18,7 @@ from requorum.hosts.system import files
 from requorum.operations import recovery_stores, unused_snapshots
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
+from requorum.output_files import exists_error, require_new_file
 from requorum.procedures import gates, names, recover, stored_backups
 from requorum.procedures.model import Plan
 from requorum.proof import access
@@ -237,21 +237,7 @@ def save(made: Plan, path: Path) -> None:
     except OSError as err:
         raise RequorumError(f"{path}: {err.strerror}") from err
     if not written:
-        raise _exists_error(path)
-
-
-def require_new_file(path: Path) -> None:
-    """Raise UsageError if ``path`` already exists, or if its parent is not a writable directory."""
-    if path.exists():
-        raise _exists_error(path)
-    if not path.absolute().parent.is_dir():
-        raise UsageError(f"{path.absolute().parent} is not a directory")
-    if not os.access(path.absolute().parent, os.W_OK):
-        raise UsageError(f"cannot create {path}: the directory is not writable", hint="choose a different directory")
-
-
-def _exists_error(path: Path) -> UsageError:
-    return UsageError(f"{path} already exists", hint="choose a different file name")
+        raise exists_error(path)
 
 
 def load(path: Path) -> Plan:

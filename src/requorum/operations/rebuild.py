@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum import output_files
 from requorum.distributions import copies
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.evidence.model import Survey
 from requorum.hosts.connection import LocalConnection
-from requorum.operations import plan as plans
 from requorum.operations import rebuild_for
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import find_binaries
@@ -147,7 +147,7 @@ def _without_loss_bound(verdict: Verdict, old_dirs: Sequence[Path]) -> Verdict:
 
 def _check_target(target: Path, inputs: Sequence[Path]) -> None:
     """Raise UsageError if ``target`` already exists or is inside one of the input directories."""
-    plans.require_new_file(target)
+    output_files.require_new_file(target)
     real = Path(os.path.realpath(target))
     for directory in inputs:
         if Path(os.path.realpath(directory)) in real.parents:

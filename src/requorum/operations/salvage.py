@@ -6,10 +6,10 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
+from requorum import output_files
 from requorum.errors import NoSource, RequorumError, UsageError
 from requorum.hosts import activity
 from requorum.hosts.system import files
-from requorum.operations import plan as plans
 from requorum.reports import salvage_summary
 from requorum.reports.salvage import Salvage
 from requorum.salvage import combine
@@ -40,7 +40,7 @@ def salvage(
     db has any of etcd's records.
     """
     target = target.absolute()
-    plans.require_new_file(target)
+    output_files.require_new_file(target)
     _require_outside(target, paths)
     with scope.keeping_backups(identities):
         inputs = salvage_paths.find(paths)
@@ -69,7 +69,7 @@ def salvage(
 
 def _require_outside(target: Path, inputs: Sequence[Path]) -> None:
     if target.is_symlink():
-        raise UsageError(f"{target} already exists", hint="choose a different file name")
+        raise output_files.exists_error(target)
     for path in inputs:
         if path.is_dir() and any(map(path.samefile, target.resolve().parents)):
             raise UsageError(
@@ -102,7 +102,7 @@ def _write(inputs: salvage_paths.Inputs, target: Path, mode: Mode, *, disable_au
                 compact_gaps=True,
                 disable_auth=disable_auth,
             )
-            plans.require_new_file(target)
+            output_files.require_new_file(target)
             built.replace(target)
     except OSError as err:
         if err.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):

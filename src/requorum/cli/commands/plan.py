@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from requorum import output_files
 from requorum.cli import options
 
 if TYPE_CHECKING:
@@ -50,7 +51,7 @@ def plan(
     from requorum.operations import plan as operation
 
     if save is not None:
-        operation.require_new_file(save)  # fail early, because the survey can take minutes
+        output_files.require_new_file(save)  # fail early, because the survey can take minutes
     with hosts.open_cluster(where, powered_off) as access:
         planned = operation.plan_recovery(
             access,

@@ -65,7 +65,6 @@ def salvage(
 
     Exits with 3 if anything may be missing, out of date or altered.
     """
-    from requorum.cli.render import common as render
     from requorum.cli.terminal import console, text
     from requorum.operations import salvage as operation
 
@@ -75,6 +74,8 @@ def salvage(
         paths, target, identities=identities, disable_auth=disable_auth, apply_uncertain=apply_uncertain
     )
     if how != "table":
+        from requorum.cli.render import common as render
+
         render.print_data(report, how)
     else:
         console.print_lines(*map(text.printable, _lines(report)))
