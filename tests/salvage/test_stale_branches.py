@@ -4,6 +4,7 @@ import pytest
 
 from lab import etcds
 from requorum.etcdfiles.bolt import bbolt
+from requorum.etcdfiles.bolt.layout import encode_leaf, encode_page
 from requorum.salvage.combine import combine
 from tests.damage import rawdisk
 from tests.salvage.campaign import contents, stores
@@ -43,3 +44,22 @@ def test_a_root_that_points_to_an_old_leaf_is_not_trusted_without_an_older_root(
     result = combine([tmp_path / "db"], [], tmp_path / "salvaged.db").result
     assert result.consistent_index == 0
     assert not result.auth.exact
+
+
+def test_a_stale_branch_does_not_bring_back_a_record_that_another_leaf_shows_as_compacted(store, tmp_path):
+    original = store.members[0] / stores.DB
+    db, records = rawdisk.open_db(original), contents.buckets(original)["key"]
+    before, removed, after = sorted(records)[:3]
+    with bbolt.Bolt(str(original)) as bolt:
+        *_, last = (leaf.pgid for leaf in bolt.leaves(bolt.bucket(b"key")))
+        raw, free = bytearray(db.raw), bolt.meta.hwm
+    for start in range(0, free * db.size, db.size):  # the trees of freed roots would vouch for the record
+        if start != db.root * db.size and b"members_removed" in raw[start : start + db.size]:
+            raw[start : start + db.size] = bytes(db.size)
+    for pgid, keys in ((free, (before, after)), (last, ())):
+        body = encode_leaf([(key, records[key]) for key in keys])
+        page = encode_page(pgid, bbolt.LEAF, len(keys), body, db.size)
+        raw[pgid * db.size : pgid * db.size + len(page)] = page
+    (tmp_path / "db").write_bytes(raw)
+    combine([tmp_path / "db"], [], tmp_path / "salvaged.db")
+    assert contents.buckets(tmp_path / "salvaged.db")["key"].keys() & {before, removed, after} == {before, after}

@@ -139,7 +139,9 @@ class DbRemains:
             self.damage |= tree.damage
             self.basis = replace(self.basis, rolled_back=True, loose=True)
         ends_early = short or self.basis.loose or (self._has_newer(scan) and main_of(last) <= root.compact)
-        outdated = (tree.misplaced or short) and self._predates_compaction()
+        outdated = (tree.misplaced or short) and (
+            self._predates_compaction() or (not later and self._keeps_removed(scan))
+        )
         if top and (tree.starts_late or outdated or (tree.leaf_depth == 0 and ends_early)):
             self.basis = replace(self.basis, older=None if later else older, tail_disputed=False)
             if not (older or outdated or self.basis.loose or self.file.is_snapshot):
@@ -200,6 +202,14 @@ class DbRemains:
                 if fields[0] in names:
                     return True
                 names.add(fields[0])
+        return False
+
+    def _keeps_removed(self, scan: Orphans) -> bool:
+        """Return whether the tree has a record that compaction removed from another leaf, which is therefore newer."""
+        for _, _, run, whole in scan.runs():
+            high = min(run[-1].key, revision_key(self.basis.root.compact))
+            if whole and {key for key, _ in self.records(run[0].key, high)} - {item.key for item in run}:
+                return True
         return False
 
     def _compare_copies(self, scan: Orphans) -> None:
