@@ -11,6 +11,9 @@ from requorum.etcdfiles.replay.past.stored import Stored
 from requorum.etcdfiles.replay.past.versions import Change, digest_in
 from requorum.etcdfiles.replay.requests import Compaction, Grant, Revoke
 
+_MIN_GENERATED_LEASE = 1 << 32
+"""etcd's own lease IDs contain a timestamp. A smaller ID is a client's, whose grant may have failed as a duplicate."""
+
 
 class Contradiction(Exception):
     """No history fits all of the evidence."""
@@ -51,7 +54,7 @@ class Timeline:
             if isinstance(action, Hole):
                 self.holes.append(position)
                 granted.clear()
-            elif isinstance(action, Grant):
+            elif isinstance(action, Grant) and action.lease >= _MIN_GENERATED_LEASE:
                 granted.add(action.lease)
             elif isinstance(action, Revoke):
                 keys = self.attached[action.lease]
