@@ -310,6 +310,15 @@ def test_the_index_of_a_root_that_two_later_roots_follow_is_not_trusted(written:
     assert result.consistent_index != main_of(early.before[b"meta"][b"consistent_index"])
 
 
+def test_a_record_from_the_older_tree_is_compared_with_its_copies(written: Path, tmp_path: Path) -> None:
+    old, case = (Case(written.with_suffix(f".{commit}"), tmp_path) for commit in (COMMITS - 2, COMMITS - 1))
+    case.raw[case.raw.index(b"latelate", old.leaves[b"key"][-1].pgid * PAGE)] ^= 1
+    case.zero(case.roots[b"key"])
+    result = case.run()
+    (altered,) = case.after[b"key"].items() - case.before[b"key"].items()
+    assert messages.decode_key_value(altered[1]).key in result.unverified_keys
+
+
 def test_two_processes_find_the_same_as_one(case: Case) -> None:
     intact = bytes(case.raw)
     for seed in range(25):

@@ -39,12 +39,13 @@ class DbRemains:
             self.tree.odd.clear()
         else:
             scan = self._check_ends(scan, contents)
-            self._compare_copies(scan)
         self.orphans = scan
-        self.tree.gaps = ranges.subtract(self.tree.gaps, ())
+        adopted = self.tree.gaps = ranges.subtract(self.tree.gaps, ())
         adoption = Adoption(self.tree, self.basis, scan)
         if self.tree.gaps:
             adoption.run()
+        if not sealed:
+            self._compare_copies(scan, adopted)
         if not self.tree.pieces.last and not root.buckets.keys() & {"key", "auth", "lease"}:
             raise NothingToSalvage("the file is empty" if not file.size else "no etcd record survives in the file")
         if not self.basis.loose:
@@ -212,8 +213,11 @@ class DbRemains:
                 return True
         return False
 
-    def _compare_copies(self, scan: Orphans) -> None:
-        """Mark the records that differ from their copy outside the tree. Either one may be the damaged one."""
+    def _compare_copies(self, scan: Orphans, adopted: Sequence[Gap]) -> None:
+        """Mark the records that differ from their copy outside the tree. Either one may be the damaged one.
+
+        In ``adopted``, the records replace those of damaged pages, so only a copy in a sound leaf counts.
+        """
         size = self.file.page_size
         for _, raw, run, whole in scan.runs():
             sound = whole and all(item.verdict == values.SOUND for item in run)
@@ -221,8 +225,9 @@ class DbRemains:
             for key, value in self.records(run[0].key, ranges.after(run[-1].key)):
                 if (item := items.get(key)) and (copy := raw[item.start + len(key) : item.end]) != value:
                     # Unless the leaf is sound, the next page may have been reused, which changes more than a bit.
-                    reliable = sound or (item.verdict == values.SOUND and item.start // size == item.end // size)
-                    if reliable or values.differ_by_one_bit(value, copy):
+                    reliable = item.verdict == values.SOUND and item.start // size == item.end // size
+                    reliable = reliable or values.differ_by_one_bit(value, copy)
+                    if sound or (reliable and not ranges.contains(adopted, key)):
                         self.tree.odd.add(key)
 
     def _recover(self, name: str, found: buckets.Contents, scan: Orphans) -> tuple[dict[bytes, bytes], BucketState]:
