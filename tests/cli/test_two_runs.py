@@ -47,6 +47,7 @@ def test_saved_plan_is_refused_after_new_writes(requorum: Requorum, one: Cluster
     one.start()
     for n in range(3):
         one.call("/v3/kv/put", key=b64(f"/more/{n}"), value=b64("x"))
+    one.call("/v3/maintenance/hash")  # forces a commit, so that the db itself has changed
     one.kill()
     _assert_refused(requorum, one, saved, "plan-outdated")
 
