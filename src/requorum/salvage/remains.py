@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from requorum.etcdfiles.bolt import bbolt
-from requorum.salvage import basis, buckets, leaves, pages, pieces, ranges, trailer, values
+from requorum.salvage import basis, buckets, pages, pieces, ranges, staleness, trailer, values
 from requorum.salvage.adoption import Adoption
 from requorum.salvage.keytree import KeyTree
 from requorum.salvage.model import END, START, BucketState, Gap, NothingToSalvage, Record, main_of, revision_key
@@ -33,12 +33,12 @@ class DbRemains:
         sealed = checked and not self.checksum_mismatch
         if self.basis.rolled_back:
             scan.search_fragments()
-        if keep_newest and self.basis.rolled_back and self._has_newer(scan):
+        if keep_newest and self.basis.rolled_back and staleness.has_newer(self.tree, scan):
             self.basis = replace(self.basis, loose=True)
         if sealed:
             self.tree.odd.clear()
         else:
-            scan = self._check_ends(scan, contents)
+            scan = self._review(scan, contents)
         self.orphans = scan
         adopted = self.tree.gaps = ranges.subtract(self.tree.gaps, ())
         adoption = Adoption(self.tree, self.basis, scan)
@@ -56,7 +56,7 @@ class DbRemains:
         )
         """Whether a root page that may be newer has authentication on."""
         self._rolled_back: set[bytes] = set()
-        if self.basis.rolled_back and (self._has_newer(scan) or file.suspects):
+        if self.basis.rolled_back and (staleness.has_newer(self.tree, scan) or file.suspects):
             high = max(ranges.after(self.tree.pieces.last), revision_key(root.compact + 1))
             self._rolled_back = {item.key for _, _, run, _ in scan.runs() for item in run if item.key >= high}
             self._rolled_back |= {key for key in file.suspects if key >= high}
@@ -115,103 +115,18 @@ class DbRemains:
         equal = [other for other in scan.roots if (other.meta, other.last) == (root.meta, root.last)]
         return trailer.matches(self.file, [root.pgid, *(other.pgid for other in equal if other.pgid != root.pgid)])
 
-    def _has_newer(self, scan: Orphans) -> bool:
-        return scan.newest > self.tree.pieces.last and main_of(scan.newest) > self.basis.root.compact
-
-    def _check_ends(self, scan: Orphans, contents: Mapping[str, buckets.Contents]) -> Orphans:
-        """Open a gap if the tree's top page or last leaf may be stale. No parent's key can reveal that."""
-        tree, root, older = self.tree, self.basis.root, self.basis.older
-        last = tree.pieces.last
-        later = any(other.index > root.index for other in scan.roots)
-        tail_lost = bool(tree.gaps) and tree.gaps[-1].high == END
-        short = self._has_newer(scan) and not (later or tail_lost or self.basis.rolled_back)
-        if older and older.last and 0 < root.index - older.index == main_of(last) - main_of(older.last):
-            short = False  # each entry of the last transaction has its revision
-        short = short or (not later and self._rewritten_without_change())
-        if later and self._root_may_be_stale(scan):
-            self._distrust_root()
-        if short or later:  # an unfinished commit reuses the pages of the older tree
-            self.basis = replace(self.basis, older=None, tail_disputed=short)
-        if later and self._has_newer(scan) and not self.file.is_snapshot:
-            self.basis = replace(self.basis, rolled_back=True)  # the write of the last meta page may have been lost
-        top = root.buckets["key"].root if "key" in root.buckets else 0
-        if END in tree.misplaced and older and older.last is None and older.buckets["key"].root != top:
-            # Commits that neither meta page records may have reused the pages of both trees.
-            self.damage |= tree.damage
-            self.basis = replace(self.basis, rolled_back=True, loose=True)
-        ends_early = short or self.basis.loose or (self._has_newer(scan) and main_of(last) <= root.compact)
-        outdated = (tree.misplaced or short) and (
-            self._predates_compaction() or (not later and self._keeps_removed(scan))
-        )
-        if top and (tree.starts_late or outdated or (tree.leaf_depth == 0 and ends_early)):
-            self.basis = replace(self.basis, older=None if later else older, tail_disputed=False)
-            if not (older or outdated or self.basis.loose or self.file.is_snapshot):
-                self._distrust_root()  # nothing shows which of the two pages is the stale one
-            self.tree = KeyTree(self.file, root)
-            self.tree.gaps, self.tree.damage = [Gap(START, END)], {top: "the page may be stale"}
-            self.tree.lost_depths = {0}
-            return self._scan(contents)
-        if short or self.basis.loose:
-            tree.gaps.append(Gap(ranges.after(last), END))
-        if top and (first := next(tree.pieces.between(), None)):
-            # A stale top page can be an inner branch of an earlier tree. Compaction then hides the late start.
-            suspect = ends_early or tree.misplaced or (tail_lost and self._has_newer(scan))
-            if self.basis.loose or (suspect and scan.has_branch_before(first.first)):
-                tree.gaps.append(Gap(START, first.first))
-        return scan
-
-    def _distrust_root(self) -> None:
-        self.damage |= self.tree.damage | {self.basis.root.pgid: "the root page may be older than its tree"}
-        self.basis = replace(self.basis, rolled_back=True, loose=True)
-
-    def _root_may_be_stale(self, scan: Orphans) -> bool:
-        """Return whether a root with a higher index is explained by neither an unfinished commit nor a restore.
-
-        A stale root can point to a page that the newest tree has reused, so that the records are ahead of its index.
-        """
-        file, root = self.file, self.basis.root
-        if self.basis.older or file.is_snapshot or not file.metas or root.pgid != file.metas[0].root:
-            return False
-        members = buckets.read(file, root, "members").items
-        later = [
-            other
-            for other in (scan.roots if root.whole else ())
-            if other.index > root.index and buckets.read(file, other, "members").items == members
-        ]
-        newest = scan.newest if self._has_newer(scan) else self.tree.pieces.last
-        if any(other.last is not None and other.last < newest for other in later):
-            return True
-        if len({other.index for other in later}) > 1:  # an unfinished commit or a lost meta page explains only one
-            return True
-        return len(file.metas) == 2 and any(
-            other.last is None or other.buckets["key"] == root.buckets["key"] for other in later
-        )
-
-    def _rewritten_without_change(self) -> bool:
-        """Return whether the last transaction rewrote the tree, although it shows no new record and no compaction."""
-        root, older = self.basis.root, self.basis.older
-        if not older or not root.last or older.last != root.last or older.index >= root.index:
-            return False
-        compacting = len({root.compact, root.finished, older.compact, older.finished}) > 1
-        return not compacting and root.buckets["key"].root != older.buckets["key"].root
-
-    def _predates_compaction(self) -> bool:
-        """Return whether the tree has two records of a key where a finished compaction leaves at most one."""
-        names = set()
-        for key, value in self.records(START, revision_key(self.basis.root.finished)):
-            if fields := leaves.parse(value, key, 0):
-                if fields[0] in names:
-                    return True
-                names.add(fields[0])
-        return False
-
-    def _keeps_removed(self, scan: Orphans) -> bool:
-        """Return whether the tree has a record that compaction removed from another leaf, which is therefore newer."""
-        for _, _, run, whole in scan.runs():
-            high = min(run[-1].key, revision_key(self.basis.root.compact))
-            if whole and {key for key, _ in self.records(run[0].key, high)} - {item.key for item in run}:
-                return True
-        return False
+    def _review(self, scan: Orphans, contents: Mapping[str, buckets.Contents]) -> Orphans:
+        """Open gaps where pages may be stale, and return the pages outside what is left of the tree."""
+        review = staleness.Review(self.tree, self.basis, scan, self.records)
+        self.basis = review.basis
+        self.damage |= review.damage
+        if not review.top_is_stale:
+            self.tree.gaps += review.gaps()
+            return scan
+        self.tree = KeyTree(self.file, self.basis.root)
+        self.tree.gaps, self.tree.damage = [Gap(START, END)], {review.top: "the page may be stale"}
+        self.tree.lost_depths = {0}
+        return self._scan(contents)
 
     def _compare_copies(self, scan: Orphans, adopted: Sequence[Gap]) -> None:
         """Mark the records that differ from their copy outside the tree. Either one may be the damaged one.
