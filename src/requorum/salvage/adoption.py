@@ -122,10 +122,11 @@ class Adoption:
 
     def _confirmed(self, run: list[leaves.Item]) -> Iterator[leaves.Item]:
         """Yield the records except those whose unconfirmed key breaks the sequence of revisions."""
+        compact = self.root.compact if self.root.whole else max(self.root.compact, leaves.compaction_bound(run))
         for number, item in enumerate(run):
-            checked = number and self.root.whole and item.key[9:] != bytes(8)
+            checked = number and item.key[9:] != bytes(8)
             continued = number + 1 < len(run) and run[number + 1].key[:17] == ranges.after(item.key)
-            if not checked or continued or ranges.follows(run[number - 1].key, item.key, self.root.compact):
+            if not checked or continued or ranges.follows(run[number - 1].key, item.key, compact):
                 yield item
             else:
                 self.file.suspects.add(item.key)

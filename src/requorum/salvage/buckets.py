@@ -131,7 +131,9 @@ def read(file: pages.PageFile, root: Root, name: str) -> Contents:
             items = {}
         if items:
             contents.items |= items
-            contents.pgids.update(range(slot.pgid, slot.pgid + (len(slot.raw) // file.page_size if whole else 1)))
+            # The header's page count may be altered, and must not hide the pages after the leaf.
+            size = sum(bbolt.ELEMENT_SIZE + len(key) + len(value) for key, value in items.items()) if whole else 0
+            contents.pgids.update(range(slot.pgid, slot.pgid - (-(bbolt.HEADER_SIZE + size) // file.page_size)))
         if not (items and whole):
             contents.lost.append(slot._replace(raw=b""))
     if not contents.items:
@@ -162,6 +164,8 @@ def leaf_items(name: str, raw: bytes) -> tuple[dict[bytes, bytes], bool]:
             items.pop(previous, None)  # the damage may begin inside the previous value
     if found and name in _WIRE_TYPES and any(raw[found[-1][2] :][:32]):
         items.pop(previous, None)
+    if name == "meta" and items.get(b"finishedCompactRev", b"") > items.get(b"scheduledCompactRev", END):
+        del items[b"finishedCompactRev"], items[b"scheduledCompactRev"]  # one of the two is altered
     return items, len(items) == len(found)
 
 

@@ -180,7 +180,7 @@ class Filling:
         db = self.db
         if is_sealed(db):
             return
-        db.tree.odd |= {record.key for record in agreement.disputed}
+        db.tree.odd |= {record.key for record in agreement.disputed} | set(agreement.renumbered)
         if trusted:
             keys = sorted(key for key in db.tree.odd if main_of(key) <= proven)
             held = [key for key in keys if any(db.records(key, ranges.after(key)))]

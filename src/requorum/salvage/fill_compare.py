@@ -29,6 +29,8 @@ class Agreement:
     """Whether the other set has the db's last put, and there is no fork."""
     disputed: list[Record] = field(default_factory=list)
     """The other set's records that differ from the db's as disk damage would make them."""
+    renumbered: list[bytes] = field(default_factory=list)
+    """The db's revision keys whose record the other set has under another sub-revision."""
 
 
 def name_of(record: Record) -> bytes:
@@ -74,6 +76,7 @@ def looks_altered(ours: Record, theirs: Record) -> bool:
 def compare(db: Remains, other: Remains, after: int = 0) -> Agreement:
     """Compare the records above revision ``after``."""
     result, low, matches = Agreement(), revision_key(after + 1), 0
+    unpaired, unpaired_main = dict[bytes, bytes](), 0
     merged = heapq.merge(
         ((record.key[:17], 0, record) for record in db.records(low)),
         ((record.key[:17], 1, record) for record in other.records(low)),
@@ -82,6 +85,10 @@ def compare(db: Remains, other: Remains, after: int = 0) -> Agreement:
         (_, side, record), *rest = group
         if not rest:
             result.forked = _must_hold(db if side else other, key)
+            if is_put(record):
+                unpaired = unpaired if main_of(key) == unpaired_main else {}
+                unpaired_main, twin = main_of(key), unpaired.setdefault(record.value, record.key)
+                result.renumbered += [] if twin == record.key else [twin if side else record.key]
         elif record != (theirs := rest[0][2]):
             result.disputed.append(theirs)
             too_many = (len(result.disputed) - 1) * _MATCHES_PER_DISPUTE > matches

@@ -147,10 +147,13 @@ class KeyTree:
     def _take_records(self, slot: pages.Slot, items: list[Item], base: int) -> None:
         """Take the sound records of a leaf one by one."""
         origin = pieces.PARTIAL_LEAF if any(item.verdict == values.DAMAGED for item in items) else pieces.TREE
+        compact = self._compact if self.root.whole else max(self._compact, leaves.compaction_bound(items))
         for item, following in zip(items, [*(item.key for item in items[1:]), slot.high], strict=True):
             jumps = self._low is None and item.end - item.start > 17
             jumps = jumps and not ranges.follows(self._previous, item.key, self._compact)
-            if item.verdict == values.DAMAGED or (jumps and item.key != slot.first and self._is_stray(item, following)):
+            if item.verdict == values.DAMAGED or (
+                jumps and item.key != slot.first and self._is_stray(item, following, compact)
+            ):
                 self.damage[slot.pgid] = "some records of the leaf are damaged"
                 self.lost_depths.add(slot.depth)
                 self._open_gap(item.key[:17] if item.name and item.key[9:] == bytes(8) and not jumps else None, item)
@@ -168,9 +171,9 @@ class KeyTree:
             self._previous = item.key[:17]
             self.pieces.add(pieces.of_record(item, base, origin))
 
-    def _is_stray(self, item: Item, following: bytes | None) -> bool:
+    def _is_stray(self, item: Item, following: bytes | None, compact: int) -> bool:
         """Return whether an out-of-sequence key is confirmed neither by its mod_revision nor by the next key."""
-        if item.key[9:] == bytes(8) or not self.root.whole:
+        if item.key[9:] == bytes(8) or main_of(item.key) <= compact:
             return False
         if following and item.key[9:17] == bytes(8):
             return not ranges.follows(item.key, following, 0)
@@ -217,6 +220,8 @@ class KeyTree:
         self.gaps.append(gap)
         if self._hole:
             self.holes[gap] = self._hole
+            if not self._previous and high != END:  # each damaged record accounts for at most one revision
+                self.starts_late |= main_of(high) > max(self._compact, 1) + 1 + len(self._hole)
         self._low = None
 
 

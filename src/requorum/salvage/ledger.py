@@ -18,7 +18,7 @@ class Ledger:
     def __init__(self, tree: KeyTree, gaps: Sequence[Gap]) -> None:
         self.tree, self.gaps = tree, gaps
         self.live: dict[bytes, int] = {}
-        """The version and mod_revision of each live key, packed to save memory."""
+        """The version, create_revision and mod_revision of each live key, packed to save memory."""
         self.leases: dict[bytes, int] = {}
         self.unverified: set[bytes] = set()
         self._compact = tree.root.compact
@@ -46,15 +46,17 @@ class Ledger:
         if not version:
             self.live.pop(name, None)
             return
-        self.live[name] = version << 64 | main
+        self.live[name] = version << 128 | create << 64 | main
         if lease:
             self.leases[name] = signed(lease)
         if main <= self._compact:
             if ranges.contains(self.gaps, key):
                 self._maybe_compacted.add(name)
         elif version > 1:
-            since, seen = (before & _MASK, before >> 64) if before & _MASK >= create else (create, 0)
-            if version - 1 != seen and since > self._compact:
+            since, seen = (before & _MASK, before >> 128) if before & _MASK >= create else (create, 0)
+            if seen and before >> 64 & _MASK != create:
+                self.unverified.add(name)  # the key existed throughout, so one create_revision is altered
+            elif version - 1 != seen and since > self._compact:
                 self._explain(name, version - 1 - seen, revision_key(since), key)
 
     def _explain(self, name: bytes, puts: int, low: bytes, high: bytes) -> None:

@@ -18,6 +18,7 @@ _ZEROS, _ONES = bytes(_MIN_ZEROED_END // _STEP), b"\xff" * (SECTOR // _STEP)
 _HIGH_BIT = bytes(byte >> 7 for byte in range(256))
 _PAGE_HEADER = re.compile(rb"....\0{4}(?:[\x01\x02\x10]\0....\0\0|\x04\0{7}\xed\xda\x0c\xed)", re.DOTALL)
 _PRINTABLE = bytes(range(32, 127))
+_TEXT = _PRINTABLE + b"\t\n\r"
 _LENGTH = re.compile(rb"[\x0a\x12\x1a]([\x80-\xff]{1,2}[\x01-\x7f])")
 RECORD_START = re.compile(rb"_\0{5}...t?\x0a", re.DOTALL)
 """The part of a record from its revision's separator to its first field tag."""
@@ -31,6 +32,8 @@ def assess(raw: bytes, start: int, end: int, page_size: int) -> int:
             return DAMAGED
         if not raw[offset - 1] and offset - page_size >= start and _is_leaf_end(raw, offset - page_size, offset):
             return DAMAGED
+        if raw[offset : offset + _EDGE].isascii() and _is_text_in_noise(raw, offset, offset + page_size, start, end):
+            return DAMAGED
     sample = raw[start:end:_STEP]
     if not sample.isascii() and _may_mix_text_and_noise(raw, start, sample) and _has_noise(raw, start, end):
         return DAMAGED
@@ -40,6 +43,26 @@ def assess(raw: bytes, start: int, end: int, page_size: int) -> int:
 def differ_by_one_bit(ours: bytes, theirs: bytes) -> bool:
     """Return whether one flipped bit turns ``ours`` into ``theirs``."""
     return len(ours) == len(theirs) and (int.from_bytes(ours) ^ int.from_bytes(theirs)).bit_count() == 1
+
+
+def text_ends_at_sector(raw: bytes, start: int, end: int) -> bool:
+    """Return whether text turns into binary data at the last sector boundary in [``start``, ``end``)."""
+    offset = end - end % SECTOR
+    before, after = raw[offset - _EDGE : offset], raw[offset : min(offset + 8, end)]
+    return offset - _EDGE > start and not before.translate(None, _TEXT) and bool(after.translate(None, _TEXT))
+
+
+def _is_text_in_noise(raw: bytes, low: int, high: int, start: int, end: int) -> bool:
+    """Return whether random bytes turn into text exactly at ``low``, and back exactly at ``high``."""
+    if low - 8 < start or high + 8 > end or raw[low - 8 : low].isascii() or raw[high : high + 8].isascii():
+        return False
+    around = raw[max(low - SECTOR, start) : low] + raw[high : min(high + SECTOR, end)]
+    return (
+        _is_noise(around)
+        and len(set(around)) > 180
+        and _high_bytes(raw[low:high]) * 16 < high - low
+        and raw[high - _EDGE : high].isascii()
+    )
 
 
 def _is_header(raw: bytes, offset: int) -> bool:
