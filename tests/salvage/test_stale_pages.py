@@ -15,6 +15,7 @@ from tests.fixtures import kubernetes
 from tests.salvage.campaign import contents
 from tests.salvage.campaign.stores import DB, WAL, create
 from tests.salvage.test_fill import PAGE, items, overwrite, purged
+from tests.salvage.test_fill_end import rewritten
 
 
 @pytest.fixture
@@ -242,3 +243,46 @@ def test_donor_is_used_again_after_another_proves_more_of_it(stored, tmp_path):
     # The first donor has no index, so only shared records relate it to the db.
     combine.combine([first, second], [], out, primary=db)
     assert revision_key(78) in items(out)
+
+
+def top_and_older(db):
+    with engine.examine(db) as remains:
+        return remains.basis.root.buckets["key"].root, remains.file.metas[1].root
+
+
+def pointing_to(root, top, other):
+    return root.replace(*(b"key" + pgid.to_bytes(8, "little") for pgid in (top, other)))
+
+
+def test_root_whose_tree_gained_more_revisions_than_entries_gives_no_index(stored, tmp_path):
+    db, out = stored.data_dir / DB, tmp_path / "out"
+    original, (top, older) = items(db), top_and_older(db)
+    earlier = contents.layout(rawdisk.open_db(db))["leaf"][-9]
+    overwrite(db, older * PAGE + 8, pointing_to(root_with_index(db, -1), top, earlier)[8:])
+    assert not engine.salvage(db, out).consistent_index
+    assert items(out) == original
+
+
+def test_lost_branch_hides_no_lost_last_leaf_that_another_branch_lists(stored, tmp_path):
+    db, out = rewritten(stored.data_dir / DB, tmp_path / "db"), tmp_path / "out"
+    pages = rawdisk.open_db(db)
+    roles = contents.layout(pages)
+    (top,), (last,) = roles["branch"], roles["last leaf"]
+    copy = pages.raw[top * PAGE + 8 :][: PAGE - 8]
+    overwrite(db, top * PAGE, bytes(PAGE))
+    assert engine.salvage(db, out).lossless
+    for pgid in range(last, top):  # the last leaf's pages still hold earlier branches
+        overwrite(db, pgid * PAGE, pgid.to_bytes(8, "little") + copy)
+    assert engine.salvage(db, out).revision_may_be_lower
+
+
+def test_last_leaf_in_place_of_the_top_page_hides_no_compacted_start(stored, tmp_path):
+    source, out = stored.compacted / DB, tmp_path / "out"
+    meta, original = items(source, b"meta"), items(source)
+    compacted = dict.fromkeys((b"scheduledCompactRev", b"finishedCompactRev"), max(original)[:8] + b"_" + bytes(8))
+    db = rewritten(source, tmp_path / "db", meta=meta | compacted)
+    pages, (top, _) = rawdisk.open_db(db), top_and_older(db)
+    append_page(db, root_with_index(db, -1))
+    overwrite(db, pages.root * PAGE, pointing_to(root_with_index(db, 0), top, contents.layout(pages)["last leaf"][0]))
+    assert not engine.salvage(db, out).lossless
+    assert items(out) == original

@@ -7,15 +7,13 @@ record, and that it was committed.
 from collections.abc import Iterator
 from itertools import groupby, pairwise
 
-from requorum.salvage import keytree, leaves, pieces, ranges, values
+from requorum.salvage import keytree, leaves, pages, pieces, ranges, values
 from requorum.salvage.basis import Basis
 from requorum.salvage.keytree import KeyTree
 from requorum.salvage.model import END, START, Gap, main_of, revision_key
 from requorum.salvage.orphans import Orphans
 
 _MAX_OTHER_TREES = 4
-_MAX_UNSPLIT = 4
-"""bbolt splits a leaf that has more records than this and does not fit in one page (node.go, splitTwo)."""
 
 
 class Adoption:
@@ -156,11 +154,13 @@ class Adoption:
         if tree.leaf_depth is None:
             live = [(piece.elements or 1, piece.size) for piece in tree.pieces.between(self._uncompacted)]
             count, size = sum(n for n, _ in live), sum(size for _, size in live)
-            only_branches = tree.lost_depths == {0} and count > _MAX_UNSPLIT and size > 2 * self.file.page_size
+            only_branches = tree.lost_depths == {0} and count > pages.MAX_UNSPLIT and size > 2 * self.file.page_size
         else:
             only_branches = max(tree.lost_depths) < tree.leaf_depth
         if only_branches and all(pgid in tree.damage for pgid in self.scan.unexplained):
-            yield from tree.gaps
+            last = tree.pieces.last
+            ends_early = self.basis.lacks_change(last) or self.scan.lists_after(last, self.root.compact)
+            yield from ranges.subtract(tree.gaps, [Gap(ranges.after(last), END)] if ends_early else [])
 
     def _breaks(self) -> Iterator[Gap]:
         """Yield the places around the gaps where the sequence of revisions shows that records are missing."""

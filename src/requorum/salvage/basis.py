@@ -26,6 +26,14 @@ class Basis:
     remnant: Root | None = None
     """The damaged root of the last transaction, whose intact buckets are current."""
 
+    def lacks_change(self, last: bytes | None) -> bool:
+        """Return whether the last transaction rewrote a tree that ends at ``last``, but shows no reason to."""
+        root, older = self.root, self.older
+        if not older or not last or older.last != last or older.index >= root.index:
+            return False
+        compacting = len({root.compact, root.finished, older.compact, older.finished}) > 1
+        return not compacting and root.buckets["key"].root != older.buckets["key"].root
+
 
 def choose(file: pages.PageFile, damage: dict[int, str]) -> Basis:
     """Return the newest transaction whose root page survives, and add damaged meta and root pages to ``damage``."""

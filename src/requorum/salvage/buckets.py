@@ -96,22 +96,25 @@ def read_root(file: pages.PageFile, pgid: int) -> Root:
         if name != "key" and bucket.inline and read(file, root, name).lost:
             root.whole = False
     root.meta = read(file, root, "meta").items
-    root.last = _last_key(file, root.buckets["key"]) if "key" in root.buckets else None
+    if records := root.buckets.get("key"):
+        root.last = _last_inline(file, records.inline.data) if records.inline else last_key(file, records.root)
     return root
 
 
-def _last_key(file: pages.PageFile, bucket: bbolt.Bucket) -> bytes | None:
-    if bucket.inline:
-        if pages.elements(bucket.inline.data) == []:
-            return START
-        items = leaves.read(file, bucket.inline.data, None)
-    else:
-        slot = next(file.slots(bucket.root, set(), [Gap(b"\xfe", END)]), None)
-        if slot is None or slot.high:
-            return None
-        items = leaves.read(file, slot.raw, slot.pgid) if pages.kind_of(slot.raw, slot.pgid) else []
-        if items and slot.first not in (None, items[0].key):
-            return None
+def last_key(file: pages.PageFile, top: int) -> bytes | None:
+    """Return the newest revision key under page ``top``, or None if it is unreadable."""
+    slot = next(file.slots(top, set(), [Gap(b"\xfe", END)]), None)
+    if slot is None or slot.high:
+        return None
+    items = leaves.read(file, slot.raw, slot.pgid) if pages.kind_of(slot.raw, slot.pgid) else []
+    return _last_of(items) if items and slot.first in (None, items[0].key) else None
+
+
+def _last_inline(file: pages.PageFile, raw: bytes) -> bytes | None:
+    return START if pages.elements(raw) == [] else _last_of(leaves.read(file, raw, None))
+
+
+def _last_of(items: list[leaves.Item]) -> bytes | None:
     return items[-1].key[:17] if items and items[-1].verdict != values.DAMAGED else None
 
 

@@ -182,5 +182,6 @@ def _auth_enabled(remains: DbRemains) -> bool | None:
     if remains.buckets["auth"].get(b"authEnabled") == b"\x01":
         return True
     may_have_root = b"root" in remains.buckets["authUsers"] or not remains.states["authUsers"].exact
-    could_be_enabled = remains.auth_seen or (remains.basis.rolled_back and may_have_root)
+    commit_lost = remains.basis.rolled_back or remains.basis.tail_disputed
+    could_be_enabled = remains.auth_seen or (commit_lost and may_have_root)
     return False if remains.states["auth"].exact and not could_be_enabled else None

@@ -3,13 +3,22 @@
 from array import array
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
+from typing import NamedTuple
 
 from requorum.etcdfiles.bolt import bbolt
 from requorum.salvage import buckets, leaves, pages, ranges, values
-from requorum.salvage.model import START, Gap
+from requorum.salvage.model import START, Gap, main_of
 
 Run = tuple[int, bytes, list[leaves.Item], bool]
 """A page id, the bytes from that page on, records that were neighbors in a leaf, and whether they are a whole leaf."""
+
+
+class Branch(NamedTuple):
+    """A branch of the ``key`` bucket, and the keys at which its first and its last child start."""
+
+    pgid: int
+    first: bytes
+    last: bytes
 
 
 class Orphans:
@@ -19,7 +28,8 @@ class Orphans:
         self.file = file
         self._torn = sorted(pgid for pgid in damaged if pgid < file.pages and reached[pgid])
         self.roots: list[buckets.Root] = []
-        self.leaves, self.branches, self.others = array("Q"), array("Q"), array("Q")
+        self.leaves, self.others = array("Q"), array("Q")
+        self.branches: list[Branch] = []
         self.unexplained = array("Q")
         """Pages that are part of no intact node. They are damaged, or are what is left of a freed leaf."""
         self.blank: set[int] = set()
@@ -31,7 +41,7 @@ class Orphans:
         pgid = 2
         while (pgid := reached.find(0, pgid, file.pages)) >= 0:
             pgid += self._classify(pgid)
-        limit = max(self.end, file.metas[0].hwm if file.metas else 0)
+        limit = max(self.end, file.metas[0].hwm if file.metas else file.pages * file.is_snapshot)
         self.unexplained = array("Q", (n for n in self.unexplained if n < limit or n not in self.blank))
         self.blank = {n for n in self.blank if n < limit}
 
@@ -63,7 +73,7 @@ class Orphans:
             own = pages.elements(raw, 1) if root.whole else None
             used = own[-1][2] if own else 0
         elif keys:
-            self.branches.append(pgid)
+            self.branches += [Branch(pgid, keys[0][:17], keys[-1][:17])] if leaves.KEY.fullmatch(keys[-1]) else []
         elif kind == bbolt.LEAF and (found := pages.elements(raw)):
             self.others.append(pgid)
             explained, used = not leaves.KEY.match(raw, found[0][0]), found[-1][2]
@@ -108,17 +118,16 @@ class Orphans:
             for run in _neighbors(foreign):
                 yield pgid, raw, run, False
 
-    def has_branch_before(self, key: bytes) -> bool:
-        """Return whether a branch of the ``key`` bucket lists only children that start before ``key``."""
-        ends = (last for pgid in self.branches for last in pages.branch(self.file.node(pgid), pgid)[0][-1:])
-        return any(leaves.KEY.fullmatch(last) and last < key for last in ends)
+    def lists_after(self, last: bytes, compact: int) -> bool:
+        """Return whether a branch lists a child after revision key ``last`` and after compact revision ``compact``."""
+        return any(branch.last > last and main_of(branch.last) > compact for branch in self.branches)
 
     def links(self, whole: dict[int, bytes]) -> Iterator[Gap]:
         """Yield the ranges between leaves that a branch lists as neighbors, which therefore hold no record.
 
         ``whole`` has the first and last key of each intact leaf, joined, by page id.
         """
-        for pgid in self.branches:
+        for pgid, _, _ in self.branches:
             keys, children = pages.branch(self.file.node(pgid), pgid)
             for (first, following), child in zip(pairwise(keys), children, strict=False):
                 ends = whole.get(child)

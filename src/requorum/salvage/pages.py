@@ -16,6 +16,8 @@ from requorum.salvage.model import END, START, Gap, NothingToSalvage
 PAGE_SIZES = tuple(1024 << shift for shift in range(7))
 MAX_NODE_BYTES = 64 << 20
 """The most that is read on the word of a page header alone."""
+MAX_UNSPLIT = 4
+"""bbolt splits a leaf that has more records than this and does not fit in one page (node.go, splitTwo)."""
 _CHUNK = 1 << 20
 _WINDOW = 120 << 10
 _ENOUGH_VOTES = 16

@@ -48,23 +48,25 @@ class Review:
         if self.top and (first := next(tree.pieces.between(), None)):
             # A stale top page can be an inner branch of an earlier tree. Compaction then hides the late start.
             suspect = self._ends_early() or tree.misplaced or (self._end_lost and self._newer)
-            if self.basis.loose or (suspect and self._scan.has_branch_before(first.first)):
+            if self.basis.loose or (suspect and any(last < first.first for _, _, last in self._scan.branches)):
                 yield Gap(START, first.first)
 
     def _is_short(self) -> bool:
         """Return whether the tree seems to lack its transaction's last records, although its last leaf is sound."""
-        root, older = self._root, self._older
+        root, older, last = self._root, self._older, self._tree.pieces.last
         if self._later:
             return False
-        if self._rewritten_without_change():
+        if self.basis.lacks_change(root.last):
             return True
-        if (
-            older
-            and older.last
-            and 0 < root.index - older.index == main_of(self._tree.pieces.last) - main_of(older.last)
-        ):
+        if older and older.last and 0 < root.index - older.index == main_of(last) - main_of(older.last):
             return False  # each entry of the last transaction has its revision
-        return self._newer and not (self._end_lost or self.basis.rolled_back)
+        if self._end_lost or not (self._newer or self._scan.lists_after(last, root.compact)):
+            return False
+        if not self.basis.rolled_back:
+            return True
+        if not self._file.metas or root.pgid != self._file.metas[0].root:
+            return False  # the lost commit is on record, and may have reused any freed page
+        return any(other.index < root.index and (other.last or START) > last for other in self._scan.roots)
 
     def _ends_early(self) -> bool:
         all_compacted = main_of(self._tree.pieces.last) <= self._root.compact
@@ -72,7 +74,7 @@ class Review:
 
     def _review_root(self) -> None:
         older = self._older
-        if self._later and self._root_may_be_stale():
+        if (self._later and self._root_may_be_stale()) or self._outruns_index():
             self._distrust_root()
         if self._short or self._later:  # an unfinished commit reuses the pages of the older tree
             self.basis = replace(self.basis, older=None, tail_disputed=self._short)
@@ -89,7 +91,7 @@ class Review:
         outdated = bool(tree.misplaced or self._short) and (
             self._predates_compaction() or (not self._later and self._keeps_removed())
         )
-        if not (tree.starts_late or outdated or (tree.leaf_depth == 0 and self._ends_early())):
+        if not (self._starts_late() or outdated or (tree.leaf_depth == 0 and self._ends_early())):
             return False
         self.basis = replace(self.basis, older=None if self._later else self._older, tail_disputed=False)
         if not (self._older or outdated or self.basis.loose or self._file.is_snapshot):
@@ -119,13 +121,30 @@ class Review:
             other.last is None or other.buckets["key"] == root.buckets["key"] for other in later
         )
 
-    def _rewritten_without_change(self) -> bool:
-        """Return whether the last transaction rewrote the tree, although it shows no new record and no compaction."""
+    def _outruns_index(self) -> bool:
+        """Return whether the tree has gained more revisions since the older root than the index allows."""
         root, older = self._root, self._older
-        if not older or not root.last or older.last != root.last or older.index >= root.index:
+        if not older or older.last is None:
             return False
-        compacting = len({root.compact, root.finished, older.compact, older.finished}) > 1
-        return not compacting and root.buckets["key"].root != older.buckets["key"].root
+        # An entry adds at most one revision, but etcd can save the index one entry before its records.
+        limit = max(main_of(older.last), older.compact, 1) + root.index - older.index + 1
+        # Only puts count, because etcd 3.4 deletes the keys of a lease without advancing the index.
+        return any(len(key) == 17 and value for key, value in self._records(revision_key(limit + 1), END))
+
+    def _starts_late(self) -> bool:
+        """Return whether the tree lacks a start that compaction did not remove, although no page there is damaged."""
+        tree, file = self._tree, self._file
+        first = next(tree.pieces.between(), None)
+        if tree.starts_late or not first or ranges.intersects(tree.gaps, START, first.first):
+            return tree.starts_late
+        # A page is only ever reused later, so whatever these roots point to was written after the compaction.
+        tops = {other.buckets["key"].root for other in self._scan.roots if other.finished >= self._root.compact}
+        for pgid, start, _ in self._scan.branches:
+            if start >= first.first:
+                continue
+            if pgid in tops or (self._newer and (buckets.last_key(file, pgid) or START) > tree.pieces.last):
+                return True
+        return False
 
     def _predates_compaction(self) -> bool:
         """Return whether the tree has two records of a key where a finished compaction leaves at most one."""
