@@ -30,6 +30,7 @@ def summarize(combined: Combined, inputs: Inputs, target: Path, rebuild_command:
     warnings = [
         *_record_warnings(result, gaps),
         *_tail_warnings(combined, rebuild_command),
+        *_end_warnings(combined, inputs),
         *_bucket_warnings(result, auth_disabled=combined.findings.auth_disabled),
         *(
             Reason(code="salvage-input-unused", subject=name, text=f"{name} may hold more data: {problem}")
@@ -116,6 +117,11 @@ def _record_warnings(result: SalvageResult, gaps: list[LostRevisions]) -> Iterat
     elif result.unverified_keys:
         text = f"{format_count(len(result.unverified_keys), 'value')} may be altered"
         yield Reason(code="salvage-values-unverified", text=text)
+    if result.checksum_unconfirmed:
+        text = (
+            "the input's checksum cannot be confirmed without its damaged pages, so an altered value may go unnoticed"
+        )
+        yield Reason(code="salvage-values-unverified", subject="checksum", text=text)
 
 
 def _tail_warnings(combined: Combined, rebuild_command: str) -> Iterator[Reason]:
@@ -139,6 +145,9 @@ def _tail_warnings(combined: Combined, rebuild_command: str) -> Iterator[Reason]
         state = "on" if combined.result.auth_enabled else "OFF"
         text = f"authentication is {state} in the snapshot, but those entries change that setting, users or roles"
         yield Reason(code="salvage-auth-uncertain", subject="wal", text=text)
+
+
+def _end_warnings(combined: Combined, inputs: Inputs) -> Iterator[Reason]:
     if not combined.base_proven:
         yield Reason(
             code="salvage-end-unknown",
@@ -147,9 +156,11 @@ def _tail_warnings(combined: Combined, rebuild_command: str) -> Iterator[Reason]
             "salvage the damaged db alone",
         )
     elif combined.wal_end_lost or combined.result.rolled_back:
-        cause = (
-            "the end of the WAL is damaged or missing" if combined.wal_end_lost else "the db's last commit is unknown"
-        )
+        cause = "the db's last commit is unknown"
+        if combined.wal_end_lost:
+            cause = "the end of the WAL is damaged or missing"
+        elif combined.cut_short:
+            cause = f"the newest records of {', '.join(inputs.dbs[path] for path in combined.cut_short)} are unknown"
         text = f"{cause}, so writes after revision {combined.result.revision} may be lost"
         yield Reason(code="salvage-end-unknown", text=text)
 
@@ -170,9 +181,10 @@ def _bucket_warnings(result: SalvageResult, *, auth_disabled: bool) -> Iterator[
             )
         yield Reason(code="salvage-auth-uncertain", text=text)
     for name, state in result.buckets.items():
-        if not state.exact and name not in (*AUTH_BUCKETS, *_REPLACEABLE):
+        lacks_leases = name == "lease" and result.lost_leases
+        if (lacks_leases or not state.exact) and name not in (*AUTH_BUCKETS, *_REPLACEABLE):
             text = f"the {name} bucket may be incomplete or out of date"
-            if name == "lease" and result.lost_leases:
+            if lacks_leases:
                 text += f"; the keys of {format_count(len(result.lost_leases), 'lost lease')} no longer expire"
             yield Reason(code="salvage-bucket-incomplete", subject=name, text=text)
 

@@ -1,11 +1,11 @@
 """Salvage one db with the help of other dbs, backups and WALs."""
 
 import contextlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.salvage import engine, fill_log, tail
+from requorum.salvage import audit, engine, fill_log, tail
 from requorum.salvage.fill import Filling, Findings, is_same_state, is_sealed
 from requorum.salvage.fill_compare import compare, is_open_ended, tracks_raft
 from requorum.salvage.fill_log import RaftLog
@@ -30,6 +30,8 @@ class Combined:
     """The number of entries after the snapshot that etcd can replay on it."""
     base_proven: bool
     """False if the base has all that survives of the damaged db, but may continue on another timeline."""
+    cut_short: tuple[Path, ...]
+    """The dbs that may have lost later writes than the snapshot has. It is empty if the caller chose the base."""
 
 
 def combine(
@@ -54,11 +56,16 @@ def combine(
     unreadable = {wal_dir: "no WAL file can be read" for wal_dir in wal_dirs if wal_dir not in wals}
     base = primary or (dbs[0] if len(dbs) == 1 else None)
     findings, log, proven = Findings(), RaftLog(), True
+    cut_short: list[Path] = []
+
+    def root_check(path: Path) -> engine.RootCheck:
+        return lambda db: audit.has_stale_root(db, path, wals)
+
     with contextlib.ExitStack() as stack:
         others: dict[Path, DbRemains] = {}
         for path in dict.fromkeys(path for path in dbs if path != base):
             try:
-                others[path] = stack.enter_context(engine.examine(path))
+                others[path] = stack.enter_context(engine.examine(path, root_check(path)))
             except (NothingToSalvage, OSError) as err:
                 unreadable[path] = str(err)
         if base is None:
@@ -75,28 +82,60 @@ def combine(
             donors = {str(path): donor for path, donor in others.items()}
             filling = Filling(db, take, log, findings, tail_mode)
             filling.run(base, donors, with_tail=with_tail)
+            if not primary:
+                cut_short.extend(_cut_short(db, {base: db, **others}, log, dbs))
             if compact_gaps:
                 filling.compact_gaps()
             if disable_auth:
                 filling.disable_auth()
 
-        result = engine.salvage(base, target, progress=progress, repair=repair, keep_newest=with_tail and not wals)
+        result = engine.salvage(
+            base,
+            target,
+            progress=progress,
+            keep_newest=with_tail and not wals,
+            root_check=root_check(base),
+            repair=repair,
+        )
     caught_up = 0 < log.last == result.consistent_index and result.revision >= result.newest_revision_seen
     if caught_up and result.term > 1 and not log.end_lost and result.auth_enabled is None and result.auth.exact:
         result = replace(result, auth_enabled=False)
     if not result.auth_enabled and any(at in findings.omitted_entries for at in log.events if log.may_enable_auth(at)):
         result = replace(result, auth_enabled=None)
+    rolled_back = not proven or bool(cut_short) or (result.rolled_back and (log.end_lost or not caught_up))
     return Combined(
-        result=replace(result, rolled_back=not proven or (result.rolled_back and (log.end_lost or not caught_up))),
+        result=replace(result, rolled_back=rolled_back),
         base=base,
         left_for_etcd=tail.count_for_etcd(result, log.between(result.consistent_index, log.last)),
         base_proven=proven,
+        cut_short=tuple(cut_short),
         findings=findings,
         revisions={path: db.revision for path, db in others.items()},
         unreadable=unreadable,
         wal_dirs=tuple(log.dirs),
         wal_end_lost=log.end_lost or 0 < log.last < result.consistent_index,
     )
+
+
+def _cut_short(result: DbRemains, dbs: Mapping[Path, DbRemains], log: RaftLog, named: Sequence[Path]) -> Iterator[Path]:
+    """Yield the ``dbs`` whose lost end may have been later than ``result``. ``named`` lists all inputs in order.
+
+    A member's own WAL has everything that its db had. So do the WALs of a majority, for any db.
+    """
+    whole = [] if log.end_lost else log.dirs
+    members = result.buckets["members"]
+    if members and result.states["members"].exact and 2 * len(whole) > len(members):
+        return
+    separate = set(whole) - set(map(fill_log.own_wal, named))
+    for path, db in dbs.items():
+        may_own_separate = not db.file.is_snapshot and (db is result or path == named[0])
+        if fill_log.own_wal(path) in whole or (separate and may_own_separate):
+            continue
+        if db is result:
+            if db.basis.rolled_back and log.dirs:  # without a WAL, the result itself says so
+                yield path
+        elif db.basis.rolled_back or (is_open_ended(db) and not 0 < db.consistent_index <= result.consistent_index):
+            yield path
 
 
 def _rank(db: DbRemains) -> tuple[bool, bool]:

@@ -11,11 +11,14 @@ from typing import BinaryIO
 
 from requorum.etcdfiles import faults
 from requorum.salvage import leaves, pages, pieces, ranges, writer
+from requorum.salvage.keytree import Advance
 from requorum.salvage.ledger import Ledger
 from requorum.salvage.model import Filler, Gap, NothingToSalvage, PageDamage, SalvageResult, main_of
 from requorum.salvage.remains import DbRemains
 
 _PROGRESS_STEP = 1 << 20
+RootCheck = Callable[[DbRemains], bool]
+"""A function that returns whether other files show a db's root page to be stale."""
 
 
 class _Progress:
@@ -48,10 +51,17 @@ def _open(db: Path) -> Iterator[pages.PageFile]:
 
 
 @contextmanager
-def examine(db: Path) -> Iterator[DbRemains]:
+def examine(db: Path, root_check: RootCheck | None = None) -> Iterator[DbRemains]:
     """Open ``db`` and find what survives in it, without writing anything. Raises NothingToSalvage or OSError."""
     with _open(db) as file:
-        yield DbRemains(file, None, keep_newest=False)
+        yield _examine(file, None, root_check, keep_newest=False)
+
+
+def _examine(file: pages.PageFile, advance: Advance, root_check: RootCheck | None, *, keep_newest: bool) -> DbRemains:
+    remains = DbRemains(file, advance, keep_newest=keep_newest)
+    if root_check and root_check(remains):
+        return DbRemains(file, None, keep_newest=keep_newest, stale_root=True)
+    return remains
 
 
 def salvage(
@@ -60,6 +70,7 @@ def salvage(
     *,
     progress: Callable[[int], None] | None = None,
     keep_newest: bool = False,
+    root_check: RootCheck | None = None,
     repair: Callable[[DbRemains, Callable[[Filler], None]], None] | None = None,
 ) -> SalvageResult:
     """Write what survives of ``db`` to ``target``, as a snapshot with mode 0600 and a SHA-256 trailer.
@@ -76,7 +87,7 @@ def salvage(
             raise OSError(errno.EINVAL, "the output would replace the damaged db", str(target))
         metas = file.read(0, 2 * file.page_size)
         meter = _Progress(file.size, progress)
-        remains = DbRemains(file, meter.advance, keep_newest=keep_newest)
+        remains = _examine(file, meter.advance, root_check, keep_newest=keep_newest)
         remains.spool = spool.fileno()
         names = [origin.value for origin in pieces.ORIGINS]
 
@@ -175,6 +186,7 @@ def _write(remains: DbRemains, output: BinaryIO, names: list[str], advance: Call
         rolled_back=remains.basis.rolled_back,
         newest_revision_seen=max(remains.newest_seen, revision),
         checksum_mismatch=remains.checksum_mismatch,
+        checksum_unconfirmed=remains.checksum_unconfirmed,
     )
 
 

@@ -9,7 +9,18 @@ from pathlib import Path
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.replay.provenance import puts_of
-from requorum.salvage import fill_buckets, fill_end, fill_log, fill_past, fill_values, keytree, ranges, tail
+from requorum.salvage import (
+    audit,
+    fill_buckets,
+    fill_end,
+    fill_log,
+    fill_past,
+    fill_values,
+    keytree,
+    lost_pages,
+    ranges,
+    tail,
+)
 from requorum.salvage.fill_compare import Agreement, compare, is_open_ended, name_of, tracks_raft
 from requorum.salvage.fill_freed import Freed
 from requorum.salvage.fill_log import AUTH_CHANGE, Anchor, RaftLog, request_of
@@ -63,7 +74,7 @@ class Filling:
     def __init__(
         self, db: DbRemains, take: Callable[[Filler], None], log: RaftLog, findings: Findings, mode: tail.Mode
     ) -> None:
-        self._mode, self._uncompacted = mode, False
+        self._mode, self._uncompacted, self._changed = mode, False, False
         self.db, self.log, self.findings, self._take = db, log, findings, take
         self._withheld: dict[bytes, tuple[bytes, str]] = {}
         self._bases: list[Remains] = [Replayed()] if log.starts_empty else []
@@ -75,14 +86,16 @@ class Filling:
         self._uncompacted = fill_log.own_wal(path) in self.log.dirs and self.log.never_compacted()
         if not is_sealed(db):
             self._check_values()
-            self._check_end()
+            self._audit(db)
+            for donor in donors.values() if self.log.entries else ():
+                if not is_sealed(donor) and self.log.wrote(donor):
+                    self._audit(donor)
         # A checksummed donor comes last, so that it also checks what the others supplied.
         for name, donor in sorted(donors.items(), key=lambda item: is_sealed(item[1])):
             self._use_donor(name, donor)
         self._fill_buckets()
         if not is_sealed(db):
-            if donors:
-                self._check_values()
+            self._check_changes()
             for base in self._bases:
                 if not base.gaps and (db.gaps or isinstance(base, Replayed)):
                     self._use_replay(base, Anchor(base.revision, base.consistent_index))
@@ -94,7 +107,11 @@ class Filling:
                 unproven = self.findings.shared[name] < min(db.revision, donor.revision)
                 if db.gaps and (unproven or any(holder == name for _, holder in self._withheld.values())):
                     self._use_donor(name, donor)  # the records added since may prove more, or settle what it withheld
+            if self._check_changes():
+                self._replay_gaps()
         self._fill_buckets()
+        if db.checksum_unconfirmed and not (db.gaps or db.basis.rolled_back):
+            db.checksum_unconfirmed = not any(map(db.matches_trailer, lost_pages.guesses(db)))
         self._confirm_auth_off()
         related = [donor for name, donor in donors.items() if self.findings.shared[name]]
         disputed = [] if is_sealed(db) else [name for donor in related for name in fill_buckets.disputed(db, donor)]
@@ -127,6 +144,7 @@ class Filling:
         if db.gaps and proven:
             filler = RecordFiller(name, db, donor, proven, final=final, uncompacted=self._uncompacted)
             self._take(filler)
+            self._changed = True
             self._withheld |= {key: (withheld, name) for key, withheld in filler.withheld.items()}
             db.revision = max(db.revision, main_of(db.tree.pieces.last))
 
@@ -162,18 +180,20 @@ class Filling:
         self.db.tree.odd |= checked.keys()
         self._correct(WAL, [record for record in checked.values() if record])
 
-    def _check_end(self) -> None:
-        """Open a gap if the entries that the db has applied wrote more revisions than it has, as with a stale last leaf."""
-        db = self.db
-        for start in [] if is_open_ended(db) else self.log.anchors(db)[-1:]:
-            if start.entry < db.consistent_index and start.revision >= db.compact_revision:
-                replayed = replay(db, start, db.consistent_index, self.log, db)
-                if replayed.certain.revision > db.revision and not compare(db, replayed, start.revision).forked:
-                    self._open_end()
+    def _check_changes(self) -> bool:
+        """Check the db again if it has gained records or doubts, and return whether it had."""
+        changed, self._changed = self._changed, False
+        if changed:
+            self._check_values()
+            self._audit(self.db)
+        return changed
 
-    def _open_end(self) -> None:
-        db = self.db
-        db.gaps = ranges.union([*db.gaps, Gap(revision_key(main_of(db.tree.pieces.last) + 1), END)])
+    def _audit(self, db: DbRemains) -> None:
+        """Mark the parts of this db or a donor that the log shows to be stale."""
+        if audit.lacks_end(db, self.log):
+            db.open_end()
+        if audit.has_stale_leases(db, self.log):
+            db.states = {**db.states, "lease": BucketState.STALE}
 
     def _settle(self, name: str, donor: Remains, agreement: Agreement, proven: int, *, trusted: bool) -> None:
         """Take the donor's version of disputed records if a checksum covers it, or else mark them as unverified."""
@@ -181,6 +201,7 @@ class Filling:
         if is_sealed(db):
             return
         db.tree.odd |= {record.key for record in agreement.disputed} | set(agreement.renumbered)
+        self._changed |= bool(agreement.disputed)
         if trusted:
             keys = sorted(key for key in db.tree.odd if main_of(key) <= proven)
             held = [key for key in keys if any(db.records(key, ranges.after(key)))]
@@ -191,7 +212,7 @@ class Filling:
         proven, final = agreement.revision, False
         comparable = proven and not (agreement.forked or donor.checksum_mismatch or is_sealed(db))
         if comparable and fill_end.ends_early(db, donor, self.log):
-            self._open_end()
+            db.open_end()
         twin = bool(proven) and is_same_state(db, donor)
         if not agreement.forked and donor.consistent_index and (twin or self.log.wrote(donor)):
             self._bases += [] if donor.checksum_mismatch or donor in self._bases else [donor]

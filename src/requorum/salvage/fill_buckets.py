@@ -30,7 +30,16 @@ def at(db: Remains, name: str, index: int, log: RaftLog) -> Mapping[bytes, bytes
 
 
 def disputed(db: Remains, other: Remains) -> Iterator[str]:
-    """Yield the buckets with an item that differs by one bit in a db of the same timeline. Either may be altered."""
+    """Yield the buckets that contradict those of a db of the same timeline. Either may be altered or stale."""
+    same_entry = tracks_raft(db) and (db.consistent_index, db.term) == (other.consistent_index, other.term)
+    known = db.states["lease"].exact and other.states["lease"].exact
+    if (
+        same_entry
+        and known
+        and db.revision == other.revision
+        and db.buckets["lease"].keys() != other.buckets["lease"].keys()
+    ):
+        yield "lease"
     comparable = {
         "lease": True,
         "authUsers": True,

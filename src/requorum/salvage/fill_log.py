@@ -87,6 +87,10 @@ class RaftLog:
             if not is_query and not isinstance(request, requests.Put | requests.DeleteRange | requests.Txn):
                 self.events[index] = request
 
+    def mark_of(self, stored: KeyValue) -> int | None:
+        """Return the fingerprint of a record, or None if it may have its value or lease from an earlier put."""
+        return None if stored.key in self._reused else fingerprint(stored)
+
     def between(self, after: int, last: int) -> Iterator[Entry]:
         """Yield the entries in (``after``, ``last``], up to the first that is missing."""
         while after < last and (entry := self.entries.get(after := after + 1)):
@@ -138,8 +142,7 @@ class RaftLog:
 
     def anchors(self, db: Remains) -> list[Anchor]:
         """Return the puts that occur exactly once in both the db and this log, oldest first."""
-        puts = (put for _, put in self.puts_in(db) if put.key not in self._reused)
-        found = [(put.mod_revision, mark) for put in puts if (mark := fingerprint(put)) in self.puts]
+        found = [(put.mod_revision, mark) for _, put in self.puts_in(db) if (mark := self.mark_of(put)) in self.puts]
         counts = Counter(mark for _, mark in found)
         chain = [Anchor(db.revision + 1, (db.consistent_index or self.last) + 1)]
         for revision, mark in reversed(found):

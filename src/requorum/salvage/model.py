@@ -134,6 +134,8 @@ class SalvageResult:
 
     Lost meta pages explain it only if rebuilding them makes it match.
     """
+    checksum_unconfirmed: bool = False
+    """Whether the input is a snapshot with damaged pages, and no guess at their contents makes its SHA-256 match."""
 
     @property
     def leases(self) -> BucketState:
@@ -159,7 +161,7 @@ class SalvageResult:
     @property
     def lossless(self) -> bool:
         """Whether the snapshot holds everything that the db held, as far as a file without checksums can show."""
-        return self.exact and not self.rolled_back
+        return self.exact and not (self.rolled_back or self.checksum_unconfirmed or self.lost_leases)
 
 
 class Remains(Protocol):

@@ -16,20 +16,32 @@ from requorum.salvage.orphans import Orphans
 class DbRemains:
     """The records and buckets of a damaged db. Implements :class:`~requorum.salvage.model.Remains`."""
 
-    def __init__(self, file: pages.PageFile, advance: Callable[[int], None] | None, *, keep_newest: bool) -> None:
+    def __init__(
+        self,
+        file: pages.PageFile,
+        advance: Callable[[int], None] | None,
+        *,
+        keep_newest: bool,
+        stale_root: bool = False,
+    ) -> None:
+        """Examine ``file``. ``stale_root`` says that another file shows its root page to be older than its tree."""
         self.file = file
         self.spool = -1
         """The descriptor of the file that holds the records of fillers."""
         self.damage: dict[int, str] = {}
         self.basis = basis.choose(file, self.damage)
         root = self.basis.root
+        if stale_root:
+            self.basis = replace(self.basis, rolled_back=True, loose=True)
+            self.damage[root.pgid] = "the root page is older than its tree"
         self.tree = KeyTree(file, root).walk(advance=advance)
         contents = {name: buckets.read(file, root, name) for name in sorted({*buckets.NAMES, *root.buckets} - {"key"})}
-        scan = self._scan(contents)
+        self.orphans = scan = self._scan(contents)
         self._note_damage(contents)
         intact = self.damage.keys() <= {0, 1} and not self.tree.damage
         checked = file.is_snapshot and intact and (bool(file.metas) or root.whole)
-        self.checksum_mismatch = checked and not self._trailer_matches(scan)
+        self.checksum_mismatch = checked and not self.matches_trailer({})
+        self.checksum_unconfirmed = file.is_snapshot and not checked
         sealed = checked and not self.checksum_mismatch
         if self.basis.rolled_back:
             scan.search_fragments()
@@ -38,8 +50,7 @@ class DbRemains:
         if sealed:
             self.tree.odd.clear()
         else:
-            scan = self._review(scan, contents)
-        self.orphans = scan
+            self.orphans = scan = self._review(scan, contents)
         adopted = self.tree.gaps = ranges.subtract(self.tree.gaps, ())
         adoption = Adoption(self.tree, self.basis, scan)
         if self.tree.gaps:
@@ -75,6 +86,16 @@ class DbRemains:
         keys = self._rolled_back | {key for key in self.file.suspects if ranges.contains(self.gaps, key)}
         return sum(not any(self.tree.pieces.between(key, key + b"u")) for key in keys)
 
+    def matches_trailer(self, rebuilt: Mapping[int, bytes]) -> bool:
+        """Return whether a snapshot's SHA-256 is correct once the pages ``rebuilt`` replace the damaged ones."""
+        root = self.basis.root
+        equal = [other.pgid for other in self.orphans.roots if (other.meta, other.last) == (root.meta, root.last)]
+        return trailer.matches(self.file, [*dict.fromkeys([root.pgid, *equal])], rebuilt)
+
+    def open_end(self) -> None:
+        """Add a gap after the last record."""
+        self.gaps = ranges.union([*self.gaps, Gap(ranges.after(self.tree.pieces.last), END)])
+
     def load(self, piece: pieces.Piece) -> bytes:
         """Return the bytes of a piece. Raises OSError if they have become unreadable."""
         own = piece.origin < len(pieces.ORIGINS)
@@ -109,11 +130,6 @@ class DbRemains:
                 self.damage[file.size // file.page_size] = f"the file is truncated to {file.size} of {meta.size} bytes"
             if meta.freelist < meta.hwm and pages.kind_of(file.node(meta.freelist), meta.freelist) != bbolt.FREELIST:
                 self.damage[meta.freelist] = "the freelist is damaged"
-
-    def _trailer_matches(self, scan: Orphans) -> bool:
-        root = self.basis.root
-        equal = [other for other in scan.roots if (other.meta, other.last) == (root.meta, root.last)]
-        return trailer.matches(self.file, [root.pgid, *(other.pgid for other in equal if other.pgid != root.pgid)])
 
     def _review(self, scan: Orphans, contents: Mapping[str, buckets.Contents]) -> Orphans:
         """Open gaps where pages may be stale, and return the pages outside what is left of the tree."""

@@ -1,8 +1,8 @@
-"""Check the SHA-256 trailer of a snapshot whose meta pages may be lost."""
+"""Check the SHA-256 trailer of a snapshot that may have lost pages."""
 
 import hashlib
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, count, islice
 
 from requorum.etcdfiles import checksum
@@ -24,14 +24,15 @@ _GUESS_BYTES = 256 << 20
 _MIN_GUESSES, _MAX_GUESSES = 2, 1024
 
 
-def matches(file: PageFile, roots: Sequence[int]) -> bool:
+def matches(file: PageFile, roots: Sequence[int], rebuilt: Mapping[int, bytes]) -> bool:
     """Return whether the file ends with the SHA-256 of the rest, once its lost meta pages are rebuilt.
 
-    If both are lost, ``roots`` lists one or more root pages that they may have named. Each guess at their contents
-    costs a pass over the file, so the search can give up on a snapshot that has no other damage.
+    ``rebuilt`` replaces other pages, by page id. If both meta pages are lost, ``roots`` lists the root pages that they
+    may have named. Each guess at their contents costs a pass over the file, so the search can give up on a snapshot that
+    has no other damage.
     """
     if len(file.metas) == 2:
-        return _matches_with(file, b"")
+        return _matches_with(file, rebuilt)
     heads: Iterator[bytes]
     if file.metas:
         valid = file.metas[0]
@@ -39,7 +40,7 @@ def matches(file: PageFile, roots: Sequence[int]) -> bool:
         heads = (_meta_pages(file, fields, valid.txid - step * valid.slot, step) for step in (_ETCD_STEP, _OUR_STEP))
     else:
         heads = islice(_guesses(file, roots), min(max(_GUESS_BYTES // file.size, _MIN_GUESSES), _MAX_GUESSES))
-    return any(_matches_with(file, head) for head in heads)
+    return any(_matches_with(file, {**rebuilt, 0: head}) for head in heads)
 
 
 def _guesses(file: PageFile, roots: Sequence[int]) -> Iterator[bytes]:
@@ -68,8 +69,11 @@ def _meta_pages(file: PageFile, fields: bytes, txid: int, step: int) -> bytes:
     return head
 
 
-def _matches_with(file: PageFile, head: bytes) -> bool:
-    digest, end = hashlib.sha256(head), file.size - dbfile.TRAILER
-    for offset in range(len(head), end, _CHUNK):
-        digest.update(file.read(offset, min(_CHUNK, end - offset)))
+def _matches_with(file: PageFile, rebuilt: Mapping[int, bytes]) -> bool:
+    digest, start, end = hashlib.sha256(), 0, file.size - dbfile.TRAILER
+    for stop, data in [*sorted((pgid * file.page_size, data) for pgid, data in rebuilt.items()), (end, b"")]:
+        for offset in range(start, stop, _CHUNK):
+            digest.update(file.read(offset, min(_CHUNK, stop - offset)))
+        digest.update(data)
+        start = stop + len(data)
     return digest.digest() == file.read(end, dbfile.TRAILER)

@@ -41,7 +41,7 @@ class Layout:
             groups = list(fill(level, lambda child: len(child[0]), self.page_size))
             if len(groups[-1]) == 1:  # bbolt asserts that a branch has two children when it rebalances
                 groups[-2:] = [groups[-2] + groups[-1]]
-            level = [(group[0][0], self.add(bbolt.BRANCH, len(group), _branch(group))) for group in groups]
+            level = [(group[0][0], self.add(bbolt.BRANCH, len(group), encode_branch(group))) for group in groups]
         return struct.pack("<QQ", level[0][1], 0)
 
     def small_bucket(self, items: list[tuple[bytes, bytes]]) -> bytes:
@@ -92,7 +92,7 @@ def encode_leaf(items: Sequence[tuple[bytes, bytes]], flags: int = 0) -> bytes:
     return b"".join(table + [part for item in items for part in item])
 
 
-def _branch(children: Sequence[_Child]) -> bytes:
+def encode_branch(children: Sequence[_Child]) -> bytes:
     table, position = [], len(children) * ELEMENT_SIZE
     for key, pgid in children:
         table.append(bbolt.BRANCH_ELEMENT.pack(position, len(key), pgid))

@@ -1,0 +1,111 @@
+"""Check a db against the WAL entries that it claims to have applied.
+
+Nothing in a db may reveal a stale root, last leaf or lease page. A replay from such a db would repeat or skip entries,
+and give every later write the wrong revision.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+
+from requorum.etcdfiles import messages
+from requorum.etcdfiles.replay import requests, simulate
+from requorum.etcdfiles.replay.provenance import puts_of
+from requorum.etcdfiles.wal import waldir
+from requorum.salvage import fill_buckets
+from requorum.salvage.fill_compare import compare, is_open_ended, is_put, tracks_raft
+from requorum.salvage.fill_log import UNDECODABLE, Anchor, RaftLog, fingerprint, own_wal, request_of, writes_of
+from requorum.salvage.fill_replay import replay
+from requorum.salvage.model import Remains, main_of, revision_key
+from requorum.salvage.remains import DbRemains
+from requorum.salvage.values import differ_by_one_bit
+
+
+def has_stale_root(db: DbRemains, path: Path, wals: Mapping[Path, waldir.Log]) -> bool:
+    """Return whether the db at ``path`` has records that only entries after its consistent index can have written."""
+    if db.file.is_snapshot or not db.consistent_index:
+        return False
+    # A restored db has a low index too, and its newest surviving records may be those of the WAL before the restore.
+    may_be_restored = db.consistent_index < db.revision or is_open_ended(db)
+    candidates = [wal for wal_dir, wal in wals.items() if wal_dir == own_wal(path)]
+    candidates = candidates or ([] if may_be_restored else [*wals.values()])
+    return any(_is_member(db, wal) and _shares_a_later_put(db, wal) and _is_ahead(db, wal) for wal in candidates)
+
+
+def _is_member(db: Remains, wal: waldir.Log) -> bool:
+    """Return whether a WAL has the entry at a db's index, and belongs to its cluster. A restore resets the index."""
+    entry = wal.entries.get(db.consistent_index)
+    same_term = entry is not None and (entry.term == db.term or not tracks_raft(db))
+    return same_term and f"{wal.member_id:x}".encode() in db.buckets["members"]
+
+
+def _shares_a_later_put(db: Remains, wal: waldir.Log) -> bool:
+    later = [entry for index, entry in wal.entries.items() if index > db.consistent_index]
+    marks = {fingerprint(put) for entry in later for put, _ in puts_of(request_of(entry))}
+    newest = filter(is_put, db.records(revision_key(max(db.revision - len(later), 0))))
+    return any(fingerprint(messages.decode_key_value(record.value)) in marks for record in newest)
+
+
+def _is_ahead(db: Remains, wal: waldir.Log) -> bool:
+    """Return whether the db's puts lead up to its index and continue after it. A repeated put counts as the first."""
+    log, index = RaftLog([wal]), db.consistent_index
+    firsts = [log.puts[mark][0] for _, put in log.puts_in(db) if (mark := log.mark_of(put)) in log.puts]
+    applied = [first for first in firsts if first <= index]
+    return bool(applied) and firsts[-1] > index and log.has_all(applied[-1], index)
+
+
+def lacks_end(db: DbRemains, log: RaftLog) -> bool:
+    """Return whether the entries that a db has applied wrote records after its last one."""
+    if is_open_ended(db) or not db.consistent_index:
+        return False
+    last, anchors = db.tree.pieces.last, log.anchors(db)
+    # A transaction can continue in the next leaf.
+    may_continue = bool(anchors) and anchors[-1].revision == db.revision and _has_several_writes(log, anchors[-1])
+    for start in reversed(anchors[-2:] if may_continue else anchors[-1:]):
+        entries = list(log.between(start.entry, db.consistent_index))
+        if start.revision < db.compact_revision or not simulate.possible_writes(entries):
+            continue
+        replayed = replay(db, start, db.consistent_index, log, db)
+        shared = [record for record in replayed.written if record.key[:17] <= last]
+        beyond = replayed.written[len(shared) :]
+        if beyond and main_of(beyond[0].key) <= replayed.certain.revision:
+            return not compare(db, replace(replayed, written=shared), start.revision).forked
+    return False
+
+
+def _has_several_writes(log: RaftLog, anchor: Anchor) -> bool:
+    return len([*writes_of(request_of(log.entries[anchor.entry]))]) > 1
+
+
+def has_stale_leases(db: Remains, log: RaftLog) -> bool:
+    """Return whether a db's leases contradict the last grant or revocation that it has applied to each."""
+    if db.consistent_index not in log.entries or not db.states["lease"].exact or (log.end_lost and not tracks_raft(db)):
+        return False
+    for key, event in _last_lease_events(db, log):
+        stored = db.buckets["lease"].get(key)
+        if isinstance(event, requests.Revoke):
+            wrong = stored is not None
+        else:
+            granted = fill_buckets.with_lease_events({}, [event]).get(key)
+            wrong = granted is not None and (stored is None or differ_by_one_bit(stored, granted))
+        if wrong:
+            return True
+    return False
+
+
+def _last_lease_events(db: Remains, log: RaftLog) -> Iterator[tuple[bytes, requests.Grant | requests.Revoke]]:
+    """Yield each lease's key and last applied event, unless etcd may have rejected that event."""
+    index, seen = db.consistent_index, set[int]()
+    since = next(at for at in range(index, -1, -1) if at not in log.entries or log.events.get(at) is UNDECODABLE)
+    under_auth, under_alarm = db.buckets["auth"].get(b"authEnabled") == b"\x01", bool(db.buckets["alarm"])
+    for at, event in reversed(log.events.items()):
+        if at <= since:
+            return
+        if at > index and tracks_raft(db):  # etcd 3.4 may have applied a later entry without saving the index
+            continue
+        under_auth &= not log.may_enable_auth(at)
+        under_alarm |= isinstance(event, requests.AlarmChange)
+        if isinstance(event, requests.Grant | requests.Revoke) and event.lease not in seen:
+            seen.add(event.lease)
+            if at <= index and not (under_auth if isinstance(event, requests.Revoke) else under_alarm):
+                yield fill_buckets.lease_key(event.lease), event
