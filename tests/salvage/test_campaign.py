@@ -5,12 +5,15 @@ from dataclasses import replace
 import pytest
 
 from lab import etcds
+from requorum.etcdfiles.bolt import bbolt
+from requorum.etcdfiles.bolt.layout import encode_leaf, encode_page
 from requorum.salvage.combine import combine
 from tests.damage import rawdisk
 from tests.salvage.campaign import contents, stores, tools
 from tests.salvage.campaign.judge import Judgment
 from tests.salvage.campaign.scenes import Scene
 from tests.salvage.campaign.trial import Salvages, Trial
+from tests.salvage.test_fill_end import rewritten
 
 
 @pytest.fixture(scope="module")
@@ -69,6 +72,22 @@ def test_judge_notices_unused_inputs(store, tmp_path):
     scene, output, combined = salvage_without(store, "leaf", tmp_path)
     assert "left in another db" in Judgment(store, replace(scene, others=store.backups), output, combined).failures
     assert "left in the db" in Judgment(store, replace(scene, db=scene.original), output, combined).failures
+
+
+def test_judge_excuses_a_reverted_last_leaf_only_if_no_input_reveals_it(store, tmp_path):
+    original = rewritten(store.members[0] / stores.DB, tmp_path / "original")
+    db, output = rawdisk.open_db(original), tmp_path / "salvaged.db"
+    (leaf,) = contents.layout(db)["last leaf"]
+    first = next(iter(rawdisk.items(db, leaf)))
+    page = encode_page(leaf, bbolt.LEAF, 1, encode_leaf([(first.key, first.value)]), db.size)
+    scene = Scene(original, tmp_path / "db")
+    scene.db.write_bytes(db.raw[: leaf * db.size] + page + db.raw[leaf * db.size + len(page) :])
+    combined, reverted = combine([scene.db], [], output), replace(store, earlier={original: scene.db})
+    judgment = Judgment(reverted, scene, output, combined)
+    assert (bool(judgment.undetectable), judgment.failures) == (True, {})
+    assert "false lossless" in Judgment(store, scene, output, combined).failures
+    for witness in ({"wals": [store.members[0] / stores.WAL]}, {"others": [original]}):
+        assert "false lossless" in Judgment(reverted, replace(scene, **witness), output, combined).failures
 
 
 def test_judge_notices_an_invented_record(store, tmp_path):

@@ -1,6 +1,7 @@
 """Compare a salvaged snapshot and its report with the undamaged files."""
 
 import functools
+import re
 from collections import Counter, defaultdict
 from dataclasses import replace
 from pathlib import Path
@@ -9,12 +10,14 @@ from requorum.salvage.combine import Combined
 from tests.damage import rawdisk
 from tests.salvage.campaign import contents
 from tests.salvage.campaign.contents import NAME, VALUE, field, number
-from tests.salvage.campaign.scenes import SECTOR, Scene
+from tests.salvage.campaign.scenes import SECTOR, Scene, reverted_roles
 from tests.salvage.campaign.stores import DB, Store
 
 _FEW_BYTES = 8
 _MIN_UNIQUE = 32
 """The length from which a value identifies the write that stored it."""
+_INDEX_ROLES = ("newest meta", "older meta", "root", "branch", "last leaf", "freed")
+"""The pages whose earlier version can pair a consistent index with the records of another transaction."""
 
 
 def label(key: bytes) -> str:
@@ -26,6 +29,10 @@ def is_base_doubted(scene: Scene, combined: Combined) -> bool:
     ahead = combined.revisions.get(scene.db, 0) > combined.result.revision
     unused = scene.db in combined.unreadable or str(scene.db) in combined.findings.foreign
     return ahead or unused or not combined.base_proven
+
+
+def _up_to(last: bytes, records: contents.Records) -> contents.Records:
+    return {key: record for key, record in records.items() if key <= last}
 
 
 class Judgment:
@@ -49,9 +56,15 @@ class Judgment:
         self.uncommitted = not report.rolled_back and self._lost_only_the_commit()
         if self.uncommitted:
             self.undetectable["lost meta write, which looks like an unfinished commit"] += 1
+        self.written = store.written
+        self.reverted = reverted_roles(store, scene)
+        if not self.uncommitted and self._hides_its_end():
+            self.undetectable["stale end of the tree"] += 1
+            last = max(self.result["key"])
+            self.written, self.truth["key"] = (_up_to(last, records) for records in (self.written, self.truth["key"]))
         self.earlier = report.rolled_back or self.uncommitted
         self.target = self.revision if self.earlier else max(self.revision, contents.revision(self.truth))
-        self.expected = contents.live(store.written, self.target)
+        self.expected = contents.live(self.written, self.target)
         self.live = contents.live(self.result["key"], self.revision)
         self.altered = set(self.findings.applied.skipped_keys)
         warned = report.revision_may_be_lower or self.uncommitted or is_base_doubted(first, combined)
@@ -76,6 +89,38 @@ class Judgment:
         meta = slice(start, start + SECTOR)
         return db.raw[meta] != self.raw[meta] == old.read_bytes()[meta]
 
+    def _hides_its_end(self) -> bool:
+        """Return whether a reverted page cut off the newest records, and no input shows that they existed."""
+        last = max(self.result["key"], default=b"")
+        lost = {key + record: record for key, record in self.truth["key"].items() if key > last}
+        if not (last and lost and self.reverted & {"root", "branch", "last leaf"}) or self._in_gap(
+            max(self.truth["key"])
+        ):
+            return False
+        # A db at a higher index may have later records anyway.
+        index = contents.index(self.truth)
+        peers = [
+            raw
+            for path, raw in zip(self.scene.others, self.others, strict=True)
+            if contents.index(contents.buckets(self.scene.originals.get(path, path))) <= index
+        ]
+        shown = any(item in raw for item in lost for raw in (self.raw, *peers)) or any(map(self._in_wal, lost.values()))
+        return not shown and not self.report.rolled_back
+
+    def _fail_unless_hidden(self, kind: str, example: str, *roles: str) -> None:
+        """Record a failure, unless a reverted page with one of ``roles`` explains it, and no WAL reveals that."""
+        index = contents.index(self.truth)
+        revealed = any(at >= index for at in self.entries)
+        revealed |= "root" in self.reverted and not self.report.rolled_back and self._has_later_root()
+        if revealed or self.reverted.isdisjoint(roles):
+            self.failures[kind].append(example)
+        else:
+            self.undetectable["stale page without a WAL"] += 1
+
+    def _has_later_root(self) -> bool:
+        indexes = re.findall(rb"consistent_index(\0.{7})", self.raw, re.DOTALL)
+        return any(self.report.consistent_index < number(index) <= contents.index(self.truth) for index in indexes)
+
     def _in_gap(self, key: bytes) -> bool:
         return any(gap.low <= key < gap.high for gap in self.report.gaps)
 
@@ -90,6 +135,8 @@ class Judgment:
             if key in self.store.written and record == real:
                 continue
             name = field(record, NAME)
+            if self._is_renumbered(key, record):
+                continue
             same_write = (name, field(record, VALUE)) == (field(real, NAME), field(real, VALUE))
             if same_write and name in self.findings.applied.uncounted_keys:
                 self.excused["replayed, and reported as recounted"] += 1
@@ -100,7 +147,7 @@ class Judgment:
                 self.failures["abandoned record" if foreign else "invented record"].append(label(key))
             elif self.report.checksum_mismatch or name in self.report.unverified_keys:
                 self.excused["altered, and reported as unverified"] += 1
-            elif any(key + real in raw for raw in self.others) or self._in_wal(real):
+            elif any(key + real in raw for raw in self.others) or (not same_write and self._in_wal(real)):
                 self.failures["altered, though another input has the record"].append(label(key))
             elif key + real in self.raw:
                 self.failures["altered, though a freed page has the record"].append(label(key))
@@ -108,6 +155,25 @@ class Judgment:
                 self.undetectable["altered record"] += 1
             else:
                 self.failures["visibly altered record"].append(label(key))
+
+    def _is_renumbered(self, key: bytes, record: bytes) -> bool:
+        """Return whether etcd wrote a record under another sub-revision, and that has an explanation."""
+        same = (k for k, real in self.store.written.items() if real == record and k[:8] + k[17:] == key[:8] + key[17:])
+        original = next(same, None)
+        if not original or self.result["key"].get(original) == record:
+            return False
+        name, on_disk = field(record, NAME), key + record in self.raw
+        if not on_disk and len(key) == 18 and number(key) > contents.revision(self.truth) and self.report.gaps:
+            self.excused["replayed deletion that follows one of a lost key"] += 1
+        elif name in self.report.unverified_keys or self.report.checksum_mismatch:
+            self.excused["altered, and reported as unverified"] += 1
+        elif number(key) <= contents.compacted(self.truth) and not any(original + record in raw for raw in self.others):
+            self.undetectable["altered sub-revision of a compacted revision"] += 1
+        else:
+            return False
+        self.altered.add(name)
+        self.truth["key"].pop(original, None)
+        return True
 
     def _check_absences(self) -> None:
         """Check that each absent record is reported, and that it survives nowhere or has an explanation."""
@@ -142,6 +208,10 @@ class Judgment:
             ):
                 self.failures["left in another db"].append(label(key))
             elif (
+                contents.auth_enabled(self.truth) and not self.report.auth.exact and not donors and self._in_wal(record)
+            ):
+                self.excused["in a WAL entry that the lost users may have denied"] += 1
+            elif (
                 "WAL" in self.scene.company
                 and "restored" not in self.store.traits
                 and number(key) <= self.first_revision
@@ -172,7 +242,7 @@ class Judgment:
         """Check the claims about leases, authentication and alarms."""
         report, enabled = self.report, contents.auth_enabled(self.result)
         if contents.auth_enabled(self.truth) and not enabled and report.auth_enabled is not None:
-            self.failures["auth silently off"].append(str(report.auth))
+            self._fail_unless_hidden("auth silently off", str(report.auth), "root")
         truth = self.truth
         if self.earlier or report.consistent_index > contents.index(truth):
             states = map(contents.buckets, [*self.store.backups[-1:], *(member / DB for member in self.store.members)])
@@ -192,9 +262,9 @@ class Judgment:
                 continue
             originals = [key + value for key, value in wanted.items() - found.items()]
             if self._reads_as(name) != found or len(found) != len(wanted):
-                self.failures["unreported bucket change"].append(name)
+                self._fail_unless_hidden("unreported bucket change", name, "root", "small bucket")
             elif any(item in raw for item in originals for raw in self.others):
-                self.failures["altered, though another input has the item"].append(name)
+                self._fail_unless_hidden("altered, though another input has the item", name, "root", "small bucket")
             else:
                 self.undetectable[f"altered {name} bucket"] += 1
         leases = {rawdisk.varint_field(self.result["key"][key], contents.LEASE) for key in self.live.values()}
@@ -238,9 +308,9 @@ class Judgment:
                 continue
             if key in self.result["key"]:
                 if value in later:
-                    self.failures["record after the consistent index"].append(label(key))
+                    self._fail_unless_hidden("record after the consistent index", label(key), *_INDEX_ROLES)
             elif number(key) > self.revision and not self._in_gap(key) and value in applied:
-                self.failures["consistent index ahead of the records"].append(label(key))
+                self._fail_unless_hidden("consistent index ahead of the records", label(key), *_INDEX_ROLES)
 
 
 @functools.lru_cache(maxsize=32)

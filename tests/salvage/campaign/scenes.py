@@ -35,7 +35,8 @@ class Scene:
     def based_on(self, base: Path) -> "Scene":
         """Return the same inputs with ``base`` as the db."""
         others = [path for path in (self.db, *self.others) if path != base]
-        return replace(self, original=self.originals.get(base, self.original), db=base, others=others)
+        originals = {**self.originals, self.db: self.original}
+        return replace(self, original=originals[base], db=base, others=others, originals=originals)
 
 
 def draw(store: Store, rng: Random, work: Path) -> Scene:
@@ -67,6 +68,19 @@ def draw(store: Store, rng: Random, work: Path) -> Scene:
             scene.company.append(name)
     rng.shuffle(scene.others)
     return scene
+
+
+def reverted_roles(store: Store, scene: Scene) -> set[str]:
+    """Return the roles of the db's pages that hold a well-formed earlier version. A page without a role is freed."""
+    if scene.original not in store.earlier:
+        return set()
+    db, old, raw = rawdisk.open_db(scene.original), store.earlier[scene.original].read_bytes(), scene.db.read_bytes()
+    roles, found = contents.layout(db), set()
+    for page in roles.pop("any page"):
+        span = slice(page * db.size, (page + 1) * db.size)
+        if db.raw[span] != raw[span] == old[span] and any(raw[span]):
+            found |= {role for role, pages in roles.items() if page in pages} or {"freed"}
+    return found
 
 
 def _copy(source: Path, target: Path) -> Path:
