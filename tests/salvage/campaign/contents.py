@@ -69,6 +69,12 @@ def layout(db: rawdisk.Pages) -> dict[str, list[int]]:
     return {role: pages for role, pages in roles.items() if pages}
 
 
+def bucket_pages(db: rawdisk.Pages, name: str) -> list[int]:
+    """Return the pages of one bucket. An inline bucket has none."""
+    roots = (int.from_bytes(top.value[:8], "little") for top in rawdisk.items(db, db.root) if top.key == name.encode())
+    return [page for root in roots if root for _, page in _subtree(db, root)]
+
+
 def _subtree(db: rawdisk.Pages, page: int) -> Iterator[tuple[str, int]]:
     kind, count, overflow = struct.unpack_from("<HHI", db.raw, page * db.size + 8)
     yield "branch" if kind == 1 else "leaf", page

@@ -1,7 +1,6 @@
 """Compare a salvaged snapshot and its report with the undamaged files."""
 
 import functools
-import re
 from collections import Counter, defaultdict
 from dataclasses import replace
 from pathlib import Path
@@ -10,14 +9,13 @@ from requorum.salvage.combine import Combined
 from tests.damage import rawdisk
 from tests.salvage.campaign import contents
 from tests.salvage.campaign.contents import NAME, VALUE, field, number
-from tests.salvage.campaign.scenes import SECTOR, Scene, reverted_roles
+from tests.salvage.campaign.hidden import HiddenPages
+from tests.salvage.campaign.scenes import SECTOR, Scene
 from tests.salvage.campaign.stores import DB, Store
 
 _FEW_BYTES = 8
 _MIN_UNIQUE = 32
 """The length from which a value identifies the write that stored it."""
-_INDEX_ROLES = ("newest meta", "older meta", "root", "branch", "last leaf", "freed")
-"""The pages whose earlier version can pair a consistent index with the records of another transaction."""
 
 
 def label(key: bytes) -> str:
@@ -57,10 +55,10 @@ class Judgment:
         if self.uncommitted:
             self.undetectable["lost meta write, which looks like an unfinished commit"] += 1
         self.written = store.written
-        self.reverted = reverted_roles(store, scene)
-        if not self.uncommitted and self._hides_its_end():
+        self.hidden = HiddenPages(store, scene, self.truth, report, self.entries)
+        last = max(self.result["key"], default=b"")
+        if not self.uncommitted and self.hidden.cut_off_end(last):
             self.undetectable["stale end of the tree"] += 1
-            last = max(self.result["key"])
             self.written, self.truth["key"] = (_up_to(last, records) for records in (self.written, self.truth["key"]))
         self.earlier = report.rolled_back or self.uncommitted
         self.target = self.revision if self.earlier else max(self.revision, contents.revision(self.truth))
@@ -89,37 +87,11 @@ class Judgment:
         meta = slice(start, start + SECTOR)
         return db.raw[meta] != self.raw[meta] == old.read_bytes()[meta]
 
-    def _hides_its_end(self) -> bool:
-        """Return whether a reverted page cut off the newest records, and no input shows that they existed."""
-        last = max(self.result["key"], default=b"")
-        lost = {key + record: record for key, record in self.truth["key"].items() if key > last}
-        if not (last and lost and self.reverted & {"root", "branch", "last leaf"}) or self._in_gap(
-            max(self.truth["key"])
-        ):
-            return False
-        # A db at a higher index may have later records anyway.
-        index = contents.index(self.truth)
-        peers = [
-            raw
-            for path, raw in zip(self.scene.others, self.others, strict=True)
-            if contents.index(contents.buckets(self.scene.originals.get(path, path))) <= index
-        ]
-        shown = any(item in raw for item in lost for raw in (self.raw, *peers)) or any(map(self._in_wal, lost.values()))
-        return not shown and not self.report.rolled_back
-
-    def _fail_unless_hidden(self, kind: str, example: str, *roles: str) -> None:
-        """Record a failure, unless a reverted page with one of ``roles`` explains it, and no WAL reveals that."""
-        index = contents.index(self.truth)
-        revealed = any(at >= index for at in self.entries)
-        revealed |= "root" in self.reverted and not self.report.rolled_back and self._has_later_root()
-        if revealed or self.reverted.isdisjoint(roles):
-            self.failures[kind].append(example)
+    def _fail_unless(self, hidden: bool, kind: str, example: str) -> None:
+        if hidden:
+            self.undetectable["stale page that no input reveals"] += 1
         else:
-            self.undetectable["stale page without a WAL"] += 1
-
-    def _has_later_root(self) -> bool:
-        indexes = re.findall(rb"consistent_index(\0.{7})", self.raw, re.DOTALL)
-        return any(self.report.consistent_index < number(index) <= contents.index(self.truth) for index in indexes)
+            self.failures[kind].append(example)
 
     def _in_gap(self, key: bytes) -> bool:
         return any(gap.low <= key < gap.high for gap in self.report.gaps)
@@ -141,13 +113,16 @@ class Judgment:
             if same_write and name in self.findings.applied.uncounted_keys:
                 self.excused["replayed, and reported as recounted"] += 1
                 continue
+            same_lease = rawdisk.varint_field(record, contents.LEASE) == rawdisk.varint_field(real, contents.LEASE)
             self.altered |= {name, field(real, NAME)}
             foreign = self.store.abandoned and key + record in self.store.abandoned.read_bytes()
             if foreign or len(real) != len(record) or not any(key + record in raw for raw in (self.raw, *self.others)):
                 self.failures["abandoned record" if foreign else "invented record"].append(label(key))
             elif self.report.checksum_mismatch or name in self.report.unverified_keys:
                 self.excused["altered, and reported as unverified"] += 1
-            elif any(key + real in raw for raw in self.others) or (not same_write and self._in_wal(real)):
+            elif any(key + real in raw for raw in self.others) or (
+                not (same_write and same_lease) and self._in_wal(real)
+            ):
                 self.failures["altered, though another input has the record"].append(label(key))
             elif key + real in self.raw:
                 self.failures["altered, though a freed page has the record"].append(label(key))
@@ -162,12 +137,16 @@ class Judgment:
         original = next(same, None)
         if not original or self.result["key"].get(original) == record:
             return False
-        name, on_disk = field(record, NAME), key + record in self.raw
-        if not on_disk and len(key) == 18 and number(key) > contents.revision(self.truth) and self.report.gaps:
+        name, files = field(record, NAME), (self.raw, *self.others)
+        if not any(key + record in raw for raw in files):
+            if len(key) != 18 or number(key) <= contents.revision(self.truth) or not self.report.gaps:
+                return False
             self.excused["replayed deletion that follows one of a lost key"] += 1
         elif name in self.report.unverified_keys or self.report.checksum_mismatch:
             self.excused["altered, and reported as unverified"] += 1
-        elif number(key) <= contents.compacted(self.truth) and not any(original + record in raw for raw in self.others):
+        elif any(original + record in raw for raw in files) or (len(self.raw) % SECTOR == 32 and self.report.lossless):
+            return False
+        elif number(key) <= contents.compacted(self.truth):
             self.undetectable["altered sub-revision of a compacted revision"] += 1
         else:
             return False
@@ -242,7 +221,7 @@ class Judgment:
         """Check the claims about leases, authentication and alarms."""
         report, enabled = self.report, contents.auth_enabled(self.result)
         if contents.auth_enabled(self.truth) and not enabled and report.auth_enabled is not None:
-            self._fail_unless_hidden("auth silently off", str(report.auth), "root")
+            self._fail_unless(self.hidden.changed("auth"), "auth silently off", str(report.auth))
         truth = self.truth
         if self.earlier or report.consistent_index > contents.index(truth):
             states = map(contents.buckets, [*self.store.backups[-1:], *(member / DB for member in self.store.members)])
@@ -262,9 +241,9 @@ class Judgment:
                 continue
             originals = [key + value for key, value in wanted.items() - found.items()]
             if self._reads_as(name) != found or len(found) != len(wanted):
-                self._fail_unless_hidden("unreported bucket change", name, "root", "small bucket")
+                self._fail_unless(self.hidden.changed(name), "unreported bucket change", name)
             elif any(item in raw for item in originals for raw in self.others):
-                self._fail_unless_hidden("altered, though another input has the item", name, "root", "small bucket")
+                self._fail_unless(self.hidden.changed(name), "altered, though another input has the item", name)
             else:
                 self.undetectable[f"altered {name} bucket"] += 1
         leases = {rawdisk.varint_field(self.result["key"][key], contents.LEASE) for key in self.live.values()}
@@ -308,9 +287,9 @@ class Judgment:
                 continue
             if key in self.result["key"]:
                 if value in later:
-                    self._fail_unless_hidden("record after the consistent index", label(key), *_INDEX_ROLES)
+                    self._fail_unless(self.hidden.shifted_index(), "record after the consistent index", label(key))
             elif number(key) > self.revision and not self._in_gap(key) and value in applied:
-                self._fail_unless_hidden("consistent index ahead of the records", label(key), *_INDEX_ROLES)
+                self._fail_unless(self.hidden.shifted_index(), "consistent index ahead of the records", label(key))
 
 
 @functools.lru_cache(maxsize=32)

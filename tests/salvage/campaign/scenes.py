@@ -70,19 +70,6 @@ def draw(store: Store, rng: Random, work: Path) -> Scene:
     return scene
 
 
-def reverted_roles(store: Store, scene: Scene) -> set[str]:
-    """Return the roles of the db's pages that hold a well-formed earlier version. A page without a role is freed."""
-    if scene.original not in store.earlier:
-        return set()
-    db, old, raw = rawdisk.open_db(scene.original), store.earlier[scene.original].read_bytes(), scene.db.read_bytes()
-    roles, found = contents.layout(db), set()
-    for page in roles.pop("any page"):
-        span = slice(page * db.size, (page + 1) * db.size)
-        if db.raw[span] != raw[span] == old[span] and any(raw[span]):
-            found |= {role for role, pages in roles.items() if page in pages} or {"freed"}
-    return found
-
-
 def _copy(source: Path, target: Path) -> Path:
     target.parent.mkdir(parents=True, exist_ok=True)
     with target.open("wb") as file:
