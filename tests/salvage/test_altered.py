@@ -49,12 +49,12 @@ def test_flipped_sub_revision_is_rejected_without_a_root(tmp_path):
     assert any(gap.low <= item.key < gap.high for gap in result.gaps)
 
 
-@pytest.mark.parametrize(("sub", "with_copy"), [(4096, False), (4, True)])
-def test_flipped_sub_revision_of_a_compacted_record_is_reported(stored, tmp_path, sub, with_copy):
+def test_flipped_sub_revision_of_a_compacted_record_is_reported_if_a_copy_differs(stored, tmp_path):
     db = rewritten(stored.compacted / DB, tmp_path / "db")
     item = next(leaf[1] for leaf in leaves_of(db) if len(leaf) > 2)
-    overwrite(db, item.at - 8, sub.to_bytes(8))
-    result = combine.combine([stored.compacted / DB] * with_copy, [], tmp_path / "out", primary=db).result
+    overwrite(db, item.at - 8, (200).to_bytes(8))  # as after the deletion of 200 keys in the same transaction
+    assert engine.salvage(db, tmp_path / "out").lossless
+    result = combine.combine([stored.compacted / DB], [], tmp_path / "out", primary=db).result
     assert result.unverified_keys == (name_in(item.value),)
 
 
@@ -85,7 +85,7 @@ def test_page_of_text_inside_an_encrypted_value_is_damage():
 
 
 @pytest.mark.parametrize("torn", [False, True])
-def test_last_value_that_ends_like_another_page_is_left_out(stored, tmp_path, torn):
+def test_last_value_that_ends_like_another_page_is_reported(stored, tmp_path, torn):
     put = messages.KeyValue(key=b"/text", create_revision=3, mod_revision=3, version=1, value=b"x" * 2400, lease=0)
     first = replace(put, key=b"/first", create_revision=2, mod_revision=2, value=b"x")
     db = rewritten(
@@ -94,7 +94,7 @@ def test_last_value_that_ends_like_another_page_is_left_out(stored, tmp_path, to
     start = leaves_of(db)[0][0].at // PAGE * PAGE + 2048
     ending = protowire.int_field(1, 9000) * 9 if torn else b"x" * 27  # a value may be padded with zeros
     overwrite(db, start, ending.ljust(PAGE - 2048, b"\0"))
-    assert engine.salvage(db, tmp_path / "out").missing_keys == ((b"/text",) if torn else ())
+    assert engine.salvage(db, tmp_path / "out").unverified_keys == ((b"/text",) if torn else ())
 
 
 def test_altered_page_count_of_a_small_bucket_hides_no_leaf(stored, tmp_path):

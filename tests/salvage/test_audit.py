@@ -6,14 +6,17 @@ import pytest
 
 from lab import etcds
 from requorum.operations.salvage import salvage
+from requorum.rehearsal.gateway import RequestFailed, b64
 from requorum.salvage import combine
 from requorum.salvage.model import main_of
 from tests.damage import rawdisk
 from tests.fixtures import kubernetes
+from tests.replay import recording
 from tests.salvage.campaign import contents, stores
 from tests.salvage.campaign.stores import DB, WAL
 from tests.salvage.test_fill import PAGE, destroy, items, overwrite, purged
 from tests.salvage.test_fill_end import ending_before, index_of, oldest_first, rewritten, with_index
+from tests.salvage.test_fill_histories import files_of
 
 
 @pytest.fixture(scope="module")
@@ -109,3 +112,42 @@ def test_snapshot_that_a_member_completes_is_checked_against_its_checksum(tmp_pa
     overwrite(db, contents.layout(rawdisk.open_db(db))["leaf"][2] * PAGE, bytes(PAGE))
     assert combine.combine([stored.data_dir / DB], [], out, primary=db).result.lossless
     assert items(out) == original
+
+
+def test_snapshot_whose_branch_points_far_outside_the_file_is_salvaged(tmp_path):
+    db = kubernetes.unpack(tmp_path).snapshot
+    original = items(db)
+    overwrite(db, contents.layout(rawdisk.open_db(db))["branch"][0] * PAGE + 16 + 16 * 3 + 13, b"\1")
+    assert codes(salvage([db], tmp_path / "out")) == ["salvage-values-unverified"]
+    assert items(tmp_path / "out") == original
+
+
+def test_wal_completes_a_stale_last_leaf_that_ends_at_the_compact_revision(tmp_path):
+    (source, wal), *_ = oldest_first(tmp_path, "3.6")
+    original, out = items(source), tmp_path / "out"
+    last = max(key for key in sorted(original)[:-5] if len(key) == 17)
+    meta = items(source, b"meta") | {b"scheduledCompactRev": last}
+    db = rewritten(source, tmp_path / "db", {key: value for key, value in original.items() if key <= last}, meta=meta)
+    assert combine.combine([db], [purged(wal, tmp_path / "wal")], out).result.lossless
+    assert items(out) == original
+
+
+@pytest.mark.etcd
+def test_denied_revocation_leaves_the_leases_intact(tmp_path_factory, etcd_dir, tmp_path):
+    with recording.record(tmp_path_factory, etcd_dir) as etcd:
+        etcd.puts("open", 10)
+        etcd.call("lease/grant", ID=7, TTL=9000)
+        etcd.call("kv/put", key=b64("/leased"), lease=7)
+        for name in ("root", "guest"):
+            etcd.call("auth/user/add", name=name, password=name)
+        etcd.call("auth/role/add", name="root")
+        etcd.call("auth/user/grant", user="root", role="root")
+        etcd.call("auth/enable")
+        etcd.log_in("guest")
+        with pytest.raises(RequestFailed):
+            etcd.call("lease/revoke", ID=7)
+        etcd.log_in("root")
+        etcd.call("auth/disable")
+        etcd.save("end")
+    db, wal = files_of(etcd.moments["end"])
+    assert combine.combine([db], [wal], tmp_path / "out").result.leases.exact

@@ -254,12 +254,12 @@ def pointing_to(root, top, other):
     return root.replace(*(b"key" + pgid.to_bytes(8, "little") for pgid in (top, other)))
 
 
-def test_root_whose_tree_gained_more_revisions_than_entries_gives_no_index(stored, tmp_path):
+def test_unfinished_commit_that_reused_freed_pages_leaves_no_doubt(stored, tmp_path):
     db, out = stored.data_dir / DB, tmp_path / "out"
     original, (top, older) = items(db), top_and_older(db)
     earlier = contents.layout(rawdisk.open_db(db))["leaf"][-9]
     overwrite(db, older * PAGE + 8, pointing_to(root_with_index(db, -1), top, earlier)[8:])
-    assert not engine.salvage(db, out).consistent_index
+    assert engine.salvage(db, out).lossless
     assert items(out) == original
 
 

@@ -12,13 +12,25 @@ from requorum.etcdfiles import messages
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.replay.provenance import puts_of
 from requorum.etcdfiles.wal import waldir
-from requorum.salvage import fill_buckets
+from requorum.salvage import fill_buckets, ranges
 from requorum.salvage.fill_compare import compare, is_open_ended, is_put, tracks_raft
-from requorum.salvage.fill_log import UNDECODABLE, Anchor, RaftLog, fingerprint, own_wal, request_of, writes_of
+from requorum.salvage.fill_log import (
+    AUTH_CHANGE,
+    UNDECODABLE,
+    Anchor,
+    RaftLog,
+    fingerprint,
+    own_wal,
+    request_of,
+    writes_of,
+)
 from requorum.salvage.fill_replay import replay
 from requorum.salvage.model import Remains, main_of, revision_key
 from requorum.salvage.remains import DbRemains
 from requorum.salvage.values import differ_by_one_bit
+
+_MAX_MINIMUM_TTL = 75
+"""etcd raises a TTL to 1.5 times its election timeout, which is at most 50 seconds."""
 
 
 def has_stale_root(db: DbRemains, path: Path, wals: Mapping[Path, waldir.Log]) -> bool:
@@ -54,14 +66,14 @@ def _is_ahead(db: Remains, wal: waldir.Log) -> bool:
     return bool(applied) and firsts[-1] > index and log.has_all(applied[-1], index)
 
 
-def lacks_end(db: DbRemains, log: RaftLog) -> bool:
-    """Return whether the entries that a db has applied wrote records after its last one."""
+def first_lacking(db: DbRemains, log: RaftLog) -> bytes | None:
+    """Return the key from which a db lacks records that its applied entries wrote, or None if its end is complete."""
     if is_open_ended(db) or not db.consistent_index:
-        return False
+        return None
     last, anchors = db.tree.pieces.last, log.anchors(db)
     # A transaction can continue in the next leaf.
     may_continue = bool(anchors) and anchors[-1].revision == db.revision and _has_several_writes(log, anchors[-1])
-    for start in reversed(anchors[-2:] if may_continue else anchors[-1:]):
+    for start in anchors[-2:] if may_continue else anchors[-1:]:
         entries = list(log.between(start.entry, db.consistent_index))
         if start.revision < db.compact_revision or not simulate.possible_writes(entries):
             continue
@@ -69,8 +81,10 @@ def lacks_end(db: DbRemains, log: RaftLog) -> bool:
         shared = [record for record in replayed.written if record.key[:17] <= last]
         beyond = replayed.written[len(shared) :]
         if beyond and main_of(beyond[0].key) <= replayed.certain.revision:
-            return not compare(db, replace(replayed, written=shared), start.revision).forked
-    return False
+            if compare(db, replace(replayed, written=shared), start.revision).forked:
+                return None
+            return ranges.after(last) if may_continue and start is anchors[-1] else beyond[0].key[:17]
+    return None
 
 
 def _has_several_writes(log: RaftLog, anchor: Anchor) -> bool:
@@ -87,7 +101,8 @@ def has_stale_leases(db: Remains, log: RaftLog) -> bool:
             wrong = stored is not None
         else:
             granted = fill_buckets.with_lease_events({}, [event]).get(key)
-            wrong = granted is not None and (stored is None or differ_by_one_bit(stored, granted))
+            altered = stored and granted and event.ttl > _MAX_MINIMUM_TTL and differ_by_one_bit(stored, granted)
+            wrong = bool(altered or (granted and not stored))
         if wrong:
             return True
     return False
@@ -97,15 +112,17 @@ def _last_lease_events(db: Remains, log: RaftLog) -> Iterator[tuple[bytes, reque
     """Yield each lease's key and last applied event, unless etcd may have rejected that event."""
     index, seen = db.consistent_index, set[int]()
     since = next(at for at in range(index, -1, -1) if at not in log.entries or log.events.get(at) is UNDECODABLE)
-    under_auth, under_alarm = db.buckets["auth"].get(b"authEnabled") == b"\x01", bool(db.buckets["alarm"])
+    under_auth = db.buckets["auth"].get(b"authEnabled") == b"\x01" or not db.states["auth"].exact
+    under_alarm = bool(db.buckets["alarm"]) or not db.states["alarm"].exact
     for at, event in reversed(log.events.items()):
         if at <= since:
             return
         if at > index and tracks_raft(db):  # etcd 3.4 may have applied a later entry without saving the index
             continue
-        under_auth &= not log.may_enable_auth(at)
+        if event == AUTH_CHANGE:  # while authentication is on, only root can change it
+            under_auth = not log.is_anonymous(at) or (under_auth and not log.may_enable_auth(at))
         under_alarm |= isinstance(event, requests.AlarmChange)
         if isinstance(event, requests.Grant | requests.Revoke) and event.lease not in seen:
             seen.add(event.lease)
-            if at <= index and not (under_auth if isinstance(event, requests.Revoke) else under_alarm):
+            if at <= index and not under_alarm and not (under_auth and isinstance(event, requests.Revoke)):
                 yield fill_buckets.lease_key(event.lease), event

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from requorum.etcdfiles import messages
 from requorum.salvage import audit, engine, fill_log, tail
 from requorum.salvage.fill import Filling, Findings, is_same_state, is_sealed
 from requorum.salvage.fill_compare import compare, is_open_ended, tracks_raft
@@ -122,20 +123,32 @@ def _cut_short(result: DbRemains, dbs: Mapping[Path, DbRemains], log: RaftLog, n
 
     A member's own WAL has everything that its db had. So do the WALs of a majority, for any db.
     """
-    whole = [] if log.end_lost else log.dirs
-    members = result.buckets["members"]
-    if members and result.states["members"].exact and 2 * len(whole) > len(members):
+    members = result.buckets["members"] if result.states["members"].exact else {}
+    voters = {int(key, 16) for key, value in members.items() if not _is_learner(value)}
+    if 2 * len(voters.intersection(log.complete.values())) > len(voters):
         return
-    separate = set(whole) - set(map(fill_log.own_wal, named))
+    separate = log.complete.keys() - set(map(fill_log.own_wal, named))
     for path, db in dbs.items():
         may_own_separate = not db.file.is_snapshot and (db is result or path == named[0])
-        if fill_log.own_wal(path) in whole or (separate and may_own_separate):
+        if fill_log.own_wal(path) in log.complete or (separate and may_own_separate):
             continue
         if db is result:
             if db.basis.rolled_back and log.dirs:  # without a WAL, the result itself says so
                 yield path
-        elif db.basis.rolled_back or (is_open_ended(db) and not 0 < db.consistent_index <= result.consistent_index):
+        elif (db.basis.rolled_back or is_open_ended(db)) and not 0 < _highest_index(db) <= result.consistent_index:
             yield path
+
+
+def _is_learner(member: bytes) -> bool:
+    data = messages.decode_json(member)
+    return isinstance(data, dict) and bool(data.get("isLearner"))
+
+
+def _highest_index(db: DbRemains) -> int:
+    """Return the consistent index of a db's last commit, finished or not, or 0 if it is unknown."""
+    if not db.basis.rolled_back:
+        return db.consistent_index
+    return 0 if db.damage else max(root.index for root in (db.basis.root, *db.orphans.roots))
 
 
 def _rank(db: DbRemains) -> tuple[bool, bool]:

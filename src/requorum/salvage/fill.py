@@ -76,6 +76,7 @@ class Filling:
     ) -> None:
         self._mode, self._uncompacted, self._changed = mode, False, False
         self.db, self.log, self.findings, self._take = db, log, findings, take
+        self._audited: set[str] = set()
         self._withheld: dict[bytes, tuple[bytes, str]] = {}
         self._bases: list[Remains] = [Replayed()] if log.starts_empty else []
         """The dbs whose consistent index refers to the same raft log as this db's."""
@@ -87,9 +88,6 @@ class Filling:
         if not is_sealed(db):
             self._check_values()
             self._audit(db)
-            for donor in donors.values() if self.log.entries else ():
-                if not is_sealed(donor) and self.log.wrote(donor):
-                    self._audit(donor)
         # A checksummed donor comes last, so that it also checks what the others supplied.
         for name, donor in sorted(donors.items(), key=lambda item: is_sealed(item[1])):
             self._use_donor(name, donor)
@@ -114,7 +112,8 @@ class Filling:
             db.checksum_unconfirmed = not any(map(db.matches_trailer, lost_pages.guesses(db)))
         self._confirm_auth_off()
         related = [donor for name, donor in donors.items() if self.findings.shared[name]]
-        disputed = [] if is_sealed(db) else [name for donor in related for name in fill_buckets.disputed(db, donor)]
+        sound = [donor for donor in related if not audit.has_stale_leases(donor, self.log)]
+        disputed = [] if is_sealed(db) else [name for donor in sound for name in fill_buckets.disputed(db, donor)]
         if not (with_tail and db.consistent_index and self._mode is tail.Mode.PREFER_ETCD and tail.is_replayable(db)):
             if with_tail or not db.consistent_index:  # without an index, no later replay can apply the entries
                 self._apply_tail()
@@ -190,8 +189,8 @@ class Filling:
 
     def _audit(self, db: DbRemains) -> None:
         """Mark the parts of this db or a donor that the log shows to be stale."""
-        if audit.lacks_end(db, self.log):
-            db.open_end()
+        if lacking := audit.first_lacking(db, self.log):
+            db.open_end(lacking)
         if audit.has_stale_leases(db, self.log):
             db.states = {**db.states, "lease": BucketState.STALE}
 
@@ -212,7 +211,11 @@ class Filling:
         proven, final = agreement.revision, False
         comparable = proven and not (agreement.forked or donor.checksum_mismatch or is_sealed(db))
         if comparable and fill_end.ends_early(db, donor, self.log):
-            db.open_end()
+            db.open_end(revision_key(main_of(db.tree.pieces.last) + 1))
+        needed = db.gaps or not all(state.exact for state in db.states.values())
+        if needed and name not in self._audited and not is_sealed(donor) and self.log.wrote(donor):
+            self._audited.add(name)
+            self._audit(donor)
         twin = bool(proven) and is_same_state(db, donor)
         if not agreement.forked and donor.consistent_index and (twin or self.log.wrote(donor)):
             self._bases += [] if donor.checksum_mismatch or donor in self._bases else [donor]
@@ -323,7 +326,9 @@ class Filling:
         if db.states["auth"].exact or not db.consistent_index or not (anchors := log.anchors(db)):
             return
         later = range(anchors[-1].entry + 1, max(db.consistent_index, log.last) + 1)
-        if log.is_anonymous(anchors[-1]) and all(at in log.entries and not log.may_enable_auth(at) for at in later):
+        if log.is_anonymous(anchors[-1].entry) and all(
+            at in log.entries and not log.may_enable_auth(at) for at in later
+        ):
             settings = {key: value for key, value in db.buckets["auth"].items() if key != b"authEnabled"}
             self._set_bucket("auth", settings, BucketState.FILLED)
 

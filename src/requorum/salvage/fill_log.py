@@ -62,6 +62,8 @@ class RaftLog:
         """The last index that is known to have existed."""
         ranked = sorted(wals, key=lambda wal: (wal.last, _ends_cleanly(wal)), reverse=True)
         self.end_lost = bool(ranked) and not _ends_cleanly(ranked[0])
+        self.complete = {Path(wal.wal_dir): wal.member_id for wal in wals if _ends_cleanly(wal)}
+        """The member of each WAL whose end is intact."""
         self.starts_empty = any(waldir.restored_at(wal) == 0 for wal in wals)
         for wal in ranked:
             shared = (index for index, entry in wal.entries.items() if self.entries.get(index) == entry)
@@ -113,10 +115,10 @@ class RaftLog:
             number == _AUTH_ENABLE for number, _, _ in protowire.fields(self.entries[index].data)
         )
 
-    def is_anonymous(self, anchor: Anchor) -> bool:
-        """Return whether a write had no user. As etcd accepted it, neither authentication nor an alarm was on."""
+    def is_anonymous(self, index: int) -> bool:
+        """Return whether an entry had no user. If etcd accepted such a write, neither authentication nor an alarm was on."""
         try:
-            return permissions.sender(self.entries[anchor.entry]) == (b"", 0)
+            return permissions.sender(self.entries[index]) == (b"", 0)
         except WireError:
             return False
 

@@ -115,7 +115,7 @@ def replay(base: Remains, start: Anchor, last: int, log: RaftLog, db: Remains) -
     gaps = ranges.subtract(base.gaps, [Gap(revision_key(start.revision + 1), END)])
     store = load(base, start, gaps, entries, log)
     reached = certain = start
-    unrestricted = start.entry != base.consistent_index and log.is_anonymous(start)
+    unrestricted = start.entry != base.consistent_index and log.is_anonymous(start.entry)
     known, policy = (True, None) if unrestricted else rules((base, db), start.entry, log)
     assumed: set[bytes] = set()
     for entry in entries:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from requorum.etcdfiles.faults import BLOCK
-from requorum.salvage import pages, ranges, values
+from requorum.salvage import pages, values
 
 KEY = re.compile(rb"[\0-\x7f].{7}_\0{5}...t?", re.DOTALL)
 _VARINT = rb"([\x80-\xff]{0,9}[\x01-\x7f])"
@@ -15,8 +15,6 @@ _NAME = re.compile(rb"\x0a" + _VARINT)
 _PUT = re.compile(rb"\x10%b\x18%b\x20%b(?:\x2a%b)?" % ((_VARINT,) * 4))
 _LEASE = re.compile(rb"\x30" + _VARINT)
 
-_MAX_TXN_OPS = (128).to_bytes(8)
-"""etcd's default limit on the operations of a transaction, as a sub-revision."""
 
 Fields = tuple[bytes, int, int, int, int, int, int]
 """A KeyValue's key, create_revision, version (0 in a deletion) and lease, its value's start and end, and its own end."""
@@ -91,8 +89,6 @@ def read(file: pages.PageFile, raw: bytes, pgid: int | None) -> list[Item]:
             file.suspects.add(key)
         elif items and not valid_key and middle < len(raw) and not parse(raw, key, middle):
             _condemn(items, -1)  # the damage may begin inside the previous value
-        if verdict == values.SOUND and key[9:17] > _MAX_TXN_OPS and _is_isolated_put(key, previous, raw, end):
-            verdict = values.ODD
         items.append(Item(key, start, end, fields[0] if fields and fields[2] else b"", verdict))
         if verdict != values.DAMAGED:
             if key[:17] <= previous:
@@ -101,6 +97,8 @@ def read(file: pages.PageFile, raw: bytes, pgid: int | None) -> list[Item]:
     if items and pgid is not None:
         if not _ends_cleanly(raw, items[-1], file.page_size):
             _condemn(items, -1)
+        elif items[-1].verdict == values.SOUND and values.ends_like_another_page(raw, items[-1].start, items[-1].end):
+            items[-1] = items[-1]._replace(verdict=values.ODD)
         for number, item in enumerate(items) if file.bad_blocks.starts else ():
             if _is_unreadable(file, pgid, item):
                 _condemn(items, number)
@@ -127,11 +125,6 @@ def carve(file: pages.PageFile, raw: bytes, pgid: int) -> Iterator[Item]:
             yield item
         else:
             file.suspects.add(key)
-
-
-def _is_isolated_put(key: bytes, previous: bytes, raw: bytes, end: int) -> bool:
-    """Return whether no neighbor confirms the sub-revision of the put that ends at ``end``."""
-    return len(key) == 17 and ranges.after(previous) != key and not raw.startswith(ranges.after(key), end)
 
 
 def compaction_bound(items: list[Item]) -> int:
@@ -187,8 +180,6 @@ def _ends_cleanly(raw: bytes, last: Item, page_size: int) -> bool:
     kept = last.start + len(raw[last.start : end].rstrip(b"\0"))
     if raw[kept - 3 : end] == b'\x1a\0"\0':  # the end of every Kubernetes protobuf envelope
         return True
-    if end - kept > 16 and values.text_ends_at_sector(raw, last.start, kept):
-        return False  # the last sectors are those of another page, with its padding
     return -kept % values.SECTOR >= min(4, end - kept)
 
 

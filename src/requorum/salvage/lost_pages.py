@@ -14,6 +14,8 @@ from requorum.salvage.model import END, START
 from requorum.salvage.remains import DbRemains
 
 _MAX_GUESSES = 4
+_MAX_BYTES = 4 << 20
+"""The limit on the damaged pages, without their overflow pages. The guesses stay in memory."""
 _MAX_STEPS = 1 << 13
 """The limit on the search for a branch's children."""
 
@@ -23,19 +25,22 @@ _Node = tuple[bytes, bytes, int]
 
 def guesses(db: DbRemains) -> Iterator[dict[int, bytes]]:
     """Yield possible contents of all damaged pages other than the meta pages, by page id."""
-    file, options, levels = db.file, dict[int, list[bytes]](), _orphans(db)
+    file, damaged = db.file, db.damage.keys() - {0, 1}
+    if not damaged or max(damaged) >= file.pages or len(damaged) * file.page_size > _MAX_BYTES:
+        return
+    options, levels = dict[int, list[bytes]](), _orphans(db)
     for name, bucket in db.basis.root.buckets.items():
         for slot in file.slots(bucket.root, set()) if bucket.root else ():
-            if slot.pgid in db.damage and name == "key":
+            if slot.pgid in damaged and name == "key":
                 records = db.records(slot.first or START, slot.high or END)
                 options[slot.pgid] = [*_leaf(file, slot, records), *_branches(db, slot, levels)]
-            elif slot.pgid in db.damage:
+            elif slot.pgid in damaged:
                 items = sorted(item for item in db.buckets[name].items() if buckets.in_slot(slot, item[0]))
                 options[slot.pgid] = [*_leaf(file, slot, items)]
     for meta in file.metas[:1]:
-        if meta.freelist in db.damage:  # etcd stores no freelist, and requorum an empty one
+        if meta.freelist in damaged:  # etcd stores no freelist, and requorum an empty one
             options[meta.freelist] = [encode_page(meta.freelist, bbolt.FREELIST, 0, b"", file.page_size)]
-    if options.keys() == db.damage.keys() - {0, 1}:
+    if options.keys() == damaged:
         for choice in islice(product(*options.values()), _MAX_GUESSES):
             yield dict(zip(options, choice, strict=True))
 
@@ -55,8 +60,9 @@ def _orphans(db: DbRemains) -> tuple[list[_Node], list[_Node]]:
     """Return the branches and the leaves outside the tree, each in key order."""
     file, scan = db.file, db.orphans
     branches = [
-        (pages.branch(file.node(pgid), pgid)[0][0], buckets.last_key(file, pgid) or END, pgid)
+        (first, buckets.last_key(file, pgid) or END, pgid)
         for pgid, _, _ in scan.branches
+        for first in pages.branch(file.node(pgid), pgid)[0][:1]
     ]
     found = ((pgid, leaves.read(file, file.node(pgid), pgid)) for pgid in scan.leaves)
     return sorted(branches), sorted((items[0].key, items[-1].key[:17], pgid) for pgid, items in found if items)

@@ -92,9 +92,9 @@ class DbRemains:
         equal = [other.pgid for other in self.orphans.roots if (other.meta, other.last) == (root.meta, root.last)]
         return trailer.matches(self.file, [*dict.fromkeys([root.pgid, *equal])], rebuilt)
 
-    def open_end(self) -> None:
-        """Add a gap after the last record."""
-        self.gaps = ranges.union([*self.gaps, Gap(ranges.after(self.tree.pieces.last), END)])
+    def open_end(self, low: bytes) -> None:
+        """Add a gap from revision key ``low`` on."""
+        self.gaps = ranges.union([*self.gaps, Gap(low, END)])
 
     def load(self, piece: pieces.Piece) -> bytes:
         """Return the bytes of a piece. Raises OSError if they have become unreadable."""

@@ -74,7 +74,7 @@ class Review:
 
     def _review_root(self) -> None:
         older = self._older
-        if (self._later and self._root_may_be_stale()) or self._outruns_index():
+        if self._later and self._root_may_be_stale():
             self._distrust_root()
         if self._short or self._later:  # an unfinished commit reuses the pages of the older tree
             self.basis = replace(self.basis, older=None, tail_disputed=self._short)
@@ -121,28 +121,20 @@ class Review:
             other.last is None or other.buckets["key"] == root.buckets["key"] for other in later
         )
 
-    def _outruns_index(self) -> bool:
-        """Return whether the tree has gained more revisions since the older root than the index allows."""
-        root, older = self._root, self._older
-        if not older or older.last is None:
-            return False
-        # An entry adds at most one revision, but etcd can save the index one entry before its records.
-        limit = max(main_of(older.last), older.compact, 1) + root.index - older.index + 1
-        # Only puts count, because etcd 3.4 deletes the keys of a lease without advancing the index.
-        return any(len(key) == 17 and value for key, value in self._records(revision_key(limit + 1), END))
-
     def _starts_late(self) -> bool:
         """Return whether the tree lacks a start that compaction did not remove, although no page there is damaged."""
         tree, file = self._tree, self._file
         first = next(tree.pieces.between(), None)
         if tree.starts_late or not first or ranges.intersects(tree.gaps, START, first.first):
             return tree.starts_late
-        # A page is only ever reused later, so whatever these roots point to was written after the compaction.
-        tops = {other.buckets["key"].root for other in self._scan.roots if other.finished >= self._root.compact}
+        # A page is only ever reused later, so whatever these committed roots point to was written after the compaction.
+        earlier = (other for other in self._scan.roots if other.index < self._root.index)
+        tops = {other.buckets["key"].root for other in earlier if other.finished >= self._root.compact}
+        has_lost_end = self._newer and not self._later
         for pgid, start, _ in self._scan.branches:
             if start >= first.first:
                 continue
-            if pgid in tops or (self._newer and (buckets.last_key(file, pgid) or START) > tree.pieces.last):
+            if pgid in tops or (has_lost_end and (buckets.last_key(file, pgid) or START) > tree.pieces.last):
                 return True
         return False
 

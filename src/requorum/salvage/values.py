@@ -45,8 +45,11 @@ def differ_by_one_bit(ours: bytes, theirs: bytes) -> bool:
     return len(ours) == len(theirs) and (int.from_bytes(ours) ^ int.from_bytes(theirs)).bit_count() == 1
 
 
-def text_ends_at_sector(raw: bytes, start: int, end: int) -> bool:
-    """Return whether text turns into binary data at the last sector boundary in [``start``, ``end``)."""
+def ends_like_another_page(raw: bytes, start: int, end: int) -> bool:
+    """Return whether the text in [``start``, ``end``) turns into binary data at a sector boundary, and then into zeros."""
+    if not raw.endswith(bytes(_STEP), start, end):
+        return False
+    end = start + len(raw[start:end].rstrip(b"\0"))
     offset = end - end % SECTOR
     before, after = raw[offset - _EDGE : offset], raw[offset : min(offset + 8, end)]
     return offset - _EDGE > start and not before.translate(None, _TEXT) and bool(after.translate(None, _TEXT))
