@@ -24,8 +24,8 @@ class HiddenPages:
         self.db, self.raw = rawdisk.open_db(scene.original), scene.db.read_bytes()
         self.roles, self.pages = contents.layout(self.db), set()
         old = store.earlier[scene.original].read_bytes() if scene.original in store.earlier else b""
-        has_wal = any(index >= self.index for index in entries)
-        for page in () if has_wal else self.roles["any page"]:
+        self.has_wal = any(index >= self.index for index in entries)
+        for page in () if self.has_wal else self.roles["any page"]:
             span = slice(page * self.db.size, (page + 1) * self.db.size)
             if self.db.raw[span] != self.raw[span] == old[span] and any(old[span]):
                 self.pages.add(page)
@@ -53,6 +53,9 @@ class HiddenPages:
 
     def shifted_index(self) -> bool:
         """Return whether a hidden page can pair a consistent index with the records of another transaction."""
+        open_ended = any(gap.last is None for gap in self.report.gaps)
+        if open_ended and not self.has_wal and self.report.revision > contents.revision(self.truth):
+            return True  # nothing tells the leaves of an unfinished commit from those that the tree lost
         # If the newest root is lost, the result comes from freed pages.
         return self._reverted("root", "branch", "last leaf") or (bool(self.pages) and self.report.rolled_back)
 

@@ -53,7 +53,7 @@ class Judgment:
         self.revision = contents.revision(self.result)
         self.uncommitted = not report.rolled_back and self._lost_only_the_commit()
         if self.uncommitted:
-            self.undetectable["lost meta write, which looks like an unfinished commit"] += 1
+            self.undetectable["lost commit, which looks like an unfinished one"] += 1
         self.written = store.written
         self.hidden = HiddenPages(store, scene, self.truth, report, self.entries)
         last = max(self.result["key"], default=b"")
@@ -78,14 +78,19 @@ class Judgment:
         self._check_index()
 
     def _lost_only_the_commit(self) -> bool:
-        """Return whether the result is older than the db because an earlier version replaced the newest meta page."""
-        old = self.store.earlier.get(self.scene.original)
-        if not old or not 0 < self.report.consistent_index < contents.index(self.truth):
+        """Return whether the result is older than the db because the last commit, or its meta page, left no trace."""
+        if not 0 < self.report.consistent_index < contents.index(self.truth):
             return False
-        db = rawdisk.open_db(self.scene.original)
+        db, earlier = rawdisk.open_db(self.scene.original), self.store.earlier.get(self.scene.original)
+        old = earlier.read_bytes().ljust(len(db.raw), b"\0") if earlier else db.raw
         start = contents.layout(db)["newest meta"][0] * db.size
-        meta = slice(start, start + SECTOR)
-        return db.raw[meta] != self.raw[meta] == old.read_bytes()[meta]
+        meta, root = slice(start, start + SECTOR), slice(db.root * db.size, (db.root + 1) * db.size)
+        if db.raw[meta] != self.raw[meta] == old[meta]:
+            return True
+        cut_off = len(self.raw) <= root.start and db.raw[meta] != self.raw[meta]
+        later = [key + record for key, record in self.truth["key"].items() if number(key) > self.revision]
+        root_gone = cut_off or db.raw[root] != self.raw[root] == old[root]
+        return root_gone and bool(later) and not any(item in self.raw for item in later)
 
     def _fail_unless(self, hidden: bool, kind: str, example: str) -> None:
         if hidden:
