@@ -66,15 +66,14 @@ def test_altered_create_revision_is_reported(stored, tmp_path):
     assert engine.salvage(db, tmp_path / "out").unverified_keys == (put.key,)
 
 
-def test_compaction_that_finished_after_its_target_sets_no_revision(stored, tmp_path):
-    source = stored.compacted / DB
+@pytest.mark.parametrize("name", [b"scheduledCompactRev", b"finishedCompactRev"])
+def test_flipped_bit_in_a_compact_revision_does_not_raise_the_revision(stored, tmp_path, name):
+    source, out = stored.compacted / DB, tmp_path / "out"
     meta, original = items(source, b"meta"), items(source)
-    finished = revision_key(main_of(meta[b"finishedCompactRev"]) ^ 1 << 15)
-    db = rewritten(source, tmp_path / "db", meta=meta | {b"finishedCompactRev": finished})
-    result = engine.salvage(db, tmp_path / "out")
-    assert not result.lossless
-    assert result.revision == main_of(max(original))
-    assert items(tmp_path / "out") == original
+    db = rewritten(source, tmp_path / "db", meta=meta | {name: revision_key(main_of(meta[name]) ^ 1 << 15)})
+    result = engine.salvage(db, out)
+    assert result.damage
+    assert (result.revision, items(out), items(out, b"meta")) == (main_of(max(original)), original, meta)
 
 
 def test_page_of_text_inside_an_encrypted_value_is_damage():

@@ -286,3 +286,17 @@ def test_last_leaf_in_place_of_the_top_page_hides_no_compacted_start(stored, tmp
     overwrite(db, pages.root * PAGE, pointing_to(root_with_index(db, 0), top, contents.layout(pages)["last leaf"][0]))
     assert not engine.salvage(db, out).lossless
     assert items(out) == original
+
+
+def test_last_leaf_in_place_of_the_only_branch_hides_no_key_that_it_changes(stored, tmp_path):
+    source, out = stored.data_dir / DB, tmp_path / "out"
+    original = items(source)
+    pages = rawdisk.open_db(db := rewritten(source, tmp_path / "db"))
+    roles = contents.layout(pages)
+    (top,), (last,) = roles["branch"], roles["last leaf"]
+    start = next(iter(rawdisk.items(pages, last))).key
+    meta = items(source, b"meta") | {b"scheduledCompactRev": revision_key(contents.number(start) - 1)}
+    pages = rawdisk.open_db(rewritten(source, db, meta=meta))
+    overwrite(db, pages.root * PAGE, pointing_to(root_with_index(db, 0), top, last))
+    assert not engine.salvage(db, out).lossless
+    assert items(out) == original

@@ -136,6 +136,9 @@ class Adoption:
             copies = list(group)
             piece = copies[0]
             if piece.origin == pieces.ORPHAN:  # a whole leaf outranks a damaged one
+                others = [self.file.read(copy.offset, copy.size) for copy in copies if copy.origin != pieces.ORPHAN]
+                if any(values.differ_by_one_bit(self.file.read(piece.offset, piece.size), raw) for raw in others):
+                    self.tree.odd.add(piece.key)
                 copies = [copy for copy in copies if copy.origin == pieces.ORPHAN]
             if key >= limit or (piece.key_size == 17 and ranges.contains(compacted, key)):
                 self.file.suspects.add(piece.key)

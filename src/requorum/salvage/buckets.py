@@ -11,13 +11,14 @@ from requorum.salvage.model import END, START, Gap, main_of
 
 NAMES = tuple(sorted(name.decode() for name in dbfile.BUCKETS - {b"key"}))
 _COUNTER, _REVISION, _VERSION = rb"\0.{7}", rb"[\0-\x7f].{7}_\0{8}", rb"3\.\d+\.\d+"
+_SCHEDULED, _FINISHED = b"scheduledCompactRev", b"finishedCompactRev"
 _SETTINGS = {
     ("auth", b"authEnabled"): rb"[\0\x01]",
     ("auth", b"authRevision"): _COUNTER,
     ("cluster", b"clusterVersion"): _VERSION,
     ("meta", b"consistent_index"): _COUNTER,
-    ("meta", b"finishedCompactRev"): _REVISION,
-    ("meta", b"scheduledCompactRev"): _REVISION,
+    ("meta", _FINISHED): _REVISION,
+    ("meta", _SCHEDULED): _REVISION,
     ("meta", b"storageVersion"): _VERSION,
     ("meta", b"term"): _COUNTER,
 }
@@ -50,6 +51,8 @@ class Root:
     last: bytes | None = None
     key_offset: int = 0
     """The file offset of the ``key`` bucket's leaf, if it is inline."""
+    repaired: bool = False
+    """Whether ``meta`` differs from the stored bucket, in which a compact revision is altered."""
 
     @property
     def index(self) -> int:
@@ -59,12 +62,12 @@ class Root:
     @property
     def finished(self) -> int:
         """The revision of the last compaction that ran to its end."""
-        return main_of(self.meta.get(b"finishedCompactRev", b""))
+        return main_of(self.meta.get(_FINISHED, b""))
 
     @property
     def compact(self) -> int:
         """The revision up to which records may have been compacted."""
-        return max(self.finished, main_of(self.meta.get(b"scheduledCompactRev", b"")))
+        return max(self.finished, main_of(self.meta.get(_SCHEDULED, b"")))
 
 
 def read_root(file: pages.PageFile, pgid: int) -> Root:
@@ -98,7 +101,20 @@ def read_root(file: pages.PageFile, pgid: int) -> Root:
     root.meta = read(file, root, "meta").items
     if records := root.buckets.get("key"):
         root.last = _last_inline(file, records.inline.data) if records.inline else last_key(file, records.root)
+    _reconcile_compaction(root)
     return root
+
+
+def _reconcile_compaction(root: Root) -> None:
+    """Repair the compact revisions if one of them is altered. etcd would start at that revision, however high."""
+    scheduled, finished = root.meta.get(_SCHEDULED), root.meta.get(_FINISHED)
+    if not scheduled or not finished:
+        return
+    low, high = sorted((scheduled, finished))
+    too_high = root.last is not None and main_of(high) > main_of(root.last) and values.differ_by_one_bit(low, high)
+    if too_high or finished > scheduled:
+        root.meta |= {_SCHEDULED: low if too_high else high, _FINISHED: low}
+        root.repaired = True
 
 
 def last_key(file: pages.PageFile, top: int) -> bytes | None:
@@ -167,8 +183,6 @@ def leaf_items(name: str, raw: bytes) -> tuple[dict[bytes, bytes], bool]:
             items.pop(previous, None)  # the damage may begin inside the previous value
     if found and name in _WIRE_TYPES and any(raw[found[-1][2] :][:32]):
         items.pop(previous, None)
-    if name == "meta" and items.get(b"finishedCompactRev", b"") > items.get(b"scheduledCompactRev", END):
-        del items[b"finishedCompactRev"], items[b"scheduledCompactRev"]  # one of the two is altered
     return items, len(items) == len(found)
 
 

@@ -103,7 +103,7 @@ class Filling:
                 if donor.compact_revision > db.compact_revision or donor.newest_seen > donor.revision:
                     self._use_freed(name, donor)
                 unproven = self.findings.shared[name] < min(db.revision, donor.revision)
-                if db.gaps and (unproven or any(holder == name for _, holder in self._withheld.values())):
+                if db.gaps and (unproven or self._has_withheld(name)):
                     self._use_donor(name, donor)  # the records added since may prove more, or settle what it withheld
             if self._check_changes():
                 self._replay_gaps()
@@ -248,6 +248,11 @@ class Filling:
             if db.gaps:
                 self._withheld |= {key: (dead, name) for key, dead in freed.withhold_dead(db, proven).items()}
                 self._fill_from(name, donor, freed, proven)
+                if self._has_withheld(name):  # the records just added may make those harmless
+                    self._fill_from(name, donor, freed, proven)
+
+    def _has_withheld(self, name: str) -> bool:
+        return any(holder == name for _, holder in self._withheld.values())
 
     def _use_replay(self, base: Remains, start: Anchor) -> None:
         db, last = self.db, self.db.consistent_index or self.log.last

@@ -39,6 +39,8 @@ class KeyTree:
         """Whether the oldest records are absent although no page before the first leaf is damaged."""
         self._previous = START
         self._compact = root.compact
+        self._bound = 0 if root.whole else leaves.NO_BOUND
+        """A revision that compaction has not passed, in case the root's compact revision is out of date."""
         self._low: bytes | None = None
         self._hole: list[Item] | None = []
 
@@ -55,7 +57,7 @@ class KeyTree:
                 self._take_records(slot, items, self.root.key_offset)
             elif pages.elements(slot.raw) != []:
                 self._lose(slot)
-        elif within or self.file.size < parallel_from or workers.process_count() < 2:
+        elif within or not self.root.whole or self.file.size < parallel_from or workers.process_count() < 2:
             self._read(bucket.root, within, advance)
         else:
             self._read_halves(bucket.root, advance)
@@ -125,6 +127,8 @@ class KeyTree:
             self._lose(slot)
             return
         self.leaf_depth = depth
+        if self._bound == leaves.NO_BOUND:
+            self._bound = leaves.compaction_bound(items)
         size = self.file.page_size
         count = -(-min(items[-1].end, len(raw)) // size)
         if raw[8:10] != b"\x02\0" or len(raw) > (count + 1) * size:
@@ -147,7 +151,7 @@ class KeyTree:
     def _take_records(self, slot: pages.Slot, items: list[Item], base: int) -> None:
         """Take the sound records of a leaf one by one."""
         origin = pieces.PARTIAL_LEAF if any(item.verdict == values.DAMAGED for item in items) else pieces.TREE
-        compact = self._compact if self.root.whole else max(self._compact, leaves.compaction_bound(items))
+        compact = max(self._compact, self._bound)
         for item, following in zip(items, [*(item.key for item in items[1:]), slot.high], strict=True):
             jumps = self._low is None and item.end - item.start > 17
             jumps = jumps and not ranges.follows(self._previous, item.key, self._compact)

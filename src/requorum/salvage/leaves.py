@@ -15,6 +15,7 @@ _NAME = re.compile(rb"\x0a" + _VARINT)
 _PUT = re.compile(rb"\x10%b\x18%b\x20%b(?:\x2a%b)?" % ((_VARINT,) * 4))
 _LEASE = re.compile(rb"\x30" + _VARINT)
 
+NO_BOUND = 1 << 63
 
 Fields = tuple[bytes, int, int, int, int, int, int]
 """A KeyValue's key, create_revision, version (0 in a deletion) and lease, its value's start and end, and its own end."""
@@ -128,7 +129,7 @@ def carve(file: pages.PageFile, raw: bytes, pgid: int) -> Iterator[Item]:
 
 
 def compaction_bound(items: list[Item]) -> int:
-    """Return a revision that compaction had not passed when it last rewrote the leaf with these records.
+    """Return a revision that compaction had not passed when it last rewrote this leaf, or NO_BOUND.
 
     Compaction removes deletions, and every put of a key but its last.
     """
@@ -137,7 +138,7 @@ def compaction_bound(items: list[Item]) -> int:
         if item.verdict != values.DAMAGED and (len(item.key) == 18 or item.name in names):
             return int.from_bytes(item.key[:8]) - (len(item.key) == 17)
         names.add(item.name or None)
-    return 1 << 63
+    return NO_BOUND
 
 
 def _is_last(raw: bytes, item: Item, page_size: int) -> bool:

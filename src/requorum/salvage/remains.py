@@ -36,6 +36,9 @@ class DbRemains:
             self.damage[root.pgid] = "the root page is older than its tree"
         self.tree = KeyTree(file, root).walk(advance=advance)
         contents = {name: buckets.read(file, root, name) for name in sorted({*buckets.NAMES, *root.buckets} - {"key"})}
+        if root.repaired:
+            contents["meta"].items = root.meta
+            self.damage[root.pgid] = "the compact revision is altered"
         self.orphans = scan = self._scan(contents)
         self._note_damage(contents)
         intact = self.damage.keys() <= {0, 1} and not self.tree.damage

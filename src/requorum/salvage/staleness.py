@@ -27,6 +27,8 @@ class Review:
     ) -> None:
         self._tree, self._scan, self._records = tree, scan, records
         self._file, self._root, self._older = tree.file, basis.root, basis.older
+        self._is_named = any(meta.root == basis.root.pgid for meta in tree.file.metas[:1])
+        """Whether the newest surviving meta page names the root."""
         self._later = [other for other in scan.roots if other.index > basis.root.index]
         self._newer = has_newer(tree, scan)
         self._end_lost = bool(tree.gaps) and tree.gaps[-1].high == END
@@ -64,7 +66,7 @@ class Review:
             return False
         if not self.basis.rolled_back:
             return True
-        if not self._file.metas or root.pgid != self._file.metas[0].root:
+        if not self._is_named:
             return False  # the lost commit is on record, and may have reused any freed page
         return any(other.index < root.index and (other.last or START) > last for other in self._scan.roots)
 
@@ -108,7 +110,7 @@ class Review:
         A stale root can point to a page that the newest tree has reused, so that the records are ahead of its index.
         """
         file, root = self._file, self._root
-        if self._older or file.is_snapshot or not file.metas or root.pgid != file.metas[0].root or not root.whole:
+        if self._older or file.is_snapshot or not self._is_named or not root.whole:
             return False
         members = buckets.read(file, root, "members").items
         later = [other for other in self._later if buckets.read(file, other, "members").items == members]
@@ -136,7 +138,23 @@ class Review:
                 continue
             if pgid in tops or (has_lost_end and (buckets.last_key(file, pgid) or START) > tree.pieces.last):
                 return True
-        return False
+        if tree.leaf_depth != 0 or tree.gaps:
+            return False
+        if has_lost_end and self._is_named and any(run[-1].key < first.first for _, _, run, _ in self._scan.runs()):
+            return True  # other leaves lie on both sides of the only one
+        return self._continues_an_orphan(first.first)
+
+    def _continues_an_orphan(self, first: bytes) -> bool:
+        """Return whether the tree changes a key that outlived the compaction, and that only an earlier orphan has."""
+        compact, seen, lacking = self._root.compact, set(), set()
+        for key, value in self._records(START, END):
+            if fields := leaves.parse(value, key, 0):
+                name, create, *_ = fields
+                if create <= compact < main_of(key) and name not in seen:
+                    lacking.add(name)
+                seen.add(name)
+        runs = self._scan.runs() if lacking else ()
+        return any(item.key < first and item.name in lacking for _, _, run, _ in runs for item in run)
 
     def _predates_compaction(self) -> bool:
         """Return whether the tree has two records of a key where a finished compaction leaves at most one."""
