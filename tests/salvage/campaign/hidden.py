@@ -5,7 +5,7 @@ import re
 from requorum.salvage.model import SalvageResult
 from tests.damage import rawdisk
 from tests.salvage.campaign import contents
-from tests.salvage.campaign.scenes import Scene
+from tests.salvage.campaign.scenes import SECTOR, Scene
 from tests.salvage.campaign.stores import Store
 
 
@@ -26,8 +26,8 @@ class HiddenPages:
         old = store.earlier[scene.original].read_bytes() if scene.original in store.earlier else b""
         self.has_wal = any(index >= self.index for index in entries)
         for page in () if self.has_wal else self.roles["any page"]:
-            span = slice(page * self.db.size, (page + 1) * self.db.size)
-            if self.db.raw[span] != self.raw[span] == old[span] and any(old[span]):
+            spans = (slice(page * self.db.size, page * self.db.size + size) for size in (SECTOR, self.db.size))
+            if any(self.db.raw[span] != self.raw[span] == old[span] and any(old[span]) for span in spans):
                 self.pages.add(page)
         if self.db.root in self.pages and not report.rolled_back and self._has_later_root():
             self.pages.clear()
@@ -54,7 +54,8 @@ class HiddenPages:
     def shifted_index(self) -> bool:
         """Return whether a hidden page can pair a consistent index with the records of another transaction."""
         open_ended = any(gap.last is None for gap in self.report.gaps)
-        if open_ended and not self.has_wal and self.report.revision > contents.revision(self.truth):
+        unfinished = self.report.revision > contents.revision(self.truth) or self._reverted("newest meta")
+        if open_ended and unfinished and not self.has_wal:
             return True  # nothing tells the leaves of an unfinished commit from those that the tree lost
         # If the newest root is lost, the result comes from freed pages.
         return self._reverted("root", "branch", "last leaf") or (bool(self.pages) and self.report.rolled_back)

@@ -180,7 +180,9 @@ class Judgment:
                 self.excused["named as possibly deleted"] += 1
             elif number(key) > self.revision and field(record, NAME) in self.findings.omitted_keys:
                 self.excused["named as an unapplied WAL entry"] += 1
-            elif key + record in self.raw:
+            elif number(key) <= compacted and self._is_replaced_by_the_wal(record):
+                self.excused["withheld as possibly deleted, and then replaced by the WAL"] += 1
+            elif record and key + record in self.raw:  # a bump's empty record looks like a branch's key
                 if (withheld := withheld - 1) >= 0:
                     self.excused["reported as withheld"] += 1
                 else:
@@ -205,6 +207,10 @@ class Judgment:
                 self.excused["in a db that shares no later put"] += 1
             elif self._in_wal(record):
                 self.excused["in a WAL with a hole or without a base"] += 1
+
+    def _is_replaced_by_the_wal(self, record: bytes) -> bool:
+        later = (value for key, value in self.result["key"].items() if number(key) > contents.revision(self.truth))
+        return any(field(value, NAME) == field(record, NAME) for value in later)
 
     def _check_keys(self) -> None:
         """Check that the report covers every key whose state is wrong."""
@@ -244,10 +250,11 @@ class Judgment:
                 doubted |= found in salted  # the same users, with another member's password hashes
             if wanted == found or doubted or report.checksum_mismatch:
                 continue
+            comparable = name != "auth" or not self.store.version.startswith("3.4.")  # its index says nothing about it
             originals = [key + value for key, value in wanted.items() - found.items()]
             if self._reads_as(name) != found or len(found) != len(wanted):
                 self._fail_unless(self.hidden.changed(name), "unreported bucket change", name)
-            elif any(item in raw for item in originals for raw in self.others):
+            elif comparable and any(item in raw for item in originals for raw in self.others):
                 self._fail_unless(self.hidden.changed(name), "altered, though another input has the item", name)
             else:
                 self.undetectable[f"altered {name} bucket"] += 1
