@@ -52,7 +52,7 @@ def test_flipped_sub_revision_is_rejected_without_a_root(tmp_path):
 def test_flipped_sub_revision_of_a_compacted_record_is_reported_if_a_copy_differs(stored, tmp_path):
     db = rewritten(stored.compacted / DB, tmp_path / "db")
     item = next(leaf[1] for leaf in leaves_of(db) if len(leaf) > 2)
-    overwrite(db, item.at - 8, (200).to_bytes(8))  # as after the deletion of 200 keys in the same transaction
+    overwrite(db, item.at - 8, (256).to_bytes(8))  # as after the deletion of 256 keys in the same transaction
     assert engine.salvage(db, tmp_path / "out").lossless
     result = combine.combine([stored.compacted / DB], [], tmp_path / "out", primary=db).result
     assert result.unverified_keys == (name_in(item.value),)

@@ -8,6 +8,7 @@ from requorum.salvage.fill_compare import name_of
 from requorum.salvage.fill_records import RecordFiller
 from requorum.salvage.fill_replay import Replayed
 from requorum.salvage.model import END, START, Gap, Record, main_of, revision_key
+from tests.fixtures import kubernetes
 from tests.history.workload import rewrite_wal
 from tests.salvage.test_fill import items, members
 
@@ -87,3 +88,10 @@ def test_later_deletion_at_the_same_index_proves_nothing_on_etcd_3_4(tmp_path, m
     peer = rewritten(db, tmp_path / "peer", items(db) | deletion)
     assert combine.combine([peer], [], tmp_path / "out", primary=db).result.lossless
     assert items(tmp_path / "out") == items(db if minor == "3.4" else peer)
+
+
+def test_member_that_was_compacted_as_far_supplies_a_missing_start(tmp_path):
+    peer, out = kubernetes.unpack(tmp_path).compacted / "member/snap/db", tmp_path / "out"
+    db = rewritten(peer, tmp_path / "db", dict(sorted(items(peer).items())[5:]))
+    assert combine.combine([peer], [], out, primary=db).result.lossless
+    assert items(out) == items(peer)

@@ -84,6 +84,8 @@ def combine(
             filling = Filling(db, take, log, findings, tail_mode)
             filling.run(base, donors, with_tail=with_tail)
             if not primary:
+                if wals and not log.dirs and db.gaps and not db.tree.pieces.last:
+                    raise NothingToSalvage("no key survives, so nothing links a db to a WAL")
                 cut_short.extend(_cut_short(db, {base: db, **others}, log, dbs))
             if compact_gaps:
                 filling.compact_gaps()

@@ -212,6 +212,8 @@ class Filling:
         comparable = proven and not (agreement.forked or donor.checksum_mismatch or is_sealed(db))
         if comparable and fill_end.ends_early(db, donor, self.log):
             db.open_end(revision_key(main_of(db.tree.pieces.last) + 1))
+        if comparable and (start := fill_end.lacking_start(db, donor)):
+            db.gaps = ranges.union([start, *db.gaps])
         needed = db.gaps or not all(state.exact for state in db.states.values())
         if needed and name not in self._audited and not is_sealed(donor) and self.log.wrote(donor):
             self._audited.add(name)

@@ -76,7 +76,6 @@ def looks_altered(ours: Record, theirs: Record) -> bool:
 def compare(db: Remains, other: Remains, after: int = 0) -> Agreement:
     """Compare the records above revision ``after``."""
     result, low, matches = Agreement(), revision_key(after + 1), 0
-    unpaired, unpaired_main = dict[bytes, bytes](), 0
     merged = heapq.merge(
         ((record.key[:17], 0, record) for record in db.records(low)),
         ((record.key[:17], 1, record) for record in other.records(low)),
@@ -85,10 +84,10 @@ def compare(db: Remains, other: Remains, after: int = 0) -> Agreement:
         (_, side, record), *rest = group
         if not rest:
             result.forked = _must_hold(db if side else other, key)
-            if is_put(record):
-                unpaired = unpaired if main_of(key) == unpaired_main else {}
-                unpaired_main, twin = main_of(key), unpaired.setdefault(record.value, record.key)
-                result.renumbered += [] if twin == record.key else [twin if side else record.key]
+            if not side and (result.forked or key[9:] != bytes(8)) and _is_renumbered(record, other):
+                result.renumbered.append(record.key)
+                # A filler that has the original would replace an orphan, and skip the original as superseded.
+                result.forked = ranges.contains(db.gaps, key)
         elif record != (theirs := rest[0][2]):
             result.disputed.append(theirs)
             too_many = (len(result.disputed) - 1) * _MATCHES_PER_DISPUTE > matches
@@ -99,10 +98,18 @@ def compare(db: Remains, other: Remains, after: int = 0) -> Agreement:
             # Once a fork is certain, any earlier difference may be its start.
             fork = main_of(result.disputed[0].key if result.disputed else key)
             shared = result.revision if result.revision < fork else _last_shared(db, other, fork)
-            return Agreement(shared, forked=True, disputed=_isolated_differences(db, other, fork))
+            disputed = _isolated_differences(db, other, fork)
+            return Agreement(shared, forked=True, disputed=disputed, renumbered=result.renumbered)
         if not side and is_put(record):
             result.contained = result.revision == main_of(key)
     return result
+
+
+def _is_renumbered(record: Record, other: Remains) -> bool:
+    """Return whether ``other`` has a put under a sub-revision that differs by one bit."""
+    main = main_of(record.key)
+    twins = other.records(revision_key(main), revision_key(main + 1)) if is_put(record) else ()
+    return any(value == record.value and differ_by_one_bit(key, record.key) for key, value in twins)
 
 
 def _isolated_differences(db: Remains, other: Remains, fork: int) -> list[Record]:

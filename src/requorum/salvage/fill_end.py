@@ -1,11 +1,22 @@
-"""Detect a stale last leaf from another db that has later records, but has applied no later entry."""
+"""Detect a stale page at either end of a db's tree from another db of its timeline."""
 
 from collections.abc import Sequence
 
 from requorum.etcdfiles import messages
+from requorum.salvage import ranges
 from requorum.salvage.fill_compare import is_open_ended, is_put, tracks_raft
 from requorum.salvage.fill_log import RaftLog, fingerprint
-from requorum.salvage.model import Remains, revision_key
+from requorum.salvage.model import START, Gap, Remains, main_of, revision_key
+
+
+def lacking_start(db: Remains, other: Remains) -> Gap | None:
+    """Return the range before the db's first record if ``other`` has a put there that outlived the same compaction."""
+    ours, theirs = next(db.records(), None), next(other.records(), None)
+    finished = main_of(other.buckets["meta"].get(b"finishedCompactRev", b""))
+    if not (ours and theirs and is_put(theirs) and theirs.key < ours.key) or finished < db.compact_revision:
+        return None
+    known = all(source.states["meta"].exact and not ranges.contains(source.gaps, theirs.key) for source in (db, other))
+    return Gap(START, ours.key[:17]) if known else None
 
 
 def ends_early(db: Remains, other: Remains, log: RaftLog) -> bool:

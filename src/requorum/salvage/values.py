@@ -56,16 +56,12 @@ def ends_like_another_page(raw: bytes, start: int, end: int) -> bool:
 
 
 def _is_text_in_noise(raw: bytes, low: int, high: int, start: int, end: int) -> bool:
-    """Return whether random bytes turn into text exactly at ``low``, and back exactly at ``high``."""
-    if low - 8 < start or high + 8 > end or raw[low - 8 : low].isascii() or raw[high : high + 8].isascii():
+    """Return whether random bytes turn into text exactly at ``low``, which holds a record or ends at ``high``."""
+    if low - _STEP < start or high + _STEP > end or any(raw[at : at + _STEP].isascii() for at in (low - _STEP, high)):
         return False
     around = raw[max(low - SECTOR, start) : low] + raw[high : min(high + SECTOR, end)]
-    return (
-        _is_noise(around)
-        and len(set(around)) > 180
-        and _high_bytes(raw[low:high]) * 16 < high - low
-        and raw[high - _EDGE : high].isascii()
-    )
+    is_text = _high_bytes(raw[low:high]) * 16 < high - low and raw[high - _EDGE : high].isascii()
+    return _is_noise(around) and len(set(around)) > 180 and (is_text or bool(RECORD_START.search(raw, low, high)))
 
 
 def _is_header(raw: bytes, offset: int) -> bool:
