@@ -15,7 +15,9 @@ from requorum.operations import rebuild
 from tests.cli.process import Requorum
 from tests.cli.terminal import Terminal
 from tests.fixtures import kubernetes, store
+from tests.history.workload import rewrite_wal
 from tests.salvage.test_fill import destroy, items
+from tests.salvage.test_fill_end import index_of, oldest_first
 
 PAUSED_BEFORE_RENAME = """
 import os, runpy, sys
@@ -103,3 +105,18 @@ def test_encrypted_backup_needs_its_identity(salvage, tmp_path):
     salvage(backup, "--identity", tmp_path / "key", code=3)
     assert items(tmp_path / "out").items() < original.items()
     assert not list(tmp_path.glob("state/unpacked/backup-*"))
+
+
+def test_hole_in_the_wal_is_named_with_its_remedy(salvage, tmp_path):
+    (db, wal), _, (_, other_wal) = oldest_first(tmp_path / "cluster", "3.6")
+    hole = range(index_of(db) + 5, index_of(db) + 8)
+    torn = rewrite_wal(wal, tmp_path / "wal", lambda index: index not in hole)
+    assert f"3 of those entries cannot be read, starting at {hole[0]}" in " ".join(salvage(db, torn, code=3).split())
+    (tmp_path / "out").unlink()
+    salvage(db, torn, other_wal, code=0)
+
+
+def test_forgotten_wal_or_db_gets_a_hint(salvage, tmp_path):
+    (db, wal), *_ = oldest_first(tmp_path / "cluster", "3.6")
+    assert "requorum rebuild" in salvage(wal, code=6)
+    assert str(wal) in salvage(shutil.copy(db, tmp_path / "copy"), db, code=0)

@@ -60,11 +60,18 @@ def salvage(
             raise NoSource(
                 "; ".join([f"no etcd db can be salvaged from {', '.join(map(str, paths))}: {err}", *skipped]),
                 changed=_UNCHANGED,
-                hint=f"add a backup or another member's data dir, or run `{rebuild}` to try the WAL alone"
-                if inputs.dbs and any(map(os.path.isdir, inputs.wal_dirs))
-                else "pass a data dir, its member/snap/db file, or a backup",
+                hint=_alternatives(inputs, rebuild),
             ) from err
         return salvage_summary.summarize(combined, inputs, target, rebuild)
+
+
+def _alternatives(inputs: salvage_paths.Inputs, rebuild: str) -> str:
+    """Return what to try if no db can be salvaged."""
+    if not any(map(os.path.isdir, inputs.wal_dirs)):
+        return "pass a data dir, its member/snap/db file, or a backup"
+    if inputs.dbs:
+        return f"add a backup or another member's data dir, or run `{rebuild}` to try the WAL alone"
+    return "add a db or backup; to try the WAL alone, copy it to DIR/member/wal and run `requorum rebuild DIR -o FILE`"
 
 
 def _require_outside(target: Path, inputs: Sequence[Path]) -> None:

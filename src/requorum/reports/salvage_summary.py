@@ -132,6 +132,11 @@ def _tail_warnings(combined: Combined, rebuild_command: str) -> Iterator[Reason]
             f"{format_count(findings.omitted_writes, 'write')}, because their outcome or revision depends on lost data, "
             "permissions or an alarm"
         )
+        if lost := findings.unreadable_entries:
+            text += (
+                f"; the WAL is damaged or has a hole: {len(lost)} of those entries cannot be read, starting at {lost[0]}, "
+                "so the list of keys is incomplete; add another member's WAL to fill it"
+            )
         if findings.applied.undecided:
             text += "; to include writes that etcd may have rejected, salvage again with `--apply-uncertain`"
         if combined.left_for_etcd:
@@ -217,9 +222,9 @@ def _notes(combined: Combined, inputs: Inputs) -> Iterator[str]:
             yield f"{inputs.dbs[path]} was not used, because nothing proves that it has the same history"
         elif shared < revision and combined.result.gaps:
             yield f"{inputs.dbs[path]} provably has the same history only up to revision {shared}"
-    wal_dir = own_wal(combined.base)
-    if wal_dir and wal_dir not in inputs.wal_dirs and glob.glob("*.wal", root_dir=wal_dir):
-        yield f"the WAL was not read; add {wal_dir} to fill gaps and to include the newest writes"
+    for wal_dir in filter(None, map(own_wal, inputs.dbs)):
+        if wal_dir not in inputs.wal_dirs and glob.glob("*.wal", root_dir=wal_dir):
+            yield f"a WAL was not read; add {wal_dir} to fill gaps and to include the newest writes"
     if revision := combined.findings.marked_compacted:
         yield f"the snapshot is marked as compacted at revision {revision}, because the history up to it may have gaps"
     if combined.result.auth_enabled:

@@ -45,6 +45,8 @@ class Findings:
     """The keys that the db may have lost or deleted, each with an input that has an old version."""
     omitted_entries: Sequence[int] = ()
     """The entries after the db that were not applied."""
+    unreadable_entries: Sequence[int] = ()
+    """The omitted entries that no WAL has intact. The keys that they changed are unknown."""
     omitted_writes: int = 0
     """An upper bound on the revisions that those entries add."""
     omitted_keys: set[bytes] = field(default_factory=set)
@@ -373,6 +375,7 @@ class Filling:
         readable = [entry for index, entry in log.entries.items() if index > after]
         rest = range(after + 1, log.last + 1)
         findings.omitted_entries = omitted = [*skipped, *rest] if skipped else rest
+        findings.unreadable_entries = [index for index in rest if index not in log.entries]
         findings.omitted_writes = len(omitted) - len(readable) + len(simulate.possible_writes(readable))
         findings.omitted_auth = any(log.events.get(entry.index) == AUTH_CHANGE for entry in readable)
         findings.omitted_keys = {write.key for entry in readable for write in fill_log.writes_of(request_of(entry))}
