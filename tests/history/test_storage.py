@@ -199,6 +199,7 @@ def test_owned_secret_is_kept_and_refers_only_to_a_live_owner(objects):
     [
         ("apiVersion: batch/v1, kind: Job, status: {conditions: [{type: Complete, status: 'True'}]}", 0, "finished"),
         ("kind: Pod, spec: {restartPolicy: Never}, status: {phase: Succeeded}", 1, "finished"),
+        ("kind: Endpoints", 0, "generated"),
         ("kind: PersistentVolumeClaim, spec: {volumeName: a}", 1, "needs-volume"),
         ("kind: Secret, type: kubernetes.io/service-account-token, data: {token: YQ==}", 1, "token-removed"),
         ("apiVersion: batch/v1beta1, kind: CronJob", 1, "prerelease-version"),

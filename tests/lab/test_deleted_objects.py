@@ -49,6 +49,7 @@ def test_deleted_namespace_comes_back_and_its_pods_run(up, etcd_dir):
 
     words = "--deleted", "-n", "shop", "--show-secrets"
     manifest = world.requorum("extract", "live", *words, codes=(0,)).out
+    assert "Endpoints" not in {item["kind"] for item in YAML(typ="safe").load_all(manifest)}
     for source in ("node1", "node1:/var/lib/etcd"):
         assert world.requorum("extract", source, *words, codes=(0,)).out == manifest
     applied = lab.operator(lab.kubectl_argv("apply", "-f", "-"), input=manifest, capture_output=True, text=True)
@@ -56,7 +57,9 @@ def test_deleted_namespace_comes_back_and_its_pods_run(up, etcd_dir):
     assert contents() == before
     assert before[1]["spec"]["replicas"] == 0
     assert lab.kubectl("get", "pods", "-n", "shop", "-o=jsonpath={.items[*].status.phase}") == "Running"
-    assert world.requorum("extract", "live", *words, codes=(3,)).out == ""
+    again = world.requorum("extract", "live", *words, codes=(3,))
+    assert again.out == ""
+    assert "is gone too" not in " ".join(again.err.split())
     replica_set = lab.kubectl("get", "rs", "-n", "shop", "-l", "app=web", "-o", "name").strip()
     assert "ownerReferences" in world.requorum("extract", "live", replica_set).out
     assert not [*world.state.glob("unpacked/backup-*")]

@@ -38,8 +38,10 @@ def documents(
             decoded.append(document)
     if not has_objects:
         return Documents(tuple(decoded), (), ("these are plain keys, which kubectl cannot apply",) if decoded else ())
-    owners = _owner_uids(catalog, decoded)
-    prepared = applicable.prepare(decoded, live_uids=owners if live else (), known_uids=owners, keep_all=named)
+    owners = _owners(catalog, decoded)
+    uids = {text(owner, "metadata", "uid") for owner in owners} - {""}
+    known = uids | _replaced_uids(decoded, owners)
+    prepared = applicable.prepare(decoded, live_uids=uids if live else (), known_uids=known, keep_all=named)
     generated = []
     for note in prepared.left_out:
         if note.code not in ("owned", "generated"):
@@ -61,8 +63,8 @@ def documents(
     return Documents(tuple(items), tuple(hidden), tuple(notes), tuple(generated))
 
 
-def _owner_uids(catalog: Catalog, objects: Sequence[Object]) -> set[str]:
-    """Return the UIDs of the possible owners of ``objects`` that exist and are not being deleted."""
+def _owners(catalog: Catalog, objects: Sequence[Object]) -> list[Object]:
+    """Return the possible owners of ``objects`` that exist and are not being deleted."""
     wanted = {text(owner, "name") for obj in objects for owner in entries(obj, "metadata", "ownerReferences")}
     wanted |= {text(obj, "metadata", "annotations", "kubernetes.io/service-account.name") for obj in objects}
     owners = (
@@ -70,4 +72,15 @@ def _owner_uids(catalog: Catalog, objects: Sequence[Object]) -> set[str]:
         for key, version in catalog.history.state_at().versions.items()
         if (name := catalog.names[key]) and name.name in wanted
     )
-    return {text(obj, "metadata", "uid") for obj in owners if not text(obj, "metadata", "deletionTimestamp")} - {""}
+    return [obj for obj in owners if obj and not text(obj, "metadata", "deletionTimestamp")]
+
+
+def _replaced_uids(objects: Sequence[Object], owners: Sequence[Object]) -> set[str]:
+    """Return the UIDs in the owner references of ``objects`` whose kind and name one of ``owners`` has now."""
+    names = {(text(obj, "metadata", "namespace"), text(obj, "kind"), text(obj, "metadata", "name")) for obj in owners}
+    return {
+        text(owner, "uid")
+        for obj in objects
+        for owner in entries(obj, "metadata", "ownerReferences")
+        if (text(obj, "metadata", "namespace"), text(owner, "kind"), text(owner, "name")) in names
+    }

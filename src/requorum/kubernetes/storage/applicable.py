@@ -130,7 +130,8 @@ def _is_generated(obj: Object) -> bool:
         case "Endpoints":
             managers = {text(writer, "manager") for writer in entries(metadata, "managedFields")}
             labeled = text(metadata, "labels", "endpoints.kubernetes.io/managed-by") == "endpoint-controller"
-            return labeled or managers in ({"kube-controller-manager"}, {"kube-apiserver"}, {"k3s"})
+            emptied = not (managers or obj.get("subsets"))  # a manager without fields is dropped
+            return labeled or emptied or managers in ({"kube-controller-manager"}, {"kube-apiserver"}, {"k3s"})
         case "Lease":
             identity = text(metadata, "labels", "apiserver.kubernetes.io/identity")
             return bool(identity) or metadata.get("namespace") == "kube-node-lease"
