@@ -8,7 +8,8 @@ import shutil
 import pytest
 from ruamel.yaml import YAML
 
-from lab import packers
+from lab import etcds, packers
+from lab.programs import run
 from requorum.kubernetes.storage import manifests
 from requorum.rehearsal import wreck
 from tests.cli.process import Requorum
@@ -179,3 +180,23 @@ def test_encrypted_snapshot_needs_its_identity(stored, requorum, tmp_path):
     words = "diff", stored.snapshot, tmp_path / "backup.age"
     assert "--identity" in requorum(*words, code=1).err
     assert requorum.json(*words, "--identity", key)["changes"] == []
+
+
+@pytest.mark.etcd
+def test_revision_that_a_restore_skipped_is_not_passed_off_as_known(stored, requorum, tmp_path):
+    restored, at = tmp_path / "restored", stored.revisions["created"]
+    bump = "--bump-revision=1000000000", "--mark-compacted"
+    run(
+        [
+            etcds.directory_for(etcds.STABLE) / "etcdutl",
+            "snapshot",
+            "restore",
+            stored.snapshot,
+            "--data-dir",
+            restored,
+            *bump,
+        ]
+    )
+    assert codes(requorum.json("extract", restored, "cm/settings", "--at", at + 500, code=3)) == {"history-incomplete"}
+    requorum("extract", restored, "cm/settings", "--at", at, code=0)
+    requorum("extract", restored, "cm/settings", code=0)

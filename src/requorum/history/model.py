@@ -7,6 +7,7 @@ from operator import attrgetter
 
 from requorum.etcdfiles.replay.past.spans import Span, covers, span_at
 from requorum.etcdfiles.replay.past.versions import INFERRED, Change
+from requorum.evidence.revision_bumps import may_include_bump
 
 Version = Change
 _REVISION = attrgetter("revision")
@@ -60,6 +61,7 @@ class History:
     - ``undecided``: the number of WAL entries left out because their effect or revision cannot be established.
     - ``uncommitted``: the number of writes left out because the WAL does not show that they were committed.
     - ``notes``: what the user should know about damaged or unused input. The two counts above are not repeated.
+    - ``bump``: the revision that the last restore with a revision bump skipped to, or 0.
     """
 
     versions: Mapping[bytes, Sequence[Version]]
@@ -72,6 +74,7 @@ class History:
     undecided: int
     uncommitted: int
     notes: tuple[str, ...]
+    bump: int = 0
 
     @property
     def complete_from(self) -> int | None:
@@ -93,6 +96,14 @@ class History:
         below = [min(last, revision - 1) for first, last in self.complete if first < revision]
         above = [max(first, revision + 1) for first, last in self.complete if last > revision]
         return (*below[-1:], *above[:1])
+
+    def skipped_after(self, revision: int) -> int | None:
+        """Return the last write before ``revision`` if a restore's revision bump may have skipped ``revision``."""
+        if revision >= self.bump:
+            return None
+        written = {self.bump, 1, *(version.revision for versions in self.versions.values() for version in versions)}
+        before, after = max(at for at in written if at <= revision), min(at for at in written if at > revision)
+        return before if before < revision and (after == self.bump or may_include_bump(after - before)) else None
 
     def changes(self, after: int = 0) -> list[Version]:
         """Return the puts and deletions after a revision, oldest first."""

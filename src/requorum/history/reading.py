@@ -50,6 +50,7 @@ def read(
         undecided=found.undecided,
         uncommitted=found.uncommitted,
         notes=tuple(found.notes),
+        bump=found.bump,
     )
 
 

@@ -37,6 +37,7 @@ class Reconstruction:
     - ``expiries``: the revisions that lease revocations wrote.
     - ``undecided``: the number of entries that may have made changes that ``versions`` lacks.
     - ``uncommitted``: the number of writes at the end of the WAL that are not known to be committed.
+    - ``bump``: the revision that the db's last ``--bump-revision`` skipped to, or 0.
     """
 
     versions: Dict[bytes, List[Change]] = field(default_factory=dict)
@@ -49,6 +50,7 @@ class Reconstruction:
     undecided: int = 0
     uncommitted: int = 0
     notes: List[str] = field(default_factory=list)
+    bump: int = 0
 
 
 def reconstruct(
@@ -218,7 +220,7 @@ class _Job:
 
     def result(self, sweep: Optional[Sweep]) -> Reconstruction:
         dbs = [self.db, *self.backups.values()]
-        result = Reconstruction(compact_revision=self.db.compact_revision, notes=self.notes)
+        result = Reconstruction(compact_revision=self.db.compact_revision, notes=self.notes, bump=self.db.bump)
         whole = ((revision, revision) for revision in sweep.whole) if sweep else ()
         result.known = spans.merged(itertools.chain(whole, *(db.known for db in dbs)))
         result.versions = _by_key(sweep.changes if sweep else (), *(db.records for db in dbs), self.db.freed)

@@ -97,6 +97,12 @@ class Chooser:
 
     def _at(self, revision: int, keys: Collection[bytes]) -> list[Version]:
         state = self._history.state_at(revision)
+        if before := self._history.skipped_after(revision):
+            text = (
+                f"a restore may have discarded revision {revision}, so nothing after revision {before} is shown; for the "
+                "discarded writes, use a backup from before the restore, or the old data that it set aside, as the source"
+            )
+            self._warnings.add("history-incomplete", text)
         if not state.complete and not self._selected.named:
             nearest = " and ".join(map(str, self._history.nearest_complete(revision))) or "none"
             text = f"revision {revision} is only partly known, so objects may be missing (nearest complete: {nearest})"

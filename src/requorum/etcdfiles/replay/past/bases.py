@@ -17,8 +17,6 @@ def objection(backup: Stored, db: Stored, *, in_wal: bool) -> str:
     """Return why a backup cannot be used as part of the db's past, or an empty string."""
     if not backup.intact:
         return "it is damaged"
-    if db.facts and backup.revision > db.revision and not in_wal:
-        return "it is newer than the db"
     theirs = {(record.revision, record.sub): record for record in backup.records}
     shared = False
     for record in db.records:
@@ -32,6 +30,8 @@ def objection(backup: Stored, db: Stored, *, in_wal: bool) -> str:
         ):
             return "it is from another cluster or timeline"
         shared = shared or other is not None
+    if db.facts and backup.revision > db.revision and not in_wal:
+        return "its revision is higher than the db's"
     for key, record in db.latest.items():
         if not record.deleted and (record.create_revision or 0) <= backup.revision <= db.revision:
             other = backup.latest.get(key)
