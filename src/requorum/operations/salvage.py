@@ -4,6 +4,7 @@ import errno
 import os
 import tempfile
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from requorum import output_files
@@ -53,16 +54,14 @@ def salvage(
             raise RequorumError("; ".join(skipped), code="backup-not-unpacked", changed=_UNCHANGED)
         rebuild = _rebuild_command(paths, inputs, target, identities)
         try:
-            combined = _write(
-                inputs, target, Mode.GUESS if apply_uncertain else Mode.CERTAIN, disable_auth=disable_auth
-            )
+            mode = Mode.GUESS if apply_uncertain else Mode.CERTAIN
+            return _write(inputs, target, mode, rebuild, disable_auth=disable_auth)
         except NothingToSalvage as err:
             raise NoSource(
                 "; ".join([f"no etcd db can be salvaged from {', '.join(map(str, paths))}: {err}", *skipped]),
                 changed=_UNCHANGED,
                 hint=_alternatives(inputs, rebuild),
             ) from err
-        return salvage_summary.summarize(combined, inputs, target, rebuild)
 
 
 def _alternatives(inputs: salvage_paths.Inputs, rebuild: str) -> str:
@@ -91,7 +90,7 @@ def _rebuild_command(paths: Sequence[Path], inputs: salvage_paths.Inputs, target
     return " ".join(map(quote, ["requorum", "rebuild", *words]))
 
 
-def _write(inputs: salvage_paths.Inputs, target: Path, mode: Mode, *, disable_auth: bool) -> combine.Combined:
+def _write(inputs: salvage_paths.Inputs, target: Path, mode: Mode, rebuild: str, *, disable_auth: bool) -> Salvage:
     size = max((db.stat().st_size for db in inputs.dbs if db.exists()), default=0)
     try:
         with (
@@ -109,6 +108,10 @@ def _write(inputs: salvage_paths.Inputs, target: Path, mode: Mode, *, disable_au
                 compact_gaps=True,
                 disable_auth=disable_auth,
             )
+            with built.open("rb") as file, ThreadPoolExecutor(1) as thread:  # each takes a second for a large db
+                synced = thread.submit(os.fsync, file.fileno())
+                report = salvage_summary.summarize(combined, inputs, target, rebuild)
+                synced.result()
             output_files.require_new_file(target)
             built.replace(target)
     except OSError as err:
@@ -125,4 +128,4 @@ def _write(inputs: salvage_paths.Inputs, target: Path, mode: Mode, *, disable_au
             hint="stop etcd, copy the inputs to a healthy disk, and salvage the copies",
         ) from err
     files.fsync_dir(target.parent)
-    return combined
+    return report

@@ -78,6 +78,7 @@ def salvage(
     ``progress`` receives byte counts that add up to the size of ``db``. If the last transaction's root is lost, the
     result is the transaction before it, on which a WAL can be replayed. ``keep_newest`` keeps the later records
     instead, and gives up the consistent index. ``repair`` is called last, with a function that applies a filler.
+    The caller must sync ``target`` to keep it.
 
     Raises NothingToSalvage. Raises OSError if ``target`` cannot be written, or if ``db`` changes or has too many bad
     sectors. ``target`` is unchanged then.
@@ -102,8 +103,6 @@ def salvage(
         try:
             with open(fd, "wb") as output:
                 result = _write(remains, output, names, meter.advance)
-                output.flush()
-                os.fsync(fd)
             if file.read(0, len(metas)) != metas:
                 raise OSError(errno.EBUSY, "the db changed during the salvage", str(db))
             Path(partial).replace(target)

@@ -1,6 +1,5 @@
 """Find the records of the ``key`` bucket in a leaf, or in bytes that have lost their page header."""
 
-import functools
 import re
 import struct
 from collections.abc import Iterator
@@ -12,9 +11,13 @@ from requorum.salvage import pages, values
 KEY = re.compile(rb"[\0-\x7f].{7}_\0{5}...t?", re.DOTALL)
 _VARINT = rb"([\x80-\xff]{0,9}[\x01-\x7f])"
 _NAME = re.compile(rb"\x0a" + _VARINT)
+_SHORT_NAMES = {bytes((0x0A, size)): size for size in range(1, 128)}
+"""The usual matches of ``_NAME``, which are faster to look up."""
 _PUT = re.compile(rb"\x10%b\x18%b\x20%b(?:\x2a%b)?" % ((_VARINT,) * 4))
-_LEASE = re.compile(rb"\x30" + _VARINT)
+_LEASE_TAG = 0x30
+_LEASE = re.compile(bytes([_LEASE_TAG]) + _VARINT)
 
+_MAX_CACHED = 4096
 NO_BOUND = 1 << 63
 
 Fields = tuple[bytes, int, int, int, int, int, int]
@@ -31,21 +34,31 @@ class Item(NamedTuple):
     verdict: int
 
 
-@functools.lru_cache(maxsize=4096)
-def _number(varint: bytes) -> int:
-    number = 0
-    for byte in reversed(varint):
-        number = number << 7 | byte & 0x7F
-    return number
+class _Varints(dict[bytes, int]):
+    """A bounded cache of decoded varints. A hit costs half as much as with ``lru_cache``."""
+
+    def __missing__(self, varint: bytes) -> int:
+        if len(self) >= _MAX_CACHED:
+            self.clear()
+        number = 0
+        for byte in reversed(varint):
+            number = number << 7 | byte & 0x7F
+        self[varint] = number
+        return number
+
+
+_NUMBERS = _Varints()
 
 
 def parse(raw: bytes, key: bytes, start: int) -> Fields | None:
     """Parse the KeyValue at ``start``. Return None unless etcd could have written it under revision key ``key``."""
-    found = _NAME.match(raw, start)
-    if not found:
+    if size := _SHORT_NAMES.get(raw[start : start + 2]):
+        start += 2
+    elif found := _NAME.match(raw, start):
+        start, size = found.end(), _NUMBERS[found[1]]
+    else:
         return None
-    start = found.end()
-    end = start + _number(found[1])
+    end = start + size
     if end > len(raw):
         return None
     if len(key) == 18:
@@ -53,7 +66,7 @@ def parse(raw: bytes, key: bytes, start: int) -> Fields | None:
     put = _PUT.match(raw, end)
     if not put:
         return None
-    create, mod, version, size = map(_number, put.groups(b""))
+    create, mod, version, size = _NUMBERS[put[1]], _NUMBERS[put[2]], _NUMBERS[put[3]], _NUMBERS[put[4] or b""]
     if (
         mod != int.from_bytes(key[:8])
         or create > mod
@@ -63,9 +76,10 @@ def parse(raw: bytes, key: bytes, start: int) -> Fields | None:
     ):
         return None
     value = put.end()
-    if lease := _LEASE.match(raw, value + size):
-        return raw[start:end], create, version, _number(lease[1]), value, value + size, lease.end()
-    return raw[start:end], create, version, 0, value, value + size, value + size
+    stop = value + size
+    if stop < len(raw) and raw[stop] == _LEASE_TAG and (lease := _LEASE.match(raw, stop)):
+        return raw[start:end], create, version, _NUMBERS[lease[1]], value, stop, lease.end()
+    return raw[start:end], create, version, 0, value, stop, stop
 
 
 def read(file: pages.PageFile, raw: bytes, pgid: int | None) -> list[Item]:
