@@ -194,7 +194,11 @@ class Judgment:
             ):
                 self.failures["left in another db"].append(label(key))
             elif (
-                contents.auth_enabled(self.truth) and not self.report.auth.exact and not donors and self._in_wal(record)
+                contents.auth_enabled(self.truth)
+                and not self.report.auth.exact
+                and number(key) > self.revision
+                and not donors
+                and self._in_wal(record)
             ):
                 self.excused["in a WAL entry that the lost users may have denied"] += 1
             elif (
