@@ -58,3 +58,10 @@ def test_record_before_a_blank_sector_is_carved_if_the_table_confirms_its_size(f
     raw = leaf(1024, lease=lease)
     raw[16], raw[1024:1536] = 0x20, bytes(512)
     assert [item.end for item in leaves.carve(file, bytes(raw), 2)] == ends
+
+
+def test_record_of_another_leaf_inside_a_large_value_is_reported(file):
+    raw = leaf(14000)
+    assert leaves.read(file, bytes(raw), 2)[0].verdict == values.SOUND
+    raw[5120:8192] = leaf(5500, 9000)[5120:8192]
+    assert leaves.read(file, bytes(raw), 2)[0].verdict == values.ODD

@@ -96,6 +96,8 @@ def read(file: pages.PageFile, raw: bytes, pgid: int | None) -> list[Item]:
         if fields and fields[6] == end <= len(raw):
             large = end - start > values.SECTOR and pgid is not None
             verdict = values.assess(raw, fields[4], fields[5], file.page_size) if large else values.SOUND
+            if large and verdict == values.SOUND and _holds_record(raw, fields[4], fields[5], file.page_size):
+                verdict = values.ODD
         elif valid_key and middle == end and key[9:] == bytes(8):
             verdict = values.SOUND  # the empty record that --bump-revision writes
         elif fields and fields[6] <= len(raw) < end:
@@ -140,6 +142,13 @@ def carve(file: pages.PageFile, raw: bytes, pgid: int) -> Iterator[Item]:
             yield item
         else:
             file.suspects.add(key)
+
+
+def _holds_record(raw: bytes, start: int, end: int, page_size: int) -> bool:
+    """Return whether a value has another record before its last page boundary, as a torn write leaves it."""
+    stop = end - end % page_size
+    found = values.RECORD_START.finditer(raw, start + 8, stop) if stop - start > page_size else ()
+    return any(parse(raw, raw[match.start() - 8 : match.end() - 1], match.end() - 1) for match in found)
 
 
 def compaction_bound(items: list[Item]) -> int:
