@@ -57,7 +57,8 @@ class Judgment:
         self.written = store.written
         self.hidden = HiddenPages(store, scene, self.truth, report, self.entries)
         last = max(self.result["key"], default=b"")
-        if not self.uncommitted and self.hidden.cut_off_end(last):
+        cut_off = not self.uncommitted and self.hidden.cut_off_end(last)
+        if cut_off:
             self.undetectable["stale end of the tree"] += 1
             self.written, self.truth["key"] = (_up_to(last, records) for records in (self.written, self.truth["key"]))
         self.earlier = report.rolled_back or self.uncommitted
@@ -65,7 +66,7 @@ class Judgment:
         self.expected = contents.live(self.written, self.target)
         self.live = contents.live(self.result["key"], self.revision)
         self.altered = set(self.findings.applied.skipped_keys)
-        warned = report.revision_may_be_lower or self.uncommitted or is_base_doubted(first, combined)
+        warned = report.revision_may_be_lower or self.uncommitted or cut_off or is_base_doubted(first, combined)
         if combined.wal_dirs:
             warned |= not scene.with_tail or combined.wal_end_lost or bool(self.findings.omitted_entries)
         if scene.db != first.db and self.revision < self.first_revision and not warned:
