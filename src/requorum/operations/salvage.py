@@ -108,7 +108,7 @@ def _write(inputs: salvage_paths.Inputs, target: Path, mode: Mode, rebuild: str,
                 compact_gaps=True,
                 disable_auth=disable_auth,
             )
-            with built.open("rb") as file, ThreadPoolExecutor(1) as thread:  # each takes a second for a large db
+            with built.open("rb") as file, ThreadPoolExecutor(1) as thread:  # overlap the sync with the report
                 synced = thread.submit(os.fsync, file.fileno())
                 report = salvage_summary.summarize(combined, inputs, target, rebuild)
                 synced.result()

@@ -1,7 +1,7 @@
 """Check a db against the WAL entries that it claims to have applied.
 
-Nothing in a db may reveal a stale root, last leaf or lease page. A replay from such a db would repeat or skip entries,
-and give every later write the wrong revision.
+A stale root, last leaf or lease page can leave a db that looks sound. A replay from such a db would repeat or skip
+entries, and give every later write the wrong revision.
 """
 
 from collections.abc import Iterator, Mapping
@@ -67,7 +67,7 @@ def _is_ahead(db: Remains, wal: waldir.Log) -> bool:
 
 
 def first_lacking(db: DbRemains, log: RaftLog) -> bytes | None:
-    """Return the key from which a db lacks records that its applied entries wrote, or None if its end is complete."""
+    """Return the key from which a db lacks records that its applied entries wrote, or None if the log proves none."""
     if is_open_ended(db) or not db.consistent_index:
         return None
     last, anchors = db.tree.pieces.last, log.anchors(db)

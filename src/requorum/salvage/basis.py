@@ -27,7 +27,7 @@ class Basis:
     """The damaged root of the last transaction, whose intact buckets are current."""
 
     def lacks_change(self, last: bytes | None) -> bool:
-        """Return whether the last transaction rewrote a tree that ends at ``last``, but shows no reason to."""
+        """Return whether the last transaction rewrote the tree with no compaction and no new ``last`` key."""
         root, older = self.root, self.older
         if not older or not last or older.last != last or older.index >= root.index:
             return False

@@ -1,6 +1,6 @@
 """Guess the bytes of a snapshot's damaged pages from the salvaged records, so that its SHA-256 can be checked.
 
-A wrong guess costs a pass over the file, and confirms nothing.
+Checking a guess reads the whole file. Only a matching SHA-256 confirms it.
 """
 
 from bisect import bisect_right

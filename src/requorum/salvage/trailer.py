@@ -28,8 +28,8 @@ def matches(file: PageFile, roots: Sequence[int], rebuilt: Mapping[int, bytes]) 
     """Return whether the file ends with the SHA-256 of the rest, once its lost meta pages are rebuilt.
 
     ``rebuilt`` replaces other pages, by page id. If both meta pages are lost, ``roots`` lists the root pages that they
-    may have named. Each guess at their contents costs a pass over the file, so the search can give up on a snapshot that
-    has no other damage.
+    may have named. Checking each guess at their contents reads the whole file, so the search is limited, and can fail
+    for a snapshot that has no other damage.
     """
     if len(file.metas) == 2:
         return _matches_with(file, rebuilt)
