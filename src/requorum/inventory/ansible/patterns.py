@@ -10,7 +10,8 @@ from requorum.input_files import Malformed
 from requorum.inventory import limits
 
 _BRACKETED_PORT = re.compile(r"\[(.+)\]:([0-9]+)")
-_PORT = re.compile(r"((?:[^:\[\]]|\[[^\]]*\])*+):([0-9]+)")
+_PORT = re.compile(r"((?:[^:\[\]]|\[[^\]]*+\])*):([0-9]+)")
+"""A pattern for ``HOST:PORT``. No character starts both alternatives, so a failed match takes linear time."""
 _RANGE = re.compile(r"\[(?:[a-z]:[a-z]|[0-9]+:[0-9]+)(?::[0-9]+)?\]", re.IGNORECASE)
 _HEX_RANGE = re.compile(r"\[[0-9a-f]+:[0-9a-f]+(?::[0-9]+)?\]", re.IGNORECASE)
 _LABEL = re.compile(r"[^\W_]|\w[\w-]*[^\W_]")

@@ -9,7 +9,8 @@ MAX_DEPTH = 12
 MAX_REFERENCES = 1_000
 """The maximum number of references followed for one value. Nested references could otherwise take exponential time."""
 MAX_LENGTH = 10_000
-_EXPRESSION = re.compile(r"\{\{((?:(?!\{\{|\}\}).)*+)\}\}", re.DOTALL)
+_EXPRESSION = re.compile(r"\{\{((?:(?!\{\{|\}\}).)*)\}\}", re.DOTALL)
+"""A pattern for one ``{{ ... }}``. Each attempt stops at the next pair of braces, so a search takes linear time."""
 _NAME = re.compile(r"[A-Za-z_]\w*", re.ASCII)
 _DEFAULT = re.compile(
     r"\|\s*(?:default|d)\(\s*(?:'([^'\\]*)'|\"([^\"\\]*)\"|(-?\d{1,20})|([A-Za-z_]\w*))\s*(?:,\s*(true|True)\s*)?\)",
