@@ -271,6 +271,7 @@ def test_reader_skips_bad_blocks_up_to_a_count_and_time_limit(tmp_path: Path) ->
         os.close(unmapped)
 
 
+@pytest.mark.root
 def test_salvage_of_a_remote_db_with_a_bad_sector_names_a_way_out(on_bad_disk, tmp_path, monkeypatch) -> None:
     def hits(root: Path) -> list[BadSector]:
         return [(root / "m1/data/member/snap/db", 0), middle(entries(root / "m1/data")[100])]
