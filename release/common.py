@@ -4,10 +4,15 @@ import functools
 import os
 import re
 import sys
+import tempfile
+import zipfile
+from collections.abc import Collection
 from pathlib import Path
 
+import requorum
 from lab.programs import run
 from lab.rootfs import BUILD_SECONDS
+from requorum.hosts.rpc import bundle
 
 ROOT = Path(__file__).parent.parent
 SUMMARY = "Recover a dead etcd cluster without losing anything that is still on disk."
@@ -29,11 +34,32 @@ def run_tool(*argv: str | Path, cwd: Path = ROOT, **extra_env: str) -> str:
     return run(argv, seconds=BUILD_SECONDS, env=env | extra_env, cwd=cwd).stdout
 
 
-def install(target: Path, python: str, machine: str, without: tuple[str, ...] = ()) -> None:
-    """Install requorum's dependencies into ``target`` for the given Python version and CPU architecture."""
+def install_requorum(wheel: Path, site: Path, python: str) -> None:
+    """Unpack requorum's wheel into ``site``, and add the CRC-32C library that it sends to hosts of each architecture.
+
+    The libraries are the builds for the Python version ``python``. Other versions load them through ctypes.
+    """
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(site)
+    libraries = site / bundle.PACKAGED_LIBRARIES.relative_to(Path(requorum.__file__).parents[1])
+    for cpu in bundle.PACKAGED_CPUS:
+        with tempfile.TemporaryDirectory(dir=site.parent) as work:
+            install(Path(work), python, cpu, only=["crc32c"])
+            (library,) = Path(work).glob("crc32c/*.so")
+            (libraries / cpu).mkdir(parents=True)
+            library.rename(libraries / cpu / library.name)
+
+
+def install(target: Path, python: str, machine: str, without: Collection[str] = (), only: Collection[str] = ()) -> None:
+    """Install requorum's dependencies into ``target`` for the given Python version and CPU architecture.
+
+    ``without`` names packages to leave out. If ``only`` is given, all other packages are left out.
+    """
     target.mkdir(parents=True, exist_ok=True)
     requirements = target / "requirements.txt"
     entries = re.split(r"(?m)^(?=\w)", run_tool(sys.executable, ROOT / "dev", "lock", "--runtime"))
+    if only:
+        entries = [entry for entry in entries if entry.partition("==")[0] in only]
     requirements.write_text("".join(entry for entry in entries if entry.partition("==")[0] not in without))
     run_tool(
         *(

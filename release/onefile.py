@@ -5,13 +5,13 @@ directory, because each compiled module either has a version-specific name or us
 """
 
 import shutil
-import zipfile
 from pathlib import Path
 
 from release import common
+from requorum.hosts.rpc import bundle
 
 PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
-MACHINES = ("x86_64", "aarch64")
+MACHINES = bundle.PACKAGED_CPUS
 NO_WHEEL = {"3.15": ("pyyaml",)}
 """The packages that have no wheel for a given Python version.
 
@@ -42,8 +42,7 @@ def build(wheel: Path, work: Path, target: Path) -> None:
             shutil.copytree(
                 work / f"{machine}-{python}", site / machine, dirs_exist_ok=True, copy_function=_move_if_absent
             )
-    with zipfile.ZipFile(wheel) as archive:
-        archive.extractall(site)
+    common.install_requorum(wheel, site, PYTHONS[0])
     (site / "requorum_entry.py").write_text(_ENTRY)
     common.normalize_metadata(site)
     common.run_tool(

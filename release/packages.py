@@ -3,7 +3,6 @@
 import gzip
 import json
 import shutil
-import zipfile
 from pathlib import Path
 
 from release import common, manpages, runtime
@@ -33,8 +32,7 @@ def build_tree(wheel: Path, tree: Path) -> None:
     python, library = python_in(tree), Path(f"{tree}{PREFIX}/lib/python{runtime.VERSION}")
     shutil.copytree(runtime.ensure_cached(), f"{tree}{PREFIX}", symlinks=True)
     common.install(library / "site-packages", runtime.VERSION, "x86_64")
-    with zipfile.ZipFile(wheel) as archive:
-        archive.extractall(library / "site-packages")
+    common.install_requorum(wheel, library / "site-packages", runtime.VERSION)
     common.run_tool(
         python, "-m", "compileall", "-q", "--invalidation-mode=unchecked-hash", "-s", tree, "-p", "/", library
     )

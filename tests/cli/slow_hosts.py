@@ -22,6 +22,12 @@ case "$2" in *"for python in "*"command -v"*)
   script=$(printf %s "$2" | sed 's|for python in [^;]*;|for python in {python};|'); shift 2; set -- -c "$script" "$@";; esac
 exec /bin/sh "$@"
 """
+OTHER_CPU = """#!{python} -IS
+import importlib.machinery, sys
+importlib.machinery.EXTENSION_SUFFIXES.insert(0, ".cpython-38-{cpu}-linux-gnu.so")
+exec(sys.argv[-1])
+"""
+"""A Python without installed packages that claims to be built for another CPU."""
 
 
 class SlowHosts:
@@ -49,6 +55,13 @@ class SlowHosts:
     def break_dns(self):
         """Make sudo print the warning that it prints when DNS is down."""
         (self.directory / "no-dns").touch()
+
+    def use_python_for(self, cpu):
+        """Give the hosts a Python for another CPU architecture."""
+        python = self.directory / "other-python"
+        python.write_text(OTHER_CPU.format(python=sys.executable, cpu=cpu))
+        python.chmod(0o755)
+        (self.directory / "sh").write_text(SH.replace("{python}", str(python)))
 
     def hold_sudo(self):
         """Block sudo until ``release_sudo`` is called."""

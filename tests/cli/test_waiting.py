@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from requorum.cli.terminal import waiting
+from requorum.etcdfiles import checksum
 
 from .process import argv, finding_codes, wait_until
 from .slow_hosts import SlowHosts
@@ -80,3 +81,16 @@ def test_sudo_without_dns_is_a_warning(requorum, hosts):
     for host in ("node1", "node2"):
         assert "sudo-unresolved" in finding_codes(json.loads(ended.out), "warning", host)
         assert len(re.findall(f"(?m)^warning: {host}: .*/etc/hosts", ended.err)) == 1
+
+
+@pytest.mark.parametrize(("cpu", "packages_help"), [("", False), ("aarch64", True), ("s390x", False)])
+def test_host_without_a_fast_crc_is_a_warning(requorum, hosts, cpu, packages_help):
+    hosts.release_sudo()
+    if cpu == "aarch64" == checksum.cpu_of_this_python():
+        cpu = "x86_64"
+    hosts.use_python_for(cpu or checksum.cpu_of_this_python())
+    ended = requorum("check", "--ready", *HOSTS, "-o", "json", code=1, answers=True)
+    for host in ("node1", "node2"):
+        assert ("slow-crc" in finding_codes(json.loads(ended.out), "warning", host)) == bool(cpu)
+        warnings = re.findall(f"(?m)^warning: {host}: WAL checksums.*", ended.err)
+        assert [".pyz" in warning for warning in warnings] == ([packages_help] if cpu else [])

@@ -180,7 +180,8 @@ def test_bundle_provides_the_native_crc32c(tmp_path: Path, same_python: bool) ->
     zipped = tmp_path / "sent.zip"
     with zipfile.ZipFile(io.BytesIO(bundle.archive_bytes())) as original, zipfile.ZipFile(zipped, "w") as sent:
         for name in original.namelist():
-            sent.writestr(name, original.read(name) if same_python or name != bundle.SUFFIX else b".cpython-38-any.so")
+            other_abi = name.endswith(".suffix") and not same_python
+            sent.writestr(name, b".cpython-38-any.so" if other_abi else original.read(name))
     program = (
         f"import sys; sys.path.insert(0, {str(zipped)!r}); from requorum.etcdfiles import checksum as c; "
         "data = bytes(range(256)) * 999; print(c.crc32c.__qualname__, c.crc32c(data, 7) == c.crc32c_python(data, 7))"

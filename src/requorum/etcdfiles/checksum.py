@@ -4,10 +4,16 @@ import ctypes
 import importlib.machinery
 import importlib.util
 import os
-from typing import Callable, List, Optional, Union
+from typing import Any, Callable, List, Optional, Union
 
 Buffer = Union[bytes, bytearray, memoryview]
 
+BUNDLED_LIBRARIES = "requorum/crc32c"
+"""The directory of the ``crc32c`` extensions in the archive that is sent to hosts.
+
+For each CPU architecture, ``CPU.so`` is the extension and ``CPU.suffix`` holds its ABI suffix. A Python with the same
+suffix can import the extension. Any other Python on that architecture can load it as a C library.
+"""
 
 _CASTAGNOLI = 0x82F63B78
 """The CRC-32C polynomial in reversed bit order, without its highest term."""
@@ -43,18 +49,27 @@ def _from_package() -> Optional[Callable[..., int]]:
     return function
 
 
-def _read_bundled(name: str) -> bytes:
-    """Read a file from the zip bundle that contains this module.
+def cpu_of_this_python() -> str:
+    """Return the CPU architecture that this Python was built for, such as ``x86_64``, or "" if it is not on Linux.
+
+    This can differ from the kernel's architecture, as on a 64-bit board with a 32-bit system.
+    """
+    parts = importlib.machinery.EXTENSION_SUFFIXES[0].split("-")  # .cpython-311-x86_64-linux-gnu.so
+    return parts[parts.index("linux") - 1] if "linux" in parts else ""
+
+
+def _read_bundled(extension: str) -> bytes:
+    """Read the ``so`` or ``suffix`` file of this architecture's crc32c library from the zip bundle of this module.
 
     Raises AttributeError or OSError if the module was not loaded from a bundle, or if the file is missing.
     """
     loader = globals()["__loader__"]
-    return bytes(loader.get_data(f"{loader.archive}/requorum/{name}"))
+    return bytes(loader.get_data(f"{loader.archive}/{BUNDLED_LIBRARIES}/{cpu_of_this_python()}.{extension}"))
 
 
 def _library_path() -> str:
     """Copy the bundled crc32c library to an in-memory file, and return its path."""
-    raw, fd = _read_bundled("libcrc32c.so"), os.memfd_create("crc32c")
+    raw, fd = _read_bundled("so"), os.memfd_create("crc32c")
     with open(fd, "wb", closefd=False) as file:
         file.write(raw)
     return f"/proc/self/fd/{fd}"
@@ -66,7 +81,7 @@ def _from_extension() -> Optional[Callable[..., int]]:
     Calling the extension takes a third of the time of a ctypes call.
     """
     try:
-        if _read_bundled("libcrc32c.suffix").decode() != importlib.machinery.EXTENSION_SUFFIXES[0]:
+        if _read_bundled("suffix").decode() != importlib.machinery.EXTENSION_SUFFIXES[0]:
             return None
         loader = importlib.machinery.ExtensionFileLoader("_crc32c", _library_path())
         module = importlib.util.module_from_spec(
@@ -79,15 +94,20 @@ def _from_extension() -> Optional[Callable[..., int]]:
     return function
 
 
+def _c_function(library: Any) -> Any:
+    """Return the library's function for this CPU: the CRC instructions of x86-64 or arm64, or else lookup tables."""
+    if hasattr(library, "_crc32c_intel_probe") and library._crc32c_intel_probe():
+        library.crc32c_init_hw_adler()
+        return library._crc32c_hw_adler
+    if hasattr(library, "_crc32c_arm64_probe") and library._crc32c_arm64_probe():
+        return library._crc32c_hw_arm64
+    return library._crc32c_sw_slicing_by_8
+
+
 def _from_ctypes() -> Optional[Callable[..., int]]:
     """Load the bundled crc32c library through ctypes, which works with any Python on the same architecture."""
     try:
-        library = ctypes.CDLL(_library_path())
-        if library._crc32c_intel_probe():
-            library.crc32c_init_hw_adler()
-            function = library._crc32c_hw_adler
-        else:
-            function = library._crc32c_sw_slicing_by_8
+        function = _c_function(ctypes.CDLL(_library_path()))
     except (AttributeError, OSError):
         return None
     function.argtypes = [ctypes.c_uint32, ctypes.c_char_p, ctypes.c_ulong]

@@ -153,6 +153,8 @@ class SshConnection:
         """Lock files and their contents. A reconnection raises Locked if one of them has changed."""
         self.sudo_unresolved = False
         """Whether sudo has reported that it cannot resolve the host's own name."""
+        self.slow_crc = ""
+        """The warning that the host's agent has no fast CRC-32C, or an empty string."""
 
     @property
     def python_rejection(self) -> str:
@@ -308,6 +310,9 @@ class SshConnection:
         finally:
             timer.cancel()
         if "hello" in hello:
+            if hello.get("slow_crc") and not self.slow_crc:
+                self.slow_crc = bundle.slow_crc_warning(hello.get("cpu"))
+                self._notify(f"warning: {self.name}: {self.slow_crc}")
             return session, True
         if "no_python" in hello and isinstance(hello["no_python"], int):
             self._tag, self._master_pid = session_tag(self._master_tag), hello["no_python"]
@@ -423,6 +428,11 @@ class Connections:
         """Return whether sudo on a host has reported that it cannot resolve the host's own name."""
         connection = self._by_name[name]
         return isinstance(connection, SshConnection) and connection.sudo_unresolved
+
+    def slow_crc(self, name: str) -> str:
+        """Return the warning that a connected host has no fast CRC-32C, or an empty string."""
+        connection = self._by_name[name]
+        return connection.slow_crc if isinstance(connection, SshConnection) else ""
 
     def names(self) -> list[str]:
         """Return the names of all hosts."""

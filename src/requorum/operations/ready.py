@@ -174,6 +174,8 @@ def _check_host(
         yield from (("ssh", "danger", ""), ("host key", "danger", ""), ("root", "danger", ""))
         if cluster_access.connections.sudo_unresolved(host.name):
             yield "sudo-dns", "warning", SUDO_UNRESOLVED
+        if slow_crc := cluster_access.connections.slow_crc(host.name):
+            yield "crc", "warning", slow_crc
     elif os.geteuid() and (host.services or (member and member.deployment.supervised)):
         yield "root", "danger", "only root can stop this host's systemd units; rerun this command with sudo"
     yield from readiness.check_host(survey, host, local_binaries=cluster_access.programs is not None)

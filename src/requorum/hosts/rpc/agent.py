@@ -17,6 +17,7 @@ import threading
 import time
 from typing import Any, BinaryIO
 
+from requorum.etcdfiles import checksum
 from requorum.hosts.rpc import codec
 from requorum.hosts.system import peer_transfer
 
@@ -44,7 +45,13 @@ def main() -> None:
 
 def serve(requests: BinaryIO, responses: Any, write_lock: threading.Lock) -> None:
     """Handle each request in its own thread. After the input closes, the process exits when the last thread finishes."""
-    _respond(responses, write_lock, {"hello": list(sys.version_info[:3]), "pid": os.getpid()})
+    greeting = {
+        "hello": list(sys.version_info[:3]),
+        "pid": os.getpid(),
+        "cpu": checksum.cpu_of_this_python(),
+        "slow_crc": checksum.crc32c is checksum.crc32c_python,
+    }
+    _respond(responses, write_lock, greeting)
     threading.Thread(target=_send_keepalives, args=(responses, write_lock), daemon=True).start()
     _preload(requests)
     for line in requests:

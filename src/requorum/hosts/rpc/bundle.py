@@ -1,4 +1,4 @@
-"""Build the in-memory zip archive that is sent to hosts: the agent's modules, their scripts and a CRC-32C library."""
+"""Build the in-memory zip archive that is sent to hosts: the agent's modules, their scripts and CRC-32C libraries."""
 
 import functools
 import importlib.util
@@ -8,6 +8,7 @@ import zipfile
 from pathlib import Path
 
 import requorum
+from requorum.etcdfiles import checksum
 
 SENT = (
     "error_codes.py",
@@ -57,16 +58,13 @@ SENT = (
 SUBSTITUTES = "hosts/substitutes"
 """The directory of replacements for modules that ``python3-minimal`` lacks. It comes last in the host's ``sys.path``."""
 
-LIBRARY = "requorum/libcrc32c.so"
-"""The path of the ``crc32c`` extension within the archive that is sent to hosts.
+PACKAGED_LIBRARIES = Path(__file__).with_name("crc32c")
+"""The directory in which the deb, rpm, image and .pyz keep a ``crc32c`` extension for each CPU, as ``CPU/NAME.so``.
 
-Any Python version on the same platform can load the extension as a C library.
+An installation from the wheel or from a clone lacks this directory, and has only the extension for its own CPU.
 """
-SUFFIX = "requorum/libcrc32c.suffix"
-"""The file in the archive that records the ABI suffix of the bundled ``crc32c`` extension.
-
-A host's Python can import the extension if it uses the same ABI suffix.
-"""
+PACKAGED_CPUS = ("x86_64", "aarch64")
+"""The CPU architectures that those packages support."""
 
 
 _BUILD_LOCK = threading.Lock()
@@ -96,11 +94,31 @@ def _build_archive() -> bytes:
         for package in sorted({Path(pattern).parent for pattern in SENT}):
             for path in sorted(root.glob(f"{package}/scripts/*.sh")):
                 archive.writestr(f"requorum/{path.relative_to(root)}", path.read_bytes())
-        spec = importlib.util.find_spec("crc32c._crc32c")
-        if spec is not None and spec.origin:
-            archive.writestr(LIBRARY, Path(spec.origin).read_bytes())
-            archive.writestr(SUFFIX, "".join(Path(spec.origin).suffixes))
+        for cpu, library in crc32c_libraries().items():
+            archive.writestr(f"{checksum.BUNDLED_LIBRARIES}/{cpu}.so", library.read_bytes())
+            archive.writestr(f"{checksum.BUNDLED_LIBRARIES}/{cpu}.suffix", "".join(library.suffixes))
     return buffer.getvalue()
+
+
+def crc32c_libraries() -> dict[str, Path]:
+    """Return the ``crc32c`` extension to send for each CPU architecture that this installation has one for."""
+    libraries = {path.parent.name: path for path in sorted(PACKAGED_LIBRARIES.glob("*/*.so"))}
+    own_cpu, own = checksum.cpu_of_this_python(), importlib.util.find_spec("crc32c._crc32c")
+    if own_cpu and own is not None and own.origin:
+        libraries[own_cpu] = Path(own.origin)
+    return libraries
+
+
+def slow_crc_warning(cpu: object) -> str:
+    """Return the warning for a host that could load no CRC-32C library. ``cpu`` is the architecture that it reported."""
+    problem = "WAL checksums are computed in pure Python, which takes about 15 s for each 64 MB segment"
+    remedy = "install the crc32c module for the host's Python (the Debian package is python3-crc32c)"
+    if cpu in PACKAGED_CPUS and cpu not in crc32c_libraries():
+        return (
+            f"{problem}, because this installation of requorum has no CRC library for {cpu}; "
+            f"use requorum's deb, rpm, image or .pyz, or {remedy}"
+        )
+    return f"{problem}, because the host's Python cannot load requorum's CRC library; {remedy}"
 
 
 def _cached_bytecode(path: Path, source: bytes) -> bytes:
