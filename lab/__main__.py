@@ -67,6 +67,7 @@ def main() -> None:
 @click.option("--jump", is_flag=True, help="Allow ssh only through a jump host, as the user admin with sudo.")
 @click.option("--no-python", multiple=True, metavar="HOST", help="Remove Python from HOST. Repeatable.")
 @click.option("--minimal-python", multiple=True, metavar="HOST", help="Leave only python3-minimal on HOST. Repeatable.")
+@click.option("--arm64", multiple=True, metavar="HOST", help="Emulate arm64 for HOST's Python and etcd. Repeatable.")
 @click.option("--events", is_flag=True, help="Add a second cluster, etcd-events.")
 @click.option("--kubeadm", is_flag=True, help="Use kubeadm to run etcd and the control plane as static pods.")
 @click.option("--management", is_flag=True, help="With --kubeadm, prepare the hosts for `./dev lab manage`.")

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from lab import (
     access,
+    arm64,
     containerd,
     containers,
     crictl,
@@ -54,6 +55,8 @@ def write_shared(layer: Path, options: Options) -> None:
             _copy_binary(containerd.binaries() / name, layer / "usr/bin")
     if options.crictl:
         _copy_binary(crictl.binary(), directory)
+    if options.arm64:
+        arm64.write_shared(layer)
 
 
 def _copy_binary(binary: Path, directory: Path) -> None:
@@ -91,6 +94,8 @@ def write_node(
             path.unlink()
     if identity.name in options.minimal_python:
         _remove_python_stdlib(root)
+    if identity.name in options.arm64:
+        arm64.write_host(root)
     if options.kubeadm:
         nodes = [node for node in identities if node.etcd_name]
         if identity == nodes[0]:  # kubeadm signs etcd's certificates with this CA

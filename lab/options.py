@@ -28,6 +28,7 @@ class Options:
     - ``jump``: add a jump host, and accept ssh logins only through it.
     - ``no_python``: the hosts without Python.
     - ``minimal_python``: the hosts with only the python3-minimal package.
+    - ``arm64``: the hosts whose Python and etcd are arm64 programs under qemu-user.
     - ``events``: add the etcd-events cluster.
     - ``kubeadm``: use kubeadm to run etcd and the control plane as static pods.
     - ``management``: with ``kubeadm``, start pods from large images quickly, for running a fleet's Jobs.
@@ -50,6 +51,7 @@ class Options:
     jump: bool = False
     no_python: tuple[str, ...] = ()
     minimal_python: tuple[str, ...] = ()
+    arm64: tuple[str, ...] = ()
     events: bool = False
     kubeadm: bool = False
     management: bool = False
@@ -70,8 +72,13 @@ class Options:
         names = [f"node{n + 1}" for n in range(self.hosts)]
         if self.hosts not in (1, 3, 5):
             raise LabError(f"a lab must have 1, 3 or 5 hosts, not {self.hosts}")
-        if unknown := [name for name in (*self.no_python, *self.minimal_python) if name not in names]:
-            raise LabError(f"unknown host {unknown[0]} in --no-python or --minimal-python")
+        if unknown := [name for name in (*self.no_python, *self.minimal_python, *self.arm64) if name not in names]:
+            raise LabError(f"unknown host {unknown[0]} in --no-python, --minimal-python or --arm64")
+        if self.arm64 and (self.kubeadm or self.kubespray or self.engine or self.no_python or self.minimal_python):
+            raise LabError(
+                "--arm64 conflicts with options that change how etcd or Python is installed",
+                "omit --kubeadm, --kubespray, --engine, --no-python and --minimal-python",
+            )
         if self.user not in ("root", "etcd"):
             raise LabError(f"cannot run etcd as user {self.user}", "use `--user root` or `--user etcd`")
         if self.kubeadm and (self.user != "root" or self.wal_dir or self.data_mount or self.events):
@@ -103,6 +110,8 @@ class Options:
         override = self.etcd_dir
         if not override and self.kubernetes != kubernetes.NEWEST:  # the newest Kubernetes cannot start etcd 3.5
             override = os.environ.get("REQUORUM_TEST_ETCD_DIR", "")
+        if not override and self.arm64:  # the same version as the arm64 build
+            override = str(etcds.directory_for(etcds.STABLE))
         paired_version = kubernetes.ETCD[self.kubernetes or kubernetes.VERSION]
         directory = Path(override or etcds.directory_for(paired_version if self.has_kubelet else etcds.NEWEST))
         for binary in ("etcd", "etcdctl", "etcdutl"):
@@ -146,7 +155,7 @@ class Options:
 def load(path: Path) -> Options:
     """Read the options from a file written by :meth:`Options.save`."""
     fields = json.loads(path.read_text())
-    return Options(**{**fields, **{name: tuple(fields.get(name, ())) for name in ("no_python", "minimal_python")}})
+    return Options(**{**fields, **{name: tuple(value) for name, value in fields.items() if isinstance(value, list)}})
 
 
 def lab_directory(name: str) -> Path:
