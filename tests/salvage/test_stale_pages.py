@@ -46,6 +46,7 @@ def test_root_with_an_outdated_index_is_not_used(stored, tmp_path):
     assert engine.salvage(db, out).consistent_index == int.from_bytes(index)
 
 
+@pytest.mark.versions
 def test_stale_root_that_both_meta_pages_name_gives_no_index(stored, tmp_path):
     db, out = stored.compacted / DB, tmp_path / "out"
     original, pages, index = items(db), rawdisk.open_db(db), items(db, b"meta")[b"consistent_index"]
