@@ -28,6 +28,8 @@ TEST_PROGRAMS = {"groff": "groff-base", "umoci": "umoci", "fish": "fish", "zsh":
 """The programs that only the tests need, mapped to their Debian packages."""
 
 RELEASE = "bookworm"
+PYTHON = "3.11"
+"""The version of that release's Python."""
 PACKAGES = (
     *("systemd", "systemd-sysv", "dbus", "openssh-server", "python3", "iproute2", "procps"),
     *("sudo", "mount", "util-linux"),

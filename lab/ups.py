@@ -1,15 +1,12 @@
 """Simulate a UPS on a lab host to test ``contrib/ups``, using NUT's dummy driver or apcupsd's hooks."""
 
-import importlib.metadata
+import platform
 import shutil
-import sys
-import tomllib
 from pathlib import Path
 
-from packaging.requirements import Requirement
-
+from lab import rootfs
 from lab.lab import ROOT, Lab
-from lab.programs import LabError
+from release import common
 
 HOOK = "/usr/share/requorum/ups/requorum-ups"
 PROGRAM = "/home/admin/.local/bin/requorum"
@@ -26,13 +23,8 @@ NUT = {
 def install_program(lab: Lab, name: str, path: str) -> None:
     """Install this checkout's requorum on a lab host, as ``path``."""
     root = lab.host(name).root
-    if not (root / f"usr/bin/python3.{sys.version_info.minor}").exists():
-        raise LabError(
-            "the lab hosts have a different Python version from this interpreter", "run `./dev` with Python 3.11"
-        )
     shutil.copytree(ROOT / "src", root / "opt/requorum")
-    for requirement in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]:
-        _copy_package(Requirement(requirement), root / "opt/requorum")
+    shutil.copytree(_dependencies(), root / "opt/requorum", dirs_exist_ok=True)
     program = root / path.lstrip("/")
     program.parent.mkdir(parents=True, exist_ok=True)
     program.write_text('#!/bin/sh\nPYTHONPATH=/opt/requorum exec python3 -m requorum "$@"\n')
@@ -61,16 +53,15 @@ def enable_handover(lab: Lab, name: str) -> None:
     lab.ssh(name, f"systemctl link {HOOK}.service && systemctl enable --now {HOOK}.path")
 
 
-def _copy_package(requirement: Requirement, directory: Path) -> None:
-    if requirement.marker and not requirement.marker.evaluate({"extra": ""}):
-        return
-    installed = importlib.metadata.distribution(requirement.name)
-    for file in installed.files or ():
-        if ".." not in file.parts and Path(file.locate()).is_file():
-            (directory / file).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy2(file.locate(), directory / file)
-    for dependency in installed.requires or ():
-        _copy_package(Requirement(dependency), directory)
+def _dependencies() -> Path:
+    """Return a directory with requorum's locked dependencies, built for the lab hosts' Python."""
+
+    def download(directory: Path) -> None:
+        with rootfs.build_directory(directory) as work:
+            common.install(work / "site", rootfs.PYTHON, platform.machine())
+            (work / "site").rename(directory)
+
+    return rootfs.cached_build("dependencies", (rootfs.PYTHON, (ROOT / "requirements.lock").read_text()), download)
 
 
 def set_status(lab: Lab, name: str, status: str) -> None:

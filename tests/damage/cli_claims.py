@@ -7,7 +7,6 @@ import json
 import os
 import pkgutil
 import re
-import select
 import sys
 import time
 from collections.abc import Mapping, Sequence
@@ -109,15 +108,13 @@ def _run_child(argv: Sequence[str], state: Path, out: Path, err: Path) -> None:
 def _wait(child: int, state: Path, killed_at: str) -> int:
     end = time.monotonic() + COMMAND_SECONDS
     mark = f"-{killed_at}/".encode()
-    exited = os.pidfd_open(child)
-    try:
-        while time.monotonic() < end:
-            if killed_at and any(mark in path.read_bytes() for path in state.glob("runs/*/journal.jsonl")):
-                os.kill(child, 9)
-            if select.select([exited], [], [], 0.005 if killed_at else 1)[0]:
-                return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
-    finally:
-        os.close(exited)
+    while time.monotonic() < end:
+        if killed_at and any(mark in path.read_bytes() for path in state.glob("runs/*/journal.jsonl")):
+            os.kill(child, 9)
+        exited, status = os.waitpid(child, os.WNOHANG)  # the bundled Python has no pidfd_open
+        if exited:
+            return os.waitstatus_to_exitcode(status)
+        time.sleep(0.005)
     os.kill(child, 9)
     os.waitpid(child, 0)
     return TIMED_OUT
