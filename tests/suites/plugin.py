@@ -1,5 +1,6 @@
 """The pytest plugin that runs one suite (``--suite``) and reports which tests it left out."""
 
+import gc
 import math
 import os
 from collections import Counter
@@ -27,6 +28,18 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.hypothesis_seed = seed
     if config.getoption("--suite") == SOAK:
         config.pluginmanager.register(Soak(config))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the collected tests and modules away from the garbage collector, which would scan them again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
@@ -99,6 +112,6 @@ def _markers(item: pytest.Item) -> set[str]:
 
 
 def _left_out(tests: list[set[str]], advice: str) -> str:
-    counts = Counter(selection.need_of(markers) for markers in tests)
+    counts = Counter(selection.need_of(markers) or "slow" for markers in tests)
     kinds = ", ".join(f"{counts[need]} {description}" for need, description in NEEDS.items() if counts[need])
     return f"left out {len(tests)} tests ({kinds}); {advice}" if tests else ""

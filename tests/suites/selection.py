@@ -41,10 +41,14 @@ class Lists:
 
     def suites_of(self, test: str, markers: Collection[str]) -> set[str]:
         """Return the suites that run a test: exactly one, plus the soak if the soak reseeds it."""
-        if listed(test, self.quick) or not need_of(markers):
+        if listed(test, self.quick):
             suite = QUICK
+        elif listed(test, self.integration):
+            suite = INTEGRATION
+        elif COSTLY & {*markers}:
+            suite = SOAK
         else:
-            suite = INTEGRATION if listed(test, self.integration) or not COSTLY & {*markers} else SOAK
+            suite = INTEGRATION if need_of(markers) else QUICK
         return {suite, SOAK} if listed(test, self.reseeded) else {suite}
 
     def faults(self, tests: dict[str, Collection[str]]) -> list[str]:

@@ -34,7 +34,7 @@ def test_quick(): pass
         ("a.py::other", ["etcd", "versions"], {SOAK}),
         ("b.py::table[one-up]", ["lab"], {INTEGRATION}),
         ("b.py::table[one-down]", ["lab"], {SOAK}),
-        ("c.py::plain", [], {QUICK}),
+        ("c.py::plain", [], {INTEGRATION}),
         ("c.py::long", ["slow"], {INTEGRATION}),
         ("drawn/d.py::property", [], {QUICK, SOAK}),
     ],
