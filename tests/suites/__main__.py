@@ -12,6 +12,7 @@ import click
 
 from lab import etcds, rootfs
 from lab.programs import LabError
+from release import runtime
 from requorum.errors import INTERRUPTED, RequorumError
 from tests.suites.selection import ETCD, INTEGRATION, QUICK, SOAK
 
@@ -24,6 +25,7 @@ COVERAGE = [sys.executable, "-m", "coverage"]
 PREPARE = [sys.executable, "-m", "lab", "prepare"]
 WORKERS = max(3, min(len(os.sched_getaffinity(0)), 8))
 """The number of pytest workers. It is at least three even on two cores, because some tests mostly wait."""
+SLOWEST = ("--durations", "10")
 NO_TESTS = 5
 """pytest's exit code when it collects nothing."""
 
@@ -46,7 +48,13 @@ def suite(name: str, workers: int = WORKERS) -> list[str]:
     """Return pytest's arguments for a suite. The results, with each test's duration, are kept in ``build/``."""
     # Only the quick suite may be reordered: the others start with what matters most.
     spread = ["--dist", "worksteal"] if name == QUICK else ["--dist", "load", "--maxschedchunk", "1"]
-    return ["--suite", name, "-n", str(workers), *spread, "-q", "--durations", "5", f"--junitxml=build/{name}.xml"]
+    return ["--suite", name, "-n", str(workers), *spread, "-q", *SLOWEST, f"--junitxml=build/{name}.xml"]
+
+
+def pytest_on(python: Path, *args: str) -> list[str]:
+    """Return the command that runs pytest on another Python, in an environment that is set up on first use."""
+    venv = Path(sys.prefix, "others", python.parents[1].name)
+    return ["env", f"REQUORUM_VENV={venv}", str(python), str(ROOT / "dev"), "test", *args]
 
 
 def use_etcd(name: str) -> None:
@@ -66,7 +74,7 @@ def lint() -> None:
 
 
 @main.command(context_settings={"ignore_unknown_options": True})
-@click.option("--integration", is_flag=True, help="Run the integration suite instead. Needs root on Debian.")
+@click.option("--integration", is_flag=True, help="Run the integration suite on the bundled Python. Needs root.")
 @click.option("--all", "everything", is_flag=True, help="Run every test of every suite. Takes hours.")
 @click.option("--coverage", is_flag=True, help="Run the quick suite and report branch coverage.")
 @click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[PYTEST-ARGUMENT]...")
@@ -82,8 +90,9 @@ def test(integration: bool, everything: bool, coverage: bool, words: tuple[str, 
             raise LabError("these tests need root, to make lab hosts", "rerun with sudo, or run ./dev test")
         use_etcd(SOAK if everything else INTEGRATION)
         if everything:
-            sys.exit(run(*RUFF, *SLOW_LINTERS, [*PREPARE, "--all"], [*PYTEST, "-n", "2", "-q", *words]))
-        sys.exit(run(PREPARE, [*PYTEST, *suite(INTEGRATION, 3), *words]))
+            sys.exit(run(*RUFF, *SLOW_LINTERS, [*PREPARE, "--all"], [*PYTEST, "-n", "2", "-q", *SLOWEST, *words]))
+        bundled_python = runtime.ensure_cached() / "bin/python3"
+        sys.exit(run(PREPARE, pytest_on(bundled_python, *suite(INTEGRATION, 3), *words)))
     if coverage:
         use_etcd(QUICK)
         measured = [*COVERAGE, "run", "-m", "pytest", *suite(QUICK), *words]
@@ -97,11 +106,17 @@ def _quick() -> int:
         linters = [subprocess.Popen(argv, cwd=ROOT, stdout=output, stderr=output) for argv in SLOW_LINTERS]
         try:
             use_etcd(QUICK)
+            if not (ROOT / f"build/{QUICK}.xml").exists():  # compile the tests once, not in every worker at once
+                subprocess.run([*PYTEST, "--collect-only"], cwd=ROOT, capture_output=True, check=False)
             code = run([*PYTEST, *suite(QUICK)])
         finally:
             failed = [linter.args[0] for linter in linters if linter.wait()]
         output.seek(0)
-        click.echo(f"{output.read()}{' and '.join(failed)} failed" if failed else "all linters passed")
+        if failed:
+            click.echo(output.read(), nl=False)
+    if code:
+        failed.append("the quick tests")
+    click.echo(f"failed: {', '.join(failed)}" if failed else "all linters and quick tests passed")
     return code or bool(failed)
 
 
