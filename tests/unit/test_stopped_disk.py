@@ -9,7 +9,7 @@ from requorum.evidence.model import Fork, VoterSet, WalAlignment
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.codes import Reason
 from requorum.verdict.decide import decide
-from requorum.verdict.recovery.sources import last_resort_sources
+from requorum.verdict.recovery.members import last_resorts
 
 from .evidence import GONE, THREE, alive, db, finding_codes, log, lost, member, peers, sound, survey
 
@@ -188,6 +188,6 @@ def test_serving_outlier_is_replaced_only_if_it_is_not_ahead(index, advised):
 
 def test_altered_db_of_an_excluded_member_is_offered_only_with_a_warning():
     altered = replace(db(90), footing=WalAlignment(kind="altered", index=90, why="no entry wrote revision 7"))
-    (source,) = last_resort_sources(member(3, altered, log(3, 100)), Reason("ambiguous", "the member was removed"))
+    (source,) = last_resorts(member(3, altered, log(3, 100)), Reason("ambiguous", "the member was removed"))
     assert not source.revision_exact
     assert "no entry wrote revision 7" in repr(source.loss)

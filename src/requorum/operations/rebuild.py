@@ -27,9 +27,9 @@ from requorum.survey.snapshots import access
 from requorum.survey.unpacking import scope
 from requorum.verdict import codes, model
 from requorum.verdict.checks import leftovers
+from requorum.verdict.decide import decide
 from requorum.verdict.explain import salvage
 from requorum.verdict.model import Source, Verdict
-from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP
 from requorum.workbench import audit, build
 from requorum.workbench.audit import Audit
 from requorum.workbench.build import WalPart
@@ -84,7 +84,7 @@ def rebuild(
         seen_revision,
     )
     if contents.fallback:
-        assessment = replace(assessment, verdict=_without_loss_bound(assessment.verdict, contents.fallback))
+        assessment = replace(assessment, verdict=_decide_on_set_aside(assessment.survey, contents.fallback))
     survey, verdict = assessment.survey, assessment.verdict
     _require_stopped(survey)
     _require_rebuildable(survey, verdict, explicit_source=bool(source))
@@ -132,17 +132,13 @@ def rebuild(
     return RebuildResult(judged=assessment, report=report)
 
 
-def _without_loss_bound(verdict: Verdict, old_dirs: Sequence[Path]) -> Verdict:
-    """Correct a verdict on data dirs that a distribution set aside, because the cluster may have run since."""
+def _decide_on_set_aside(survey: Survey, old_dirs: Sequence[Path]) -> Verdict:
+    """Return the verdict on data dirs that a distribution set aside, because the cluster may have run since."""
     text = f"only set-aside data remains ({', '.join(map(str, old_dirs))}), so any later writes are unknown"
-    doubt: codes.Doubt = codes.Reason("only-set-aside-data", text)
-    sources = tuple(
-        replace(source, loss=source.loss.unbounded(doubt), bump=max(source.bump, FALLBACK_BUMP))
-        for source in verdict.sources
-    )
+    verdict = decide(survey, only_set_aside=codes.Reason("only-set-aside-data", text))
     if verdict.kind in (model.START_AS_IS, model.REBUILD):
         verdict = replace(verdict, kind=model.REBUILD, summary=text, start=None, rule="J", rule_code="rebuild")
-    return replace(verdict, sources=sources, proof=(text,), basis=None)
+    return replace(verdict, proof=(text,), basis=None)
 
 
 def _check_target(target: Path, inputs: Sequence[Path]) -> None:

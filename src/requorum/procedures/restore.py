@@ -18,8 +18,9 @@ from requorum.reasons import Reason, add_warnings
 from requorum.verdict.checks import leftovers, packing
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import describe_source
-from requorum.verdict.model import Loss, Source, Verdict
-from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP
+from requorum.verdict.model import Loss, Verdict
+from requorum.verdict.recovery.candidates import FALLBACK_BUMP, to_source
+from requorum.verdict.recovery.snapshots import candidate_of
 
 UNCHANGED = "nothing was changed"
 _NOT_FINAL = Loss(at_most=-1, exact=False, why=("clients can write until etcd is stopped",), unproven="")
@@ -116,7 +117,8 @@ def make_plan(
     else:
         assert snapshot is not None
         assert db is not None
-        counted = source = _source(snapshot, db, bump or highest - min(db.revision, db.last_revision) + FALLBACK_BUMP)
+        bump = bump or highest - min(db.revision, db.last_revision) + FALLBACK_BUMP
+        counted = source = replace(to_source(candidate_of(snapshot, _NOT_FINAL)), bump=bump)
     loss = discarded.count(survey, verdict, counted, lineage, rewound=bool(route))
     if served and not (loss.known and loss.exact):
         loss = discarded.recount(survey, counted, lineage, served) or loss
@@ -156,28 +158,6 @@ def make_plan(
     if snapshot is None or db is None:
         return plan
     return add_warnings(plan, *_warnings(survey, replace(snapshot, wal_dir="") if route else snapshot, db, lineage))
-
-
-def _source(snapshot: SnapshotEvidence, db: DbEvidence, bump: int) -> Source:
-    return Source(
-        id=snapshot.name,
-        kind="snapshot",
-        base=snapshot.name,
-        member="",
-        host=snapshot.host,
-        db=snapshot.path,
-        modified=db.modified,
-        wal_dir="",
-        from_index=0,
-        to_index=0,
-        to_term=db.term,
-        revision=db.revision,
-        revision_exact=True,
-        saved_snapshot=db.saved_snapshot,
-        loss=_NOT_FINAL,
-        bump=bump,
-        alarms=db.alarms,
-    )
 
 
 def _warnings(survey: Survey, snapshot: SnapshotEvidence, db: DbEvidence, lineage: Lineage) -> Iterator[Reason]:

@@ -15,7 +15,7 @@ from requorum.verdict.checks.members import is_inaccessible, member_findings
 from requorum.verdict.checks.refusals import find_refusals
 from requorum.verdict.cluster.origin import find_origin
 from requorum.verdict.cluster.view import ClusterView, cluster_views
-from requorum.verdict.codes import NoStartCode, Reason, text_of
+from requorum.verdict.codes import Doubt, NoStartCode, Reason, text_of
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import (
     cluster_name,
@@ -27,23 +27,16 @@ from requorum.verdict.explain.text import (
     loss_text,
     start_summary,
 )
-from requorum.verdict.loss.cross_check import count_missed_writes, cross_check_source, cross_check_start
+from requorum.verdict.loss.cross_check import cross_check_source, cross_check_start
 from requorum.verdict.loss.quorum_proof import build_quorum_proof, start_loss
 from requorum.verdict.loss.torn_tail import drop_torn_tails
 from requorum.verdict.model import Finding, QuorumProof, Source, StartAsIs, Verdict
-from requorum.verdict.recovery import salvages
-from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP, cover_earlier_bumps
+from requorum.verdict.recovery import ranking, salvages
+from requorum.verdict.recovery.candidates import Candidate, to_source
+from requorum.verdict.recovery.ranking import TimelineCase
 from requorum.verdict.recovery.start_as_is import start_as_is
 from requorum.verdict.rules import Clusters, Facts, ReadState, Rule, TimelineState, rule_for
-from requorum.verdict.timeline_choice import (
-    TimelineCase,
-    all_sources,
-    choose_timeline,
-    describe_missing_db,
-    evaluate_timeline,
-    manual_choice_reason,
-    uncounted_sources,
-)
+from requorum.verdict.timeline_choice import choose_timeline, describe_missing_db, manual_choice_reason
 
 _ONLY_UNCOUNTED_DISKS = (
     "every disk that has data was excluded from the recovery (the findings explain why); you must decide "
@@ -66,6 +59,7 @@ class _Observed:
     histories: Reason[TimelineState]
     start: StartAsIs | None
     no_start: Reason[NoStartCode] | None
+    candidates: Sequence[Candidate]
     sources: tuple[Source, ...]
     disagreement: str
     unread: Reason[ReadState] | None
@@ -86,36 +80,34 @@ class _Observed:
         )
 
 
-def decide(survey: Survey, *, keep_source: str = "") -> Verdict:
+def decide(survey: Survey, *, keep_source: str = "", only_set_aside: Doubt | None = None) -> Verdict:
     """Return the verdict for a survey. The result depends only on the arguments.
 
-    ``keep_source`` is the ID of an approved source. It stays listed even if a simpler source is now just as good.
+    - ``keep_source``: the ID of an approved source. It stays listed even if a simpler source is now just as good.
+    - ``only_set_aside``: why the cluster may have run after the surveyed data dirs were last used.
     """
     views = cluster_views(survey)
     torn_tails: tuple[Finding, ...] = ()
     if len(views) == 1:
         survey, torn_tails = drop_torn_tails(survey, views[0])
         views = cluster_views(survey) if torn_tails else views
-    cases = [_with_origin(_with_stores(survey, evaluate_timeline(survey, view, keep_source))) for view in views]
+    cases = [ranking.rank_timeline(survey, view, keep_source) for view in views]
     case, choice = choose_timeline(survey, cases)
     cluster = case.cluster
     observed = _observe(survey, case, cases, choice)
     if salvages.reach_served_revision(survey, cluster, observed.sources):
         case = replace(case, findings=tuple(finding for finding in case.findings if finding.code != "revision-ahead"))
     rule = rule_for(observed.facts)
-    quorum_proof = build_quorum_proof(case.baseline, cluster)
-    if quorum_proof is not None and not quorum_proof.unproven and (ahead := _ahead_of_disks(case)):
-        quorum_proof = replace(quorum_proof, unproven=ahead.text, unproven_code=ahead.code)
-    if quorum_proof is not None and not quorum_proof.apart and (missed := stores.missed(survey, case.findings)):
-        doubt = stores.doubt(missed)
-        quorum_proof = replace(
-            quorum_proof, apart=doubt.text, apart_code=doubt.code, unproven=doubt.text, unproven_code=doubt.code
-        )
+    quorum_proof = _quorum_proof(survey, case)
     from_source = observed.sources and rule.outcome in (model.REBUILD, model.UNDECIDED)
     set_aside = rolled_back.writes_missing_from(survey, observed.sources[0] if from_source else None)
     summary, proof = _explain_rule(rule, observed, survey, cluster, quorum_proof, rolled_back.format_caveat(set_aside))
     refusal, rebuild_refusal = find_refusals(survey, cluster, rule.outcome)
-    cross_check_failed = observed.disagreement and rule.outcome == model.UNDECIDED
+    candidates = observed.candidates
+    if observed.disagreement and rule.outcome == model.UNDECIDED:
+        candidates = ranking.with_cross_check(survey, cluster, candidates, observed.disagreement)
+        if not observed.live.serving:
+            candidates = ranking.with_uncounted(candidates, ranking.uncounted_dbs(survey, cases))
     return Verdict(
         kind=rule.outcome,
         cluster=cluster_name(survey.cluster, cluster.cluster_id),
@@ -133,7 +125,7 @@ def decide(survey: Survey, *, keep_source: str = "") -> Verdict:
             *stores.findings(survey, case.findings),
         ),
         start=observed.start if rule.outcome == model.START_AS_IS else None,
-        sources=_apply_cross_check(survey, cluster, cases, observed) if cross_check_failed else observed.sources,
+        sources=ranking.to_sources(candidates, only_set_aside),
         unsurveyed=cluster.unsurveyed,
         refusal=refusal.text,
         refusal_hint=refusal.hint,
@@ -153,32 +145,17 @@ def decide(survey: Survey, *, keep_source: str = "") -> Verdict:
     )
 
 
-def _with_stores(survey: Survey, case: TimelineCase) -> TimelineCase:
-    """Adjust each source's loss and revision bump for what the stored backups' manifests show."""
-    sources = case.sources
-    if missed := stores.missed(survey, case.findings):
-        sources = tuple(
-            replace(source, loss=source.loss.unbounded(stores.doubt(missed)), bump=max(source.bump, FALLBACK_BUMP))
-            for source in sources
-        )
-    highest = survey.stores.highest_revision  # a bump that ends far above it needs no increase
-    return replace(
-        case,
-        sources=tuple(
-            cover_earlier_bumps(source, highest) if source.revision + source.bump // 2 <= highest else source
-            for source in sources
-        ),
-    )
-
-
-def _with_origin(case: TimelineCase) -> TimelineCase:
-    """Record in each source's loss how far back it was counted."""
-    origin = find_origin(case.cluster)
-    sources = (
-        replace(source, loss=replace(source.loss, since=origin)) if source.loss.known else source
-        for source in case.sources
-    )
-    return replace(case, sources=tuple(sources))
+def _quorum_proof(survey: Survey, case: TimelineCase) -> QuorumProof | None:
+    """Return the proof that the WALs have every acknowledged write, weakened by any evidence that they do not."""
+    proof = build_quorum_proof(case.baseline, case.cluster)
+    if proof is None:
+        return None
+    if not proof.unproven and (ahead := _ahead_of_disks(case)):
+        proof = replace(proof, unproven=ahead.text, unproven_code=ahead.code)
+    if not proof.apart and (missed := stores.missed(survey, case.findings)):
+        doubt = stores.doubt(missed)
+        proof = replace(proof, apart=doubt.text, apart_code=doubt.code, unproven=doubt.text, unproven_code=doubt.code)
+    return proof
 
 
 def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], choice: TimelineState) -> _Observed:
@@ -193,25 +170,24 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
         question = Reason("stored backup", f"{text}; you must choose which data to keep")
     if question is None and choice == "open":
         question = Reason("open", _TIMELINES_DIVERGE)
-    uncounted = () if live.serving else uncounted_sources(survey, cases)
+    uncounted = [] if live.serving else ranking.uncounted_dbs(survey, cases)
     clusters = cluster.ambiguous
     if clusters is None and not cluster.tie and uncounted and not any(other.sources for other in cases):
         clusters = Reason("uncounted", _ONLY_UNCOUNTED_DISKS)
     tie = cluster.tie and f"the members' data differs, and no majority of them agrees: {cluster.tie}"
     ambiguous = text_of(cluster.ambiguous) or tie
     if ambiguous or ((clusters or question) and len(cases) > 1):
-        sources = all_sources(cases, ambiguous or describe_missing_db(case, cases))
+        intact = ranking.across_timelines(cases, ambiguous or describe_missing_db(case, cases))
     else:
-        sources = case.sources or uncounted
+        intact = [*case.candidates] or uncounted
     if clusters or question:
-        sources = _append_uncounted(sources, uncounted)
-    # Unknown losses are ranked by revision, which applying entries twice inflates.
-    inflated = {(member.name, db.path) for member in survey.members if (db := member.readable_db) and db.reapplied}
-    sources = tuple(sorted(sources, key=lambda source: (source.member, source.db) in inflated))
+        intact = ranking.with_uncounted(intact, uncounted)
+    intact = ranking.inflated_last(survey, intact)
+    disagreement = ""
     if start is not None:
         disagreement = cross_check_start(survey, start)
-    else:
-        disagreement = cross_check_source(survey, sources[0], cluster.cluster_id) if sources else ""
+    elif intact:
+        disagreement = cross_check_source(survey, to_source(intact[0]), cluster.cluster_id)
     unread = (
         _unread_dbs(survey)
         or leftovers.unread_data_reason(survey)
@@ -220,7 +196,8 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
     )
     unclear = bool(clusters or tie or len(cases) > 1 or stores.missed(survey, case.findings))
     unclear = unclear or any(finding.code == "snapshot-unconfirmed" for finding in case.findings)
-    sources = salvages.add_sources(survey, cluster, None if unclear else case.baseline, sources)
+    candidates = ranking.with_salvages(survey, cluster, None if unclear else case.baseline, intact)
+    sources = ranking.to_sources(candidates)
     if question is None and start is None and not disagreement:
         question = salvages.question(survey, sources, text_of(unread))
     return _Observed(
@@ -230,6 +207,7 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
         histories=question or Reason(choice, ""),
         start=start,
         no_start=no_start,
+        candidates=candidates,
         sources=sources,
         disagreement=disagreement,
         unread=unread or salvages.unread_reason(survey),
@@ -261,33 +239,6 @@ def _snapshots_ahead(case: TimelineCase) -> list[Source]:
         for source in case.sources
         if source.kind == model.SNAPSHOT and source.db in paths and not source.last_resort
     ]
-
-
-def _append_uncounted(sources: tuple[Source, ...], uncounted: Sequence[Source]) -> tuple[Source, ...]:
-    """Append the dbs of excluded disks (``uncounted``) to ``sources``, skipping any that are already listed."""
-    listed = {source.member for source in sources if source.db}
-    return (*sources, *(source for source in uncounted if source.member not in listed))
-
-
-def _apply_cross_check(
-    survey: Survey, cluster: ClusterView, cases: Sequence[TimelineCase], observed: _Observed
-) -> tuple[Source, ...]:
-    """Return the recovery sources, corrected after an independent check found additional lost writes.
-
-    Each known loss is increased by the number of those writes and marked as unproven.
-    """
-    checked = next((source for source in observed.sources if not source.salvage), None)
-    extra_writes = count_missed_writes(survey, checked, cluster.cluster_id) if checked else 0
-    adjusted = []
-    for source in observed.sources:
-        loss = source.loss
-        if loss.known:
-            loss = loss.doubted(Reason("cross-check-disagrees", observed.disagreement))
-        if loss.known and extra_writes:
-            reason = f"an independent check found {extra_writes} additional writes on other disks that would be lost"
-            loss = replace(loss, at_most=loss.at_most + extra_writes, exact=False, why=(*loss.why, reason))
-        adjusted.append(replace(source, loss=loss, bump=source.bump or FALLBACK_BUMP))
-    return _append_uncounted(tuple(adjusted), () if observed.live.serving else uncounted_sources(survey, cases))
 
 
 def _unread_dbs(survey: Survey) -> Reason[ReadState] | None:

@@ -25,10 +25,10 @@ REBUILD: Final = "rebuild"
 NOTHING: Final = "nothing to rebuild from"
 UNDECIDED: Final = "undecided"
 
-OWN_LOG = "own log"
-BARE_DB = "bare db"
-MERGED_LOG = "merged log"
-SNAPSHOT = "snapshot"
+OWN_LOG: Final = "own log"
+BARE_DB: Final = "bare db"
+MERGED_LOG: Final = "merged log"
+SNAPSHOT: Final = "snapshot"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

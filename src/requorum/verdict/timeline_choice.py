@@ -1,68 +1,21 @@
-"""Evaluate each timeline of a cluster, and either choose one or explain why the operator must choose."""
+"""Choose one of a cluster's timelines, or explain why the operator must choose."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
 from typing import Literal
 
-from requorum.evidence.model import (
-    Survey,
-)
+from requorum.evidence.model import Survey
 from requorum.grammar import join_names
 from requorum.verdict.checks import leftovers
-from requorum.verdict.cluster.view import ClusterView
-from requorum.verdict.codes import Doubt, Reason
-from requorum.verdict.loss.baseline import LossBaseline, compute_baseline
+from requorum.verdict.codes import Reason
 from requorum.verdict.loss.incarnations import other_incarnation_dbs
 from requorum.verdict.loss.proof_gaps import has_pre_fork_majority
-from requorum.verdict.model import Finding, Loss, Source
 from requorum.verdict.recovery import backup_timelines, replays
-from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP
-from requorum.verdict.recovery.sources import last_resort_sources, loss_order, rank_sources
+from requorum.verdict.recovery.ranking import TimelineCase
 from requorum.verdict.rules import TimelineState
 
 MAX_EARLY_FORK_INDEX = 32
 """Timelines that diverge at or before this raft index are assumed to share little more than their bootstrap entries."""
 _YOU_CHOOSE = "you must choose which data to keep"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TimelineCase:
-    """A timeline that could be recovered, with its newest known state, its findings and the data to rebuild it from."""
-
-    cluster: ClusterView
-    baseline: LossBaseline
-    sources: tuple[Source, ...]
-    findings: tuple[Finding, ...]
-
-    @property
-    def loss(self) -> tuple[bool, int, bool, bool]:
-        """A sort key for the number of writes that recovering this timeline would lose. Lower is better."""
-        return loss_order(self.sources[0].loss) if self.sources else (True, 1 << 62, True, True)
-
-    @property
-    def contains_all_writes(self) -> bool:
-        """Whether this timeline contains every write found on the other timelines."""
-        return not any(divergent.writes for divergent in self.baseline.other_timelines)
-
-
-def evaluate_timeline(survey: Survey, cluster: ClusterView, keep_source: str = "") -> TimelineCase:
-    """Rank the recovery sources of one timeline, and report the members that diverge from it."""
-    merged_wals = replays.trusted_merges(survey, cluster)
-    baseline = compute_baseline(survey, cluster, merged_wals)
-    sources, findings = rank_sources(survey, cluster, merged_wals, baseline, keep_source)
-    divergent = tuple(
-        Finding(
-            code="divergent-timeline",
-            level="danger",
-            subject=" and ".join(divergent.names),
-            text=f"diverged from {cluster.head.name if cluster.head else 'the other members'} at entry "
-            f"{divergent.fork} (possibly after --force-new-cluster or a re-bootstrap) and has at most "
-            f"{divergent.writes} divergent writes",
-        )
-        for divergent in baseline.other_timelines
-        if set(divergent.names) & {rival.name for rival in cluster.rivals}
-    )
-    return TimelineCase(cluster=cluster, baseline=baseline, sources=sources, findings=(*findings, *divergent))
 
 
 def choose_timeline(
@@ -174,26 +127,6 @@ def describe_missing_db(case: TimelineCase, cases: Sequence[TimelineCase]) -> st
     return f"the most up-to-date timeline{holder} has no db left to rebuild from"
 
 
-def all_sources(cases: Sequence[TimelineCase], ambiguity: str) -> tuple[Source, ...]:
-    """Return the recovery sources of all timelines and clusters, best first and without duplicates.
-
-    A non-empty ``ambiguity`` explains why lost writes cannot be counted. Each source's loss is then marked as unknown.
-    """
-    by_id: dict[str, Source] = {}
-    for case in cases:
-        for source in case.sources:
-            if ambiguity:
-                bump = max(source.bump, FALLBACK_BUMP)
-                source = replace(source, loss=Loss.unknown(Reason("ambiguous", ambiguity)), bump=bump)
-            by_id.setdefault(source.id, source)
-    return tuple(
-        sorted(
-            by_id.values(),
-            key=lambda source: (loss_order(source.loss), source.last_resort, -source.revision, source.id),
-        )
-    )
-
-
 def _other_incarnation_members(survey: Survey, case: TimelineCase) -> tuple[str, ...]:
     """Return the members whose dbs may not share the WALs' history, because of a restore or re-bootstrap.
 
@@ -233,20 +166,3 @@ def _describe_altered_db(case: TimelineCase) -> str:
                 f"alternative ({best.id}) ends at revision {best.revision}"
             )
     return ""
-
-
-def uncounted_sources(survey: Survey, cases: Sequence[TimelineCase]) -> tuple[Source, ...]:
-    """Return the intact dbs on disks that were excluded from the recovery, as recovery sources of last resort.
-
-    Examples are the dbs of removed members, copied disks and accidental one-member clusters. If there is no other
-    recovery source, every intact db is returned.
-    """
-    counted = {member.name for case in cases if case.sources for member in case.cluster.counted}
-    doubt: Doubt = Reason("not-counted", "the disk cannot be trusted to contain this cluster's data")
-    sources = [
-        source
-        for member in survey.members
-        if member.sound_db and member.name not in counted
-        for source in last_resort_sources(member, doubt)
-    ]
-    return tuple(sorted(sources, key=lambda source: (-source.revision, source.id)))

@@ -28,7 +28,8 @@ from requorum.hosts.parallel import parallel_map
 from requorum.survey.compare import base_fit, merge, shared_history
 from requorum.survey.readers import bases as base_reader
 from requorum.survey.snapshots import access
-from requorum.verdict.model import Loss, Source, Verdict
+from requorum.verdict.model import Loss, Verdict
+from requorum.verdict.recovery.candidates import Candidate, to_source
 
 FIRST_WRITE = 2
 
@@ -211,31 +212,20 @@ class Finder:
         return merge.predict(plan, disks, self._open, in_full=True).tail
 
     def _route(self, base: Base | None, slices: tuple[WalSlice, ...], reaches: int, users: Users) -> Route:
-        name = base.member if base else slices[0].member
-        holder = next((member for member in self.survey.members if member.name == name), None)
+        holder = None if base else next((item for item in self.survey.members if item.name == slices[0].member), None)
         label = "empty store" if base is None else f"{base.name}: db" if base.member else base.name
-        source = Source(
+        first, last = (slices[0].first - 1, slices[-1].last) if slices else (0, 0)
+        candidate = Candidate(
             id=f"{label} + WAL" if slices else label,
-            kind="merged log" if slices else "bare db" if holder else "snapshot",
-            base=base.name if base else "",
-            member=holder.name if holder else "",
-            host=base.host if base else holder.host if holder else "",
-            db=base.db.path if base else "",
-            modified=base.db.modified if base else "",
-            wal_dir=holder.wal_dir if holder else "",
-            from_index=slices[0].first - 1 if slices else 0,
-            to_index=slices[-1].last if slices else 0,
-            to_term=0,
-            revision=self.revision,
-            revision_exact=True,
-            saved_snapshot=base is not None and base.has_checksum,
-            loss=Loss(at_most=-1, exact=False, why=(), unproven=""),
-            bump=0,
-            alarms=base.db.alarms if base else (),
+            base=base,
+            holder=holder,
+            end=ReplayResult(from_index=first, to_index=last, to_term=0, revision=self.revision, writes=(), doubts=()),
             pieces=slices,
+            has_checksum=base is not None and base.has_checksum,
+            count=Loss(at_most=-1, exact=False, why=(), unproven=""),  # the restore counts the loss, and sets the bump
         )
         rewind = Rewind(revision=self.revision, reaches=reaches, users=users)
-        return Route(source=source, rewind=rewind, lineage=Lineage(shared=self.revision, unbroken=True))
+        return Route(source=to_source(candidate), rewind=rewind, lineage=Lineage(shared=self.revision, unbroken=True))
 
 
 def _up_to(slices: Sequence[WalSlice], index: int) -> tuple[WalSlice, ...]:

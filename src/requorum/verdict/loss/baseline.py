@@ -29,6 +29,7 @@ from requorum.evidence.model import (
 from requorum.evidence.ranges import IndexSet, count, minus, union, within
 from requorum.evidence.timelines import known_commit
 from requorum.verdict.cluster import force_new_cluster
+from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.loss import divergent_writes, proof_gaps
@@ -288,6 +289,16 @@ def count_writes_after(baseline: LossBaseline, index: int) -> tuple[int, tuple[s
             "deletes and lease operations may not have changed any keys"
         )
     return count(possible_writes) + count(baseline.unreadable_tails), tuple(reasons)
+
+
+def entries_after(index: int, baseline: LossBaseline, cluster: ClusterView) -> int | None:
+    """Return an upper bound on the entries after ``index`` on any timeline, or None if a voter's WAL was not read."""
+    ids_with_wal = {member_id(member) for member in cluster.counted if member.wal}
+    if not cluster.voters or set(cluster.voters) - ids_with_wal:
+        return None
+    ends = [baseline.last_index, *(wal.last_index for wal in baseline.other_wals)]
+    ends += [writes.last for writes in (*baseline.other_timelines, *baseline.leftover_dirs)]
+    return max(ends) - index
 
 
 def _uncontradicted_entries(wal: LogEvidence, head_wal: LogEvidence) -> IndexSet:

@@ -1,4 +1,4 @@
-"""Turn merged WALs into recovery sources. The loss is counted in the same way for every base and every location."""
+"""Provide merged WALs as candidates. The loss is counted in the same way for every base and every location."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -10,12 +10,12 @@ from requorum.evidence.ranges import count, within
 from requorum.evidence.timelines import is_restored_backup
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import DoubtCode, Reason
-from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_loss
+from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_loss, entries_after
 from requorum.verdict.loss.divergent_writes import extending_copies, max_writes_through
 from requorum.verdict.loss.proof_gaps import check_replays
 from requorum.verdict.model import BARE_DB, SNAPSHOT, Loss, Source
 from requorum.verdict.recovery import base_loss
-from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP, bump_for
+from requorum.verdict.recovery.candidates import Candidate, as_last_resort
 from requorum.verdict.recovery.snapshot_match import is_proven_base
 
 
@@ -29,16 +29,16 @@ def trusted_merges(survey: Survey, cluster: ClusterView) -> tuple[MergedWal, ...
     return tuple(merged for merged in survey.merged if merged.follows in counted and merged.base in bases)
 
 
-def merged_source(merged: MergedWal, survey: Survey, cluster: ClusterView, baseline: LossBaseline) -> Source:
-    """Return the source that replays a merged WAL onto its base. Both must be on the timeline of ``baseline``."""
-    replay, base = merged.tail, find_base(survey, merged.base)
+def replay(merged: MergedWal, survey: Survey, cluster: ClusterView, baseline: LossBaseline) -> Candidate:
+    """Return the candidate that replays a merged WAL onto its base. Both must be on the timeline of ``baseline``."""
+    result, base = merged.tail, find_base(survey, merged.base)
     end = StoreState(
-        index=replay.to_index,
-        revision=replay.revision,
-        doubts=replay.doubts,
+        index=result.to_index,
+        revision=result.revision,
+        doubts=result.doubts,
         min_revision=base.db.revision if base else 0,
     )
-    loss = compute_loss(end, replay.to_index, baseline).doubted(check_replays([replay]))
+    loss = compute_loss(end, result.to_index, baseline).doubted(check_replays([result]))
     if unproven := next((wal_slice for wal_slice in merged.pieces if not wal_slice.proven), None):
         reason = f"{unproven.entries} came from {unproven.origin}: {unproven.why}"
         loss = replace(loss, exact=False).doubted(Reason("merge-unproven", reason))
@@ -46,59 +46,48 @@ def merged_source(merged: MergedWal, survey: Survey, cluster: ClusterView, basel
     for snapshot in survey.snapshots:
         if snapshot.name == merged.base and base_loss.may_be_torn(snapshot, survey, cluster):
             loss = base_loss.add_checksum_doubt(loss)
-    holder_name = base.member if base else merged.follows
-    holder = next((member for member in survey.members if member.name == holder_name), None)
-    return Source(
+    base_index = min(base.db.consistent_index, result.from_index) if base else 0
+    return Candidate(
         id=_source_id(merged, survey),
-        kind="merged log",
-        base=merged.base,
-        member=holder.name if holder else "",
-        host=base.host if base else holder.host if holder else "",
-        db=base.db.path if base else "",
-        modified=base.db.modified if base else "",
-        wal_dir=holder.wal_dir if holder else "",
-        from_index=replay.from_index,
-        to_index=replay.to_index,
-        to_term=replay.to_term,
-        revision=replay.revision,
-        revision_exact=not replay.doubts,
-        saved_snapshot=base is not None and base.has_checksum,
-        loss=loss,
-        bump=bump_for(loss, min(base.db.consistent_index, replay.from_index) if base else 0, baseline, cluster),
-        alarms=base.db.alarms if base else (),
+        base=base,
+        holder=None if base else next((member for member in survey.members if member.name == merged.follows), None),
+        end=result,
         pieces=merged.pieces,
+        has_checksum=base is not None and base.has_checksum,
+        count=loss,
+        entries_after=entries_after(base_index, baseline, cluster),
     )
 
 
-def unproven_sources(
-    survey: Survey, cluster: ClusterView, baseline: LossBaseline, others: Sequence[Source]
-) -> Iterator[Source]:
-    """Yield the sources that follow a WAL copy, or whose base is not proven to fit the members' WAL.
+def unproven_replays(
+    survey: Survey, cluster: ClusterView, baseline: LossBaseline, others: Sequence[Candidate]
+) -> Iterator[Candidate]:
+    """Yield the candidates that follow a WAL copy, or whose base is not proven to fit the members' WAL.
 
-    ``others`` must include every usable base as a source of its own. A replay is trusted no more than its base.
+    ``others`` must include every usable base as a candidate of its own. A replay is trusted no more than its base.
     """
     trusted = trusted_merges(survey, cluster)
-    bare_sources = {source.base: source for source in others if source.kind in (BARE_DB, SNAPSHOT)}
+    bare_bases = {other.base_name: other for other in others if other.kind in (BARE_DB, SNAPSHOT)}
     for merged in survey.merged:
-        bare, fit = bare_sources.get(merged.base), survey.fit_of(merged.base, merged.follows)
+        bare, fit = bare_bases.get(merged.base), survey.fit_of(merged.base, merged.follows)
         copy = next((copy for copy in survey.wal_copies if copy.name == merged.follows), None)
         if merged in trusted or (merged.base and bare is None):
             continue
         if copy is None and (fit is None or all(member.name != merged.follows for member in cluster.counted)):
             continue
-        source = merged_source(merged, survey, cluster, baseline)
+        candidate = replay(merged, survey, cluster, baseline)
         if bare and bare.last_resort:
-            yield _as_last_resort(source, bare.loss)
+            yield as_last_resort(candidate, bare.count)
         elif fit and not fit.confirmed:
             if copy is None or baseline.wal is None:
-                yield _as_last_resort(source, Loss.unknown(Reason("replay-unconfirmed", fit.why)))
+                yield as_last_resort(candidate, Loss.unknown(Reason("replay-unconfirmed", fit.why)))
         elif copy is None:
-            yield source
+            yield candidate
         elif copy in extending_copies(survey, cluster):
-            source = merged_source(merged, survey, cluster, _continue_into(copy, merged, cluster, baseline))
-            yield replace(source, bump=FALLBACK_BUMP)
+            extended = _continue_into(copy, merged, cluster, baseline)
+            yield replace(replay(merged, survey, cluster, extended), beyond_wals=True)
         elif bare or baseline.wal is None:
-            yield _separate_source(source, bare, copy, _find_rival(merged, bare, survey, baseline, others))
+            yield _separate_replay(candidate, bare, copy, _find_rival(merged, bare, survey, baseline, others))
 
 
 def find_open_replay(survey: Survey, sources: Sequence[Source], code: DoubtCode) -> Source | None:
@@ -141,10 +130,6 @@ def _is_later(source: Source, merged: MergedWal, survey: Survey) -> bool:
     )
 
 
-def _as_last_resort(source: Source, loss: Loss) -> Source:
-    return replace(source, loss=loss, bump=FALLBACK_BUMP, last_resort=True)
-
-
 def _continue_into(copy: WalCopy, merged: MergedWal, cluster: ClusterView, baseline: LossBaseline) -> LossBaseline:
     """Return the baseline for a source that continues past the members' WALs into ``copy``."""
     first = max(merged.tail.to_index, baseline.last_index) + 1
@@ -162,10 +147,10 @@ def _continue_into(copy: WalCopy, merged: MergedWal, cluster: ClusterView, basel
 
 
 def _find_rival(
-    merged: MergedWal, bare: Source | None, survey: Survey, baseline: LossBaseline, others: Sequence[Source]
+    merged: MergedWal, bare: Candidate | None, survey: Survey, baseline: LossBaseline, others: Sequence[Candidate]
 ) -> str:
     """Name trusted data that continues a replay's base differently than the WAL copy does, or return an empty string."""
-    head_entries = baseline.wal.runs if baseline.wal and bare and bare.loss.known else ()
+    head_entries = baseline.wal.runs if baseline.wal and bare and bare.count.known else ()
     if any(entries.first <= merged.tail.to_index and merged.tail.from_index < entries.last for entries in head_entries):
         return "the members' WAL"
     unrelated = {copy.name for copy in survey.wal_copies if merged.follows not in (copy.name, *copy.agrees_with)}
@@ -174,31 +159,33 @@ def _find_rival(
         if rival.base == merged.base and rival.follows in unrelated and rival.tail.writes and fit and fit.confirmed:
             return rival.follows
     for other in others:
-        fit = survey.fit_of(other.base, merged.follows)
+        fit = survey.fit_of(other.base_name, merged.follows)
         lead = other.revision - (bare.revision if bare else 0)
-        is_newer = lead > 0 or (lead == 0 and any(own.base == other.base and own.tail.writes for own in survey.merged))
+        is_newer = lead > 0 or (
+            lead == 0 and any(own.base == other.base_name and own.tail.writes for own in survey.merged)
+        )
         if fit and is_newer and not other.last_resort and _contradicts(fit, other, merged):
             return other.id
     return ""
 
 
-def _contradicts(fit: BaseFit, other: Source, merged: MergedWal) -> bool:
+def _contradicts(fit: BaseFit, other: Candidate, merged: MergedWal) -> bool:
     """Return whether another base has different records than a replay, or a revision that the replay rules out."""
-    replay = merged.tail
-    if fit.kind != "unconfirmed" or other.slices or replay.doubts:
+    result = merged.tail
+    if fit.kind != "unconfirmed" or other.kind not in (BARE_DB, SNAPSHOT) or result.doubts:
         return fit.kind == "mismatch"
-    expected = replay.revision - count(within(replay.writes, fit.index + 1, replay.to_index))
-    return not expected <= other.revision <= expected + max(fit.index - replay.to_index, 0)
+    expected = result.revision - count(within(result.writes, fit.index + 1, result.to_index))
+    return not expected <= other.revision <= expected + max(fit.index - result.to_index, 0)
 
 
-def _separate_source(source: Source, bare: Source | None, copy: WalCopy, rival: str) -> Source:
-    """Set the loss of a source whose WAL does not continue the members' WALs. It loses no more than its base does."""
+def _separate_replay(candidate: Candidate, bare: Candidate | None, copy: WalCopy, rival: str) -> Candidate:
+    """Count the loss of a replay whose WAL does not continue the members' WALs. It loses no more than its base does."""
     if rival:
         text = f"{copy.name} and {rival} may be from different incarnations of the cluster"
-        return _as_last_resort(source, Loss.unknown(Reason("snapshot-other-incarnation", text)))
+        return as_last_resort(candidate, Loss.unknown(Reason("snapshot-other-incarnation", text)))
     text = f"no disk is left to show what was written after the last entry in {copy.name}"
-    loss = replace(bare.loss, exact=False) if bare and bare.loss.known else Loss.unknown(Reason("no-disk", text))
-    return replace(source, loss=loss, bump=FALLBACK_BUMP)
+    loss = replace(bare.count, exact=False) if bare and bare.count.known else Loss.unknown(Reason("no-disk", text))
+    return replace(candidate, count=loss, beyond_wals=True)
 
 
 def _source_id(merged: MergedWal, survey: Survey) -> str:

@@ -1,21 +1,22 @@
-"""Offer salvaged dbs as recovery sources."""
+"""Provide salvaged dbs as candidates, and decide whether the operator must choose one."""
 
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.evidence.bases import Holder, list_damaged, salvage_id, salvaged_name
+from requorum.evidence.bases import Base, Holder, list_damaged, salvage_id, salvaged_name
 from requorum.evidence.model import DbEvidence, MemberEvidence, SalvagedDb, Survey, known
 from requorum.grammar import format_count
 from requorum.verdict.cluster.origin import find_origin
 from requorum.verdict.cluster.view import ClusterView
-from requorum.verdict.codes import Doubt, Reason
+from requorum.verdict.codes import Reason
 from requorum.verdict.explain.salvage import warnings
 from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_loss
 from requorum.verdict.loss.cross_check import cross_check_source
 from requorum.verdict.loss.incarnations import other_incarnation_dbs
 from requorum.verdict.loss.proof_gaps import server_log_high_water
 from requorum.verdict.model import Loss, Source, Verdict
-from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP, cover_earlier_bumps
+from requorum.verdict.recovery import candidates
+from requorum.verdict.recovery.candidates import Candidate, to_source
 from requorum.verdict.recovery.snapshots import TEMPORARY_MEMBER_NAME, known_peer_urls
 from requorum.verdict.rules import ReadState, TimelineState
 
@@ -51,26 +52,23 @@ def _is_covered(holder: Holder, best: Source | None) -> bool:
     return 0 < db.consistent_index <= best.to_index and db.revision <= best.revision
 
 
-def add_sources(
-    survey: Survey, cluster: ClusterView, baseline: LossBaseline | None, intact: Sequence[Source]
-) -> tuple[Source, ...]:
-    """Rank the salvaged dbs among the ``intact`` sources. ``baseline`` is None if no loss can be counted."""
+def salvaged_dbs(
+    survey: Survey, cluster: ClusterView, baseline: LossBaseline | None, intact: Sequence[Candidate]
+) -> list[Candidate]:
+    """Return the candidates from salvaged dbs, best first. ``baseline`` is None if no loss can be counted."""
     if not survey.salvaged:
-        return tuple(intact)
-    reached = max([_served_revision(survey, cluster), *(source.revision for source in intact)])
+        return []
+    reached = max([_served_revision(survey, cluster), *(candidate.revision for candidate in intact)])
     offered = []
     for salvaged in survey.salvaged:
         if (db := known(salvaged.db)) and not _is_foreign(salvaged, db, survey, cluster):
-            source = _source(salvaged, db, survey)
-            if baseline and not source.last_resort and source.revision >= reached:
-                source = _with_bound(source, salvaged, db, survey, cluster, baseline)
-            offered.append(source)
-    highest = max([reached, survey.stores.highest_revision, *(source.revision for source in offered)])
-    offered = [cover_earlier_bumps(source, highest) for source in offered]
-    offered.sort(key=lambda source: (source.loss.at_most != 0, -_kept(source), source.last_resort, source.id))
-    intact = [_without_refuted_bound(source, offered) for source in intact]
-    ahead = [source for source in offered if not intact or _outranks(source, intact[0])]
-    return (*ahead, *intact, *(source for source in offered if source not in ahead))
+            candidate = _candidate(salvaged, db, survey)
+            if baseline and not candidate.last_resort and candidate.revision >= reached:
+                candidate = _with_bound(candidate, salvaged, db, survey, cluster, baseline)
+            offered.append(candidate)
+    reached = max([reached, survey.stores.highest_revision, *(candidate.revision for candidate in offered)])
+    offered.sort(key=lambda item: (item.count.at_most != 0, -_kept(item), item.last_resort, item.id))
+    return [replace(candidate, reached=reached) for candidate in offered]
 
 
 def reach_served_revision(survey: Survey, cluster: ClusterView, sources: Sequence[Source]) -> bool:
@@ -85,30 +83,14 @@ def _served_revision(survey: Survey, cluster: ClusterView) -> int:
     return max(survey.seen_revision, server_log_high_water(cluster, "revision")[0])
 
 
-def _without_refuted_bound(source: Source, offered: Sequence[Source]) -> Source:
-    """Withdraw an unproven bound on the loss if a member's salvaged db has more writes than the bound allows."""
-    if source.loss.known and source.loss.unproven:
-        for other in offered:
-            later = not 0 < other.to_index <= source.to_index  # otherwise, the db only counts revisions differently
-            if (
-                other.member
-                and later
-                and other.revision_exact
-                and other.revision > source.revision + source.loss.at_most
-            ):
-                doubt: Doubt = Reason("db-salvaged", f"{other.member}'s salvaged db reaches revision {other.revision}")
-                unbounded = replace(source, loss=source.loss.unbounded(doubt), bump=max(source.bump, FALLBACK_BUMP))
-                return cover_earlier_bumps(unbounded, other.revision)
-    return source
+def _kept(candidate: Candidate) -> int:
+    """Return the number of revisions that a candidate is expected to have in full."""
+    return candidate.revision - (candidate.salvage.lost_revisions if candidate.salvage else 0)
 
 
-def _kept(source: Source) -> int:
-    """Return the number of revisions that a source is expected to have in full."""
-    return source.revision - (source.salvage.lost_revisions if source.salvage else 0)
-
-
-def _outranks(source: Source, best: Source) -> bool:
-    return _may_add_writes(source, best) and _kept(source) > best.revision
+def outranks(salvage: Candidate, best: Candidate) -> bool:
+    """Return whether a salvage is expected to keep more than the best intact candidate."""
+    return _may_add_writes(to_source(salvage), to_source(best)) and _kept(salvage) > best.revision
 
 
 def _may_add_writes(source: Source, best: Source) -> bool:
@@ -125,50 +107,39 @@ def _is_foreign(salvaged: SalvagedDb, db: DbEvidence, survey: Survey, cluster: C
     return bool(ours and theirs and not ours & theirs) and all(salvaged.name != m.name for m in survey.members)
 
 
-def _source(salvaged: SalvagedDb, db: DbEvidence, survey: Survey) -> Source:
+def _candidate(salvaged: SalvagedDb, db: DbEvidence, survey: Survey) -> Candidate:
     member = next((member.name for member in survey.members if member.name == salvaged.name), "")
-    merged, problem = salvaged.merged, next(warnings(salvaged.summary), None)
-    index = salvaged.fit.index if salvaged.fit else db.consistent_index
-    return Source(
-        id=salvage_id(salvaged.name, auth_disabled=bool(salvaged.summary and salvaged.summary.auth_disabled)),
-        kind="merged log" if merged else "bare db" if member else "snapshot",
-        base=salvaged.name,
-        member=member,
-        host=salvaged.host,
-        db=db.path,
-        modified=db.modified,
-        wal_dir="",
-        from_index=index,
-        to_index=merged.tail.to_index if merged else index,
-        to_term=merged.tail.to_term if merged else db.term,
-        revision=merged.tail.revision if merged else db.revision,
-        revision_exact=not (merged and merged.tail.doubts),
-        saved_snapshot=True,
-        loss=Loss.unknown(Reason("db-salvaged", _INCOMPLETE if problem else _NO_BOUND)),
-        bump=FALLBACK_BUMP,
-        alarms=db.alarms,
-        pieces=merged.pieces if merged else (),
-        last_resort=problem is not None,
-        salvage=salvaged.summary,
-    )
+    base = Base(name=salvaged.name, member=member, host=salvaged.host, db=db, wal_dir="")
+    source_id = salvage_id(salvaged.name, auth_disabled=bool(salvaged.summary and salvaged.summary.auth_disabled))
+    incomplete = next(warnings(salvaged.summary), None) is not None
+    count = Loss.unknown(Reason("db-salvaged", _INCOMPLETE if incomplete else _NO_BOUND))
+    candidate = candidates.bare(base, source_id, count, salvaged.fit.index if salvaged.fit else db.consistent_index)
+    if salvaged.merged:
+        candidate = replace(candidate, end=salvaged.merged.tail, pieces=salvaged.merged.pieces)
+    return replace(candidate, has_checksum=True, last_resort=incomplete, salvage=salvaged.summary)
 
 
 def _with_bound(
-    source: Source, salvaged: SalvagedDb, db: DbEvidence, survey: Survey, cluster: ClusterView, baseline: LossBaseline
-) -> Source:
+    candidate: Candidate,
+    salvaged: SalvagedDb,
+    db: DbEvidence,
+    survey: Survey,
+    cluster: ClusterView,
+    baseline: LossBaseline,
+) -> Candidate:
     """Count the loss of a complete salvage, provided that it fits the cluster's WAL and the cross-check agrees."""
-    fit = salvaged.fit
+    fit, end = salvaged.fit, candidate.end
     if fit is None or all(member.name != fit.follows for member in cluster.counted):
-        return source
+        return candidate
     if baseline.unbounded or baseline.ahead_of_repair[1] or other_incarnation_dbs(cluster, baseline):
-        return source
-    if any(other.revision > source.revision for item in survey.salvaged if (other := known(item.db))):
-        return source
-    doubts = salvaged.merged.tail.doubts if salvaged.merged else ()
-    end = StoreState(index=source.to_index, revision=source.revision, doubts=doubts, min_revision=db.revision)
-    loss = compute_loss(end, source.to_index, baseline).doubted(Reason("db-salvaged", _UNPROVEN))
-    bounded = replace(source, loss=replace(loss, since=find_origin(cluster)))
-    return source if cross_check_source(replace(survey, fits=(fit,)), bounded, cluster.cluster_id) else bounded
+        return candidate
+    if any(other.revision > end.revision for item in survey.salvaged if (other := known(item.db))):
+        return candidate
+    state = StoreState(index=end.to_index, revision=end.revision, doubts=end.doubts, min_revision=db.revision)
+    count = compute_loss(state, end.to_index, baseline).doubted(Reason("db-salvaged", _UNPROVEN))
+    bounded = replace(candidate, count=count, since=find_origin(cluster))
+    disagreement = cross_check_source(replace(survey, fits=(fit,)), to_source(bounded), cluster.cluster_id)
+    return candidate if disagreement else bounded
 
 
 def question(survey: Survey, sources: Sequence[Source], unread: str) -> Reason[TimelineState] | None:

@@ -1,9 +1,9 @@
-"""Evaluate snapshots as rebuild sources: check that they belong to this cluster, and compute their loss."""
+"""Provide snapshots as candidates: check that they belong to this cluster, and count the writes that they lack."""
 
 from dataclasses import dataclass, replace
 
 from requorum.evidence import revision_bumps
-from requorum.evidence.bases import SINCE_RESTORE
+from requorum.evidence.bases import SINCE_RESTORE, list_bases
 from requorum.evidence.model import BaseFit, DbEvidence, SnapshotEvidence, Survey
 from requorum.evidence.wal_timeline import list_timelines
 from requorum.grammar import format_count
@@ -11,12 +11,12 @@ from requorum.shellwords import quote
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.explain import rolled_back
-from requorum.verdict.loss.baseline import LossBaseline
+from requorum.verdict.loss.baseline import LossBaseline, entries_after
 from requorum.verdict.loss.divergent_writes import DivergentWrites
-from requorum.verdict.model import Finding, Level, Loss, Source
-from requorum.verdict.recovery import backup_timelines, base_loss
+from requorum.verdict.model import Finding, Level, Loss
+from requorum.verdict.recovery import backup_timelines, base_loss, candidates
 from requorum.verdict.recovery.backup_timelines import wal_fit
-from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP, bump_for
+from requorum.verdict.recovery.candidates import Candidate
 from requorum.verdict.recovery.snapshot_match import find_mismatch, possible_double_voter, revision_on_disks
 
 TEMPORARY_MEMBER_NAME = "requorum-workbench"
@@ -26,7 +26,7 @@ BAD_CHECKSUM = "the snapshot's checksum is wrong; all records are readable, but 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotResults:
-    """The usable snapshots as recovery sources, and what they show about the disks.
+    """The usable snapshots as candidates, and what they show about the disks.
 
     - ``ahead``: the number of revisions by which the newest snapshot is ahead of every disk.
     - ``lacking``: the number of writes in that snapshot that may be missing from the disks. Revisions that the disks
@@ -34,25 +34,24 @@ class SnapshotResults:
     - ``unconfirmed``: the number of possibly missing writes in the snapshots that are not proven to be ahead.
     """
 
-    sources: tuple[Source, ...]
+    candidates: tuple[Candidate, ...]
+    findings: tuple[Finding, ...]
     ahead: int
     lacking: int
     unconfirmed: int
 
 
-def evaluate_snapshots(
-    survey: Survey, baseline: LossBaseline, cluster: ClusterView, findings: list[Finding]
-) -> SnapshotResults:
-    """Evaluate the survey's snapshots, and append any problems to ``findings``."""
-    ahead, lacking, unconfirmed, distrusted, sources = 0, 0, 0, 0, []
+def evaluate_snapshots(survey: Survey, baseline: LossBaseline, cluster: ClusterView) -> SnapshotResults:
+    """Evaluate the survey's snapshots against the disks."""
+    ahead, lacking, unconfirmed, distrusted, offered = 0, 0, 0, 0, []
+    findings: list[Finding] = []
     for snapshot in survey.snapshots:
         db = _usable_db(snapshot, survey, cluster, findings)
         if db is None:
             continue
         if not db.sound:
             unknown = Loss.unknown(Reason("snapshot-bad-checksum", BAD_CHECKSUM))
-            source = _snapshot_source(snapshot, db, unknown, FALLBACK_BUMP)
-            sources.append(replace(source, saved_snapshot=False, last_resort=True))
+            offered.append(replace(candidate_of(snapshot, unknown), has_checksum=False, last_resort=True))
             continue
         fit = wal_fit(snapshot, survey, cluster)
         findings += _replay_findings(snapshot, fit, survey, baseline)
@@ -79,7 +78,7 @@ def evaluate_snapshots(
             if lead > 0 and not run and mismatch.code != "snapshot-superseded":
                 distrusted = max(distrusted, db.revision - max(shared_revision, 1))
             unknown = Loss.unknown(Reason(mismatch.code, findings[-1].text))
-            sources.append(replace(_snapshot_source(snapshot, db, unknown, FALLBACK_BUMP), last_resort=True))
+            offered.append(replace(candidate_of(snapshot, unknown), last_resort=True))
             continue
         if lead > 0:
             revisions = format_count(lead, "revision")
@@ -101,12 +100,13 @@ def evaluate_snapshots(
             findings.append(Finding(code="snapshot-no-checksum", level="warning", subject=snapshot.path, text=text))
             loss = base_loss.add_checksum_doubt(loss)
         # If the snapshot is ahead of the disks, no WAL shows how many revisions followed it.
-        sources.append(
-            _snapshot_source(snapshot, db, loss, FALLBACK_BUMP if lead > 0 else bump_for(loss, 0, baseline, cluster))
-        )
+        later_entries = None if lead > 0 else entries_after(0, baseline, cluster)
+        offered.append(replace(candidate_of(snapshot, loss), entries_after=later_entries))
     if ahead:  # the disks have lost data, so they cannot show that a distrusted snapshot was abandoned
         unconfirmed = max(unconfirmed, distrusted)
-    return SnapshotResults(sources=tuple(sources), ahead=ahead, lacking=lacking, unconfirmed=unconfirmed)
+    return SnapshotResults(
+        candidates=tuple(offered), findings=tuple(findings), ahead=ahead, lacking=lacking, unconfirmed=unconfirmed
+    )
 
 
 def _loss_if_ahead(
@@ -238,26 +238,10 @@ def _usable_db(
     return db
 
 
-def _snapshot_source(snapshot: SnapshotEvidence, db: DbEvidence, loss: Loss, bump: int) -> Source:
-    return Source(
-        id=snapshot.name,
-        kind="snapshot",
-        base=snapshot.name,
-        member="",
-        host=snapshot.host,
-        db=snapshot.path,
-        modified=db.modified,
-        wal_dir="",
-        from_index=0,
-        to_index=0,
-        to_term=db.term,
-        revision=db.revision,
-        revision_exact=True,
-        saved_snapshot=db.saved_snapshot,
-        loss=loss,
-        bump=bump,
-        alarms=db.alarms,
-    )
+def candidate_of(snapshot: SnapshotEvidence, count: Loss) -> Candidate:
+    """Return the candidate for a readable snapshot without a replay."""
+    (base,) = list_bases((), [snapshot])
+    return candidates.bare(base, snapshot.name, count)
 
 
 def known_peer_urls(survey: Survey, cluster: ClusterView) -> set[str]:

@@ -1,0 +1,191 @@
+"""Define a candidate for a rebuild, and turn it into a source with its loss and revision bump.
+
+A provider yields a candidate: a base, the WAL slices to replay onto it, and the writes that it lacks compared with the
+newest state on the disks. The rules in :mod:`requorum.verdict.recovery.loss_rules` then add an adjustment for each piece
+of other evidence. Two invariants hold:
+
+- An adjustment can only weaken a claim. It never lowers a loss, and always makes the loss unproven.
+- :func:`to_source` is the only constructor of :class:`Source`.
+"""
+
+from dataclasses import dataclass, replace
+from typing import Literal
+
+from requorum.evidence.bases import Base
+from requorum.evidence.model import MemberEvidence, ReplayResult, WalSlice
+from requorum.evidence.revision_bumps import MIN_BUMP
+from requorum.evidence.salvage import SalvageSummary
+from requorum.verdict.codes import Doubt
+from requorum.verdict.model import BARE_DB, MERGED_LOG, OWN_LOG, SNAPSHOT, Loss, Origin, Source
+
+FALLBACK_BUMP = 1_000_000_000
+"""The revision bump if no WAL bounds the number of revisions that clients may have seen."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Adjustment:
+    """A correction of a candidate's loss, for the reason ``doubt``.
+
+    - "add": the loss is larger by up to ``writes``, and not exact. ``why`` replaces the doubt's text as the explanation.
+    - "doubt": the count stays, but is unproven.
+    - "unbound": the loss has no upper bound.
+    - "forget": the same, and the earlier reasons no longer apply.
+
+    ``reached`` is a revision that clients may have seen according to this evidence, or 0.
+    """
+
+    effect: Literal["add", "doubt", "unbound", "forget"]
+    doubt: Doubt
+    writes: int = 0
+    why: str = ""
+    reached: int = 0
+
+    def apply(self, loss: Loss) -> Loss:
+        """Return the corrected loss."""
+        if self.effect == "forget":
+            return Loss.unknown(self.doubt)
+        if self.effect == "unbound":
+            return loss.unbounded(self.doubt)
+        if self.effect == "add" and loss.known:
+            why = (*loss.why, self.why or self.doubt.text)
+            loss = replace(loss, at_most=loss.at_most + self.writes, exact=False, why=why)
+        return loss.doubted(self.doubt)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Candidate:
+    """Data from which the cluster could be rebuilt.
+
+    - ``base``: the db to start from, or None for an empty store.
+    - ``holder``: the member whose WAL is replayed onto an empty store, if any.
+    - ``end``: the result of the replay. Without a replay, it starts and ends at the same index.
+    - ``pieces``: the slices of a merged WAL. Without them, the entries come from the base's own WAL.
+    - ``last_resort``: whether other evidence contradicts this data.
+    - ``count``: the writes that it lacks, judged only by its own position on the disks' timeline.
+    - ``entries_after``: an upper bound on the raft entries that followed the base, or None if no WAL shows one.
+    - ``beyond_wals``: whether it continues past every member's WAL. The revision is then bumped in any case.
+    - ``reached``: the highest revision that clients may have seen, on any timeline.
+    """
+
+    id: str
+    base: Base | None
+    holder: MemberEvidence | None = None
+    end: ReplayResult
+    pieces: tuple[WalSlice, ...] = ()
+    has_checksum: bool
+    last_resort: bool = False
+    salvage: SalvageSummary | None = None
+    count: Loss
+    adjustments: tuple[Adjustment, ...] = ()
+    since: Origin | None = None
+    entries_after: int | None = None
+    beyond_wals: bool = False
+    reached: int = 0
+
+    @property
+    def base_name(self) -> str:
+        """The name of the member or snapshot that supplies the db, or an empty string."""
+        return self.base.name if self.base else ""
+
+    @property
+    def db_member(self) -> str:
+        """The member that supplies the db, or an empty string."""
+        return self.base.member if self.base else ""
+
+    @property
+    def member(self) -> str:
+        """The member whose disk has the db, or the WAL if there is no db. Empty for any other location."""
+        return self.holder.name if self.holder else self.db_member
+
+    @property
+    def kind(self) -> Literal["own log", "merged log", "bare db", "snapshot"]:
+        """The kind of source (see :class:`Source`)."""
+        if self.pieces:
+            return MERGED_LOG
+        if self.end.to_index > self.end.from_index:
+            return OWN_LOG
+        return BARE_DB if self.db_member else SNAPSHOT
+
+    @property
+    def revision(self) -> int:
+        """The predicted revision. It is an upper bound unless :attr:`revision_exact` is true."""
+        return self.end.revision
+
+    @property
+    def revision_exact(self) -> bool:
+        """Whether the predicted revision is exact."""
+        return not self.end.doubts
+
+    @property
+    def loss(self) -> Loss:
+        """The count with every adjustment so far. The first doubt becomes the reason why it is unproven."""
+        loss = self.count
+        for adjustment in self.adjustments:
+            loss = adjustment.apply(loss)
+        return replace(loss, since=self.since) if self.since and loss.known else loss
+
+
+def bare(base: Base, source_id: str, count: Loss, index: int = 0) -> Candidate:
+    """Return the candidate for a db without a replay. ``index`` is its position in the members' WAL, if it has one."""
+    db = base.db
+    end = ReplayResult(from_index=index, to_index=index, to_term=db.term, revision=db.revision, writes=(), doubts=())
+    return Candidate(id=source_id, base=base, end=end, has_checksum=db.saved_snapshot, count=count)
+
+
+def as_last_resort(candidate: Candidate, count: Loss) -> Candidate:
+    """Return a candidate that other evidence contradicts, with the unknown loss ``count``."""
+    return replace(candidate, count=count, last_resort=True)
+
+
+def unpredictable(candidate: Candidate, why: str) -> Candidate:
+    """Return a candidate whose revision is not exact, because its db may not be what the WAL produced."""
+    return replace(candidate, end=replace(candidate.end, doubts=(*candidate.end.doubts, why)))
+
+
+def revision_bump(candidate: Candidate) -> int:
+    """Return how much to bump the revision, so that no revision that a client has seen is used again."""
+    loss = candidate.loss
+    if loss.proven_none and not candidate.beyond_wals:
+        return 0
+    bounded_by_wals = loss.known and not candidate.adjustments and not candidate.beyond_wals
+    if bounded_by_wals and candidate.entries_after is not None:
+        bump = max(MIN_BUMP, -(-12 * candidate.entries_after // 10))  # an entry adds at most one revision
+    else:
+        bump = FALLBACK_BUMP
+    # An earlier bump wrote no entries, so only the revisions show it.
+    reached = max([candidate.reached, *(adjustment.reached for adjustment in candidate.adjustments)])
+    gap = reached - candidate.revision
+    return bump + gap if gap >= MIN_BUMP else bump
+
+
+def to_source(candidate: Candidate) -> Source:
+    """Return the source for a candidate whose adjustments are complete."""
+    base, holder, end = candidate.base, candidate.holder, candidate.end
+    place = base or holder
+    return Source(
+        id=candidate.id,
+        kind=candidate.kind,
+        base=candidate.base_name,
+        member=candidate.member,
+        host=place.host if place else "",
+        db=base.db.path if base else "",
+        modified=base.db.modified if base else "",
+        wal_dir=place.wal_dir if place and candidate.member else "",
+        from_index=end.from_index,
+        to_index=end.to_index,
+        to_term=end.to_term,
+        revision=end.revision,
+        revision_exact=candidate.revision_exact,
+        saved_snapshot=candidate.has_checksum,
+        loss=candidate.loss,
+        bump=revision_bump(candidate),
+        alarms=base.db.alarms if base else (),
+        pieces=candidate.pieces,
+        last_resort=candidate.last_resort,
+        salvage=candidate.salvage,
+    )
+
+
+def loss_order(loss: Loss) -> tuple[bool, int, bool, bool]:
+    """Return a sort key that puts bounded losses first, smallest first. Ties favor proven counts, then exact ones."""
+    return not loss.known, loss.at_most, bool(loss.unproven) or not loss.known, not (loss.exact and loss.known)
