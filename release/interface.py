@@ -132,7 +132,7 @@ def _parameters(function: Any) -> list[inspect.Parameter]:
 
 
 def _public_names() -> Iterator[str]:
-    """Yield the public functions and classes, and every type that a report contains."""
+    """Yield the functions and classes that an ``__all__`` declares, and every type that a report contains."""
     modules = [
         module.name
         for package in (operations, reports)
@@ -141,9 +141,9 @@ def _public_names() -> Iterator[str]:
     contained: set[type] = set()
     for path in (*_MODULES, *modules):
         module = pkgutil.resolve_name(path)
-        for name, value in vars(module).items():
-            exported = getattr(value, "__module__", "") == path or name in getattr(module, "__all__", ())
-            if exported and not name.startswith("_") and (inspect.isclass(value) or inspect.isfunction(value)):
+        for name in getattr(module, "__all__", ()):
+            value = getattr(module, name)
+            if inspect.isclass(value) or inspect.isfunction(value):
                 yield f"{path}:{name}"
                 if path.startswith(reports.__name__):
                     _collect_types(value, contained)

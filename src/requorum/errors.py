@@ -15,6 +15,22 @@ from typing import ClassVar, Literal
 
 from requorum.error_codes import ErrorCode
 
+__all__ = [
+    "BUG",
+    "DONE",
+    "DONE_WITH_WARNINGS",
+    "INTERRUPTED",
+    "OTHER_CODES",
+    "Locked",
+    "NoSource",
+    "Refused",
+    "RequorumError",
+    "StoppedMidway",
+    "Unreachable",
+    "UsageError",
+    "exit_codes",
+]
+
 
 class RequorumError(Exception):
     """The command failed; nothing was changed."""

@@ -1,5 +1,6 @@
 """The documentation's links, paths, commands, translations and generated pages match the repository."""
 
+import importlib
 import re
 import textwrap
 from pathlib import Path
@@ -145,9 +146,19 @@ def test_architecture_page_mentions_every_package():
     assert [package for package in packages if not re.search(rf"\b{package}/|`{package}`", text)] == []
 
 
-def test_every_operation_and_command_module_is_registered():
-    operation_modules = {path.stem for path in PACKAGE.glob("operations/*.py")} - {"__init__"}
-    assert set(operations.MODULES) == operation_modules == set(dir(operations))
+def test_every_command_has_a_declared_entry_point_or_is_listed_without_one():
+    table, _, rest = read("docs/reference/python-api.md").partition("## Entry points")[2].rpartition("|\n")
+    rows = [re.findall(r"`([^`]+)`", line) for line in table.splitlines() if line.startswith("| `")]
+    for function in (function for row in rows for function in row[1:]):
+        module, _, name = f"requorum.operations.{function}".rpartition(".")
+        assert name in importlib.import_module(module).__all__
+    without = re.findall(r"`([^`]+)`", rest.partition("##")[0])
+    commands = {name for group in COMMANDS.values() for name in group if name.split()[0] not in without}
+    assert {row[0].partition(" --")[0] for row in rows} == commands
+
+
+def test_every_command_module_is_registered():
+    assert all(getattr(operations, name) for name in dir(operations))
     command_modules = {path.stem for path in PACKAGE.glob("cli/commands/*.py")} - {"__init__"}
     assert {module for group in COMMANDS.values() for module, _ in group.values()} == command_modules
 

@@ -4,6 +4,7 @@ import click
 import pytest
 
 from release import interface
+from requorum.operations import plan
 
 CONTEXTS = {context.command_path: context for context in interface.contexts()}
 
@@ -80,3 +81,14 @@ def test_a_bad_value_names_its_variable(monkeypatch):
     with pytest.raises(click.BadParameter) as caught:
         CONTEXTS["requorum survey"].command.make_context("survey", [], CONTEXTS["requorum"])
     assert "REQUORUM_SURVEY_OUTPUT" in caught.value.format_message()
+
+
+def test_a_new_name_is_public_only_if_it_is_declared(monkeypatch):
+    def added():
+        pass
+
+    added.__module__ = plan.__name__
+    monkeypatch.setattr(plan, "added", added, raising=False)
+    assert "requorum.operations.plan:added" not in interface.current_interface({})
+    monkeypatch.setattr(plan, "__all__", [*plan.__all__, "added"])
+    assert "requorum.operations.plan:added" in interface.current_interface({})

@@ -1,5 +1,7 @@
 """The public Python API. Each command is a function that takes plain values and returns a report.
 
+A name is public if its module lists it in ``__all__``. Names that earlier releases offered keep working too.
+
 These parameters mean the same in every module:
 
 - ``at``: a ``HostSelection``, which specifies the hosts and how to connect to them

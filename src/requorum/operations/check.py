@@ -22,6 +22,16 @@ from requorum.reports.survey import SurveyAndVerdict
 from requorum.survey.member.endpoint import Denied, Endpoint
 from requorum.verdict.model import Finding, Level
 
+__all__ = [
+    "CheckResult",
+    "certificates_by_host",
+    "check",
+    "compare_members",
+    "comparison_summary",
+    "require_root",
+    "serving_clients",
+]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckResult:

@@ -38,6 +38,8 @@ from requorum.run.support.context import Context
 from requorum.shellwords import quote
 from requorum.survey import gather
 
+__all__ = ["DELETE_NEWER_FLAG", "clean_up", "clean_up_all"]
+
 DELETE_NEWER_FLAG = "--delete-newer-data"
 
 

@@ -10,6 +10,8 @@ from pathlib import Path
 from requorum.errors import UsageError
 from requorum.hosts.credentials import Credentials
 
+__all__ = ["MAX_PASSWORD_BYTES", "MAX_PEM_BYTES", "EtcdAuth", "read_password", "resolve"]
+
 MAX_PASSWORD_BYTES = 4096
 MAX_PEM_BYTES = 32 << 10
 

@@ -22,6 +22,8 @@ from requorum.run.state.journal import Journal
 from requorum.survey import gather
 from requorum.survey.member import status
 
+__all__ = ["MAX_LOG_LINES", "README", "EvidenceArchive", "collect"]
+
 MAX_LOG_LINES = 5000
 README = """Post-mortem evidence from a requorum run. It contains no etcd keys or values, certificates or private keys.
 

@@ -31,6 +31,8 @@ from requorum.verdict import model
 from requorum.verdict.checks import distributions
 from requorum.verdict.explain.text import describe_serving
 
+__all__ = ["Target", "fence", "lift"]
+
 Target = MemberEvidence | HostEvidence
 
 

@@ -27,6 +27,8 @@ from requorum.survey.member import binaries, health
 from requorum.verdict import model
 from requorum.verdict.checks import distributions, settings
 
+__all__ = ["RESTART_LOCK", "HardenResult", "harden"]
+
 RESTART_LOCK = "/run/requorum-harden.lock"
 """The lock held on every host during pod restarts, so that two operators cannot take down two members at once."""
 

@@ -10,6 +10,8 @@ from requorum.run.hooks import origin
 from requorum.run.state import journal as journals
 from requorum.run.state import takeover
 
+__all__ = ["run_hooks"]
+
 
 def run_hooks(
     run: str, at: HostSelection, operator: Operator, *, repeat: bool = False, ready_seconds: float = 30.0

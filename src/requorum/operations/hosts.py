@@ -32,6 +32,23 @@ from requorum.survey.unpacking.names import without_suffix
 if TYPE_CHECKING:  # deferred, so that connecting to the hosts can start sooner
     from requorum.procedures.model import Plan
 
+__all__ = [
+    "ALL",
+    "RETRY_SECONDS",
+    "ClusterAccess",
+    "HostSelection",
+    "absolute_snapshots",
+    "binaries_for_plan",
+    "connect",
+    "connect_to_plan_hosts",
+    "find_binaries",
+    "open_cluster",
+    "open_clusters",
+    "select_clusters",
+    "unavailable_hosts",
+    "unreachable_among",
+]
+
 RETRY_SECONDS = 2.0
 ALL = "all"
 """The cluster name that selects every cluster in an inventory."""

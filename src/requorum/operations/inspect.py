@@ -22,6 +22,8 @@ from requorum.survey.readers import data_dir, wal
 from requorum.survey.snapshots import access
 from requorum.survey.unpacking import scope
 
+__all__ = ["MAX_LISTED", "inspect"]
+
 MAX_LISTED = 10_000
 """Maximum number of unreadable WAL entries to list individually. The list of unreadable ranges is never truncated."""
 

@@ -46,6 +46,8 @@ from requorum.verdict import model
 from requorum.verdict.checks import distributions
 from requorum.verdict.recovery.start_as_is import disk_start_blocker_text
 
+__all__ = ["PROBE_WARNING", "SNAPSHOT", "UNCHANGED", "maintain"]
+
 UNCHANGED = "no data was changed"
 SNAPSHOT = "before-maintain.db"
 PROBE_WARNING = (

@@ -14,6 +14,8 @@ from requorum.procedures.model import Plan, Step
 from requorum.reports.plan import PlanReport
 from requorum.shellwords import quote
 
+__all__ = ["NullObserver", "Operator", "ProgressObserver"]
+
 
 class ProgressObserver(Protocol):
     """An observer that receives a run's progress events and can ask the run to stop."""

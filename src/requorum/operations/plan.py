@@ -33,6 +33,19 @@ from requorum.shellwords import quote
 from requorum.survey.member import status
 from requorum.verdict.model import REBUILD, START_AS_IS
 
+__all__ = [
+    "complete",
+    "expand_powered_off",
+    "load",
+    "new_run_id",
+    "plan_from_verdict",
+    "plan_recovery",
+    "recovery_obstacle",
+    "require_powered_off",
+    "save",
+    "survey_for_plan",
+]
+
 
 def plan_recovery(
     world: ClusterAccess,

@@ -40,6 +40,8 @@ from requorum.survey.member.copies import NO_SPACE_HINT
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Finding
 
+__all__ = ["check_ready", "last_report"]
+
 _CRIO_WIPES = (
     "CRI-O may delete its images after a power cut. Keep copies in a registry or archive that does not depend "
     "on this cluster. You need the pause image and the following images: {}"

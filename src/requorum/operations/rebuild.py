@@ -35,6 +35,8 @@ from requorum.workbench.audit import Audit
 from requorum.workbench.build import WalPart
 from requorum.workbench.recipes import recipe_of
 
+__all__ = ["rebuild"]
+
 
 @scope.keeping_backups()
 def rebuild(

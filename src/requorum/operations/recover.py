@@ -43,6 +43,25 @@ from requorum.state import state_directory
 from requorum.survey.snapshots import access as backups
 from requorum.verdict.checks import distributions
 
+__all__ = [
+    "build_report",
+    "confirm_outage",
+    "create_run",
+    "exclude_hosts",
+    "execute_run",
+    "open_run",
+    "recover",
+    "recover_saved",
+    "remaining_runbook",
+    "require_recovery_run",
+    "resolve_hosts",
+    "resume",
+    "service_warning_texts",
+    "service_warnings",
+    "start_run",
+    "translate_errors",
+]
+
 
 def recover(
     world: ClusterAccess,

@@ -17,6 +17,8 @@ from requorum.run.engine import runbook
 from requorum.run.support import live_guard
 from requorum.verdict.checks import distributions
 
+__all__ = ["plan_replacement", "replace"]
+
 
 def plan_replacement(world: ClusterAccess, name: str, *, on: str = "", powered_off: Sequence[str] = ()) -> PlanReport:
     """Plan the replacement of the member ``name``, without changing anything. Raises Refused if it would be unsafe.

@@ -30,6 +30,8 @@ from requorum.run.support import rewind
 from requorum.shellwords import quote
 from requorum.verdict.checks import distributions
 
+__all__ = ["plan_restore", "restore"]
+
 _CHECKSUM_SUFFIXES = (".sha256", ".md5")
 
 

@@ -35,6 +35,8 @@ from requorum.state import state_directory
 from requorum.survey.readers import leftovers
 from requorum.verdict.checks.leftovers import displaced_refusal
 
+__all__ = ["dry_run", "finish_fenced", "roll_back", "writes_since"]
+
 
 def roll_back(
     run: str,

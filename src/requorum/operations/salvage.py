@@ -20,6 +20,8 @@ from requorum.shellwords import quote
 from requorum.survey import salvage_paths
 from requorum.survey.unpacking import scope
 
+__all__ = ["salvage"]
+
 _UNCHANGED = "nothing was written"
 
 

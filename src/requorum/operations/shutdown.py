@@ -35,6 +35,18 @@ from requorum.survey import gather
 from requorum.verdict.checks import distributions
 from requorum.verdict.cluster import shutdown_record
 
+__all__ = [
+    "CHECKS_SHARE",
+    "CONNECT_SHARE",
+    "EMERGENCY_STOP_SHARE",
+    "LATER_CLUSTERS_SHARE",
+    "MIN_CONNECT_SECONDS",
+    "POWER_OFF_SHARE",
+    "plan_shutdown",
+    "resume",
+    "shut_down",
+]
+
 CONNECT_SHARE, CHECKS_SHARE, EMERGENCY_STOP_SHARE, POWER_OFF_SHARE = 0.15, 0.15, 0.25, 0.2
 """The fractions of the ``--within`` time limit allotted to connecting, checks, an emergency stop and powering off."""
 LATER_CLUSTERS_SHARE = 0.25

@@ -51,6 +51,16 @@ from requorum.shellwords import quote
 from requorum.verdict.checks import distributions
 from requorum.verdict.cluster import shutdown_record
 
+__all__ = [
+    "BOOT_SECONDS",
+    "ETCD_ONLY_NOTE",
+    "SELF_START_SECONDS",
+    "UNCHANGED",
+    "NotStarted",
+    "start_up",
+    "start_up_after",
+]
+
 BOOT_SECONDS = 600.0
 """Default time to wait for hosts to boot after waking them."""
 SELF_START_SECONDS = 60.0

@@ -26,6 +26,8 @@ from requorum.run.state.journal import Journal
 from requorum.run.state.traces import Entry
 from requorum.verdict.explain import rolled_back
 
+__all__ = ["status"]
+
 _DIRECTORY_LABELS = {
     "old": "data from before the run",
     "copy": "a copy of the data from before the run",

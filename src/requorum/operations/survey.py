@@ -25,6 +25,17 @@ from requorum.verdict.checks import leftovers
 from requorum.verdict.decide import decide
 from requorum.workbench.salvaged import with_salvaged_dbs
 
+__all__ = [
+    "assess",
+    "load",
+    "require_files_in_place",
+    "resolve_powered_off",
+    "resolve_source",
+    "survey_dirs",
+    "survey_hosts",
+    "without_powered_off",
+]
+
 
 def assess(survey: Survey, seen_revision: int = 0) -> SurveyAndVerdict:
     """Compute the verdict for a survey, and return both.

@@ -8,6 +8,8 @@ from requorum.error_codes import ErrorCode
 from requorum.reasons import Reason
 from requorum.reports.backup_prune import PrunedStore
 
+__all__ = ["BackupCreate", "BackupFailure", "BackupUpload"]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupFailure:

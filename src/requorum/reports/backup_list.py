@@ -6,6 +6,8 @@ from typing import Literal
 from requorum.backups.manifest import Manifest, Verification
 from requorum.reasons import Reason
 
+__all__ = ["BackupCopy", "BackupList", "BackupShow", "ListedBackup", "ListedStore", "State"]
+
 State = Literal["verified", "unverified", "damaged", "unreadable", "incomplete"]
 
 

@@ -6,6 +6,8 @@ from typing import Literal
 from requorum.backups.retention import PruneReason
 from requorum.reasons import Reason
 
+__all__ = ["BackupPrune", "PrunedBackup", "PrunedStore"]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PrunedBackup:

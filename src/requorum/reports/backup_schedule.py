@@ -5,6 +5,8 @@ from typing import Literal
 
 from requorum.reasons import Reason
 
+__all__ = ["BackupSchedule", "Change", "Outcome", "ScheduleFile", "State", "Timer"]
+
 State = Literal["active", "inactive", "absent", "unknown"]
 Change = Literal["none", "installed", "updated", "removed"]
 Outcome = Literal["none", "running", "succeeded", "warnings", "failed"]

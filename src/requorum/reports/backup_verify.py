@@ -7,6 +7,8 @@ from requorum.backups.manifest import Verification
 from requorum.error_codes import ErrorCode
 from requorum.reasons import Reason
 
+__all__ = ["BackupVerify", "CheckedCopy"]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckedCopy:

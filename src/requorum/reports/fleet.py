@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from typing import Literal
 
+__all__ = ["Approval", "ClusterResult", "ClusterState", "FleetReport", "FleetRow", "Operation", "PlanSummary"]
+
 Operation = Literal["check", "survey", "backup", "plan", "recover"]
 ClusterState = Literal[
     "unfinished",  # a run stopped partway

@@ -5,6 +5,8 @@ from typing import Literal
 
 from requorum.reasons import Reason
 
+__all__ = ["HookResult", "HookState", "Hooks"]
+
 HookState = Literal["succeeded", "succeeded-earlier", "failed", "timed-out", "interrupted", "not-run"]
 
 

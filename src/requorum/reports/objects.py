@@ -7,6 +7,8 @@ from requorum.history.objects.catalog import Identity
 from requorum.history.objects.comparison import Difference
 from requorum.reasons import Reason
 
+__all__ = ["DataSource", "DeletedObject", "DeletionBurst", "Diff", "Extraction", "ObjectHistory", "ObjectVersion"]
+
 
 @dataclass(frozen=True, slots=True)
 class DataSource:

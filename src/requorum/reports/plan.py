@@ -6,6 +6,8 @@ from requorum.evidence.model import Survey
 from requorum.procedures.model import Plan
 from requorum.verdict.model import Verdict
 
+__all__ = ["PlanReport"]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlanReport:

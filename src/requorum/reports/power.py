@@ -9,6 +9,8 @@ from requorum.reasons import Reason
 from requorum.reports.hooks import HookResult
 from requorum.reports.runs import IncompleteHost, Recovery
 
+__all__ = ["DbSize", "Maintenance", "MaintenanceAction", "Shutdown", "ShutdownBackup", "Startup"]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShutdownBackup:

@@ -7,6 +7,8 @@ from requorum.proof.check import State
 from requorum.run.manual_recovery import Section
 from requorum.verdict.model import Finding
 
+__all__ = ["Ready", "ReadyHost"]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadyHost:

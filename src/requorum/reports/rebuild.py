@@ -9,6 +9,8 @@ from requorum.verdict.model import Source
 from requorum.workbench.audit import Audit
 from requorum.workbench.build import BuiltSnapshot
 
+__all__ = ["DistributionRestore", "Rebuild", "RebuildResult"]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DistributionRestore:

@@ -15,6 +15,25 @@ from requorum.run.engine.rollback_preview import Action
 from requorum.run.history.data_extent import Location
 from requorum.verdict.model import Loss, Origin, RolledBackWrites
 
+__all__ = [
+    "Cleaned",
+    "Cleanup",
+    "FenceRow",
+    "Fences",
+    "IncompleteHost",
+    "LeftFenced",
+    "NotCleaned",
+    "Recovery",
+    "Refusal",
+    "RestoreResult",
+    "Rollback",
+    "RollbackPreview",
+    "RunOnHosts",
+    "RunRow",
+    "Runs",
+    "Snapshot",
+]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LeftFenced:

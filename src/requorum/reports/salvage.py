@@ -5,6 +5,8 @@ from typing import Literal
 
 from requorum.reasons import Reason
 
+__all__ = ["AffectedKey", "KeyProblem", "LostRevisions", "Salvage"]
+
 KeyProblem = Literal[
     "missing",
     "possibly-missing",

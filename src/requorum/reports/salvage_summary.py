@@ -14,6 +14,8 @@ from requorum.salvage.model import AUTH_BUCKETS, SalvageResult
 from requorum.shellwords import quote
 from requorum.survey.salvage_paths import Inputs
 
+__all__ = ["summarize"]
+
 _MAX_RANGES = 8
 _REPLACEABLE = ("alarm", "cluster", "members", "members_removed")
 """The buckets that a restore or the restored cluster rewrites."""

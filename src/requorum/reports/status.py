@@ -5,6 +5,8 @@ from typing import Literal
 
 from requorum.reports.runs import IncompleteHost
 
+__all__ = ["Item", "ItemKind", "Status"]
+
 ItemKind = Literal["unfinished-run", "fence", "lock", "hook", "image-pin", "set-aside", "snapshot", "run-files"]
 
 

@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from requorum.evidence.model import Survey
 from requorum.verdict.model import Verdict
 
+__all__ = ["SurveyAndVerdict"]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SurveyAndVerdict:

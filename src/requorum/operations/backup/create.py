@@ -32,6 +32,8 @@ from requorum.survey.member.endpoint import Denied
 if TYPE_CHECKING:
     from requorum.operations.backup.host_files import HostFiles
 
+__all__ = ["CreateOptions", "create", "create_each"]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CreateOptions:

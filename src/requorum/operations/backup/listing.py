@@ -20,6 +20,8 @@ from requorum.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.reports.backup_list import BackupCopy, BackupList, BackupShow, ListedBackup, ListedStore, State
 from requorum.shellwords import quote
 
+__all__ = ["list_backups", "show_backup", "show_in_any"]
+
 
 @dataclass(frozen=True, slots=True)
 class _Reading:

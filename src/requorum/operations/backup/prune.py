@@ -28,6 +28,8 @@ from requorum.reasons import Reason, with_warnings
 from requorum.reports.backup_prune import BackupPrune, PrunedBackup, PrunedStore
 from requorum.warning_codes import WarningCode
 
+__all__ = ["prune", "prune_store"]
+
 _WARNINGS: dict[PruneReason, WarningCode] = {"future": "backup-in-future", "unreadable": "backup-copy-damaged"}
 _REMARKS: dict[PruneReason, str] = {
     "future": "dated in the future; check the clocks of this machine and of the machine that takes backups",

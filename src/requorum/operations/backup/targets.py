@@ -15,6 +15,8 @@ from requorum.inventory.inventory import Inventory, other_clusters
 from requorum.operations import hosts, recovery_stores
 from requorum.operations.hosts import ClusterAccess, HostSelection
 
+__all__ = ["Target", "open_targets", "require_valid_settings", "store_settings"]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:

@@ -19,6 +19,8 @@ from requorum.reasons import Reason, with_warnings
 from requorum.reports.backup_verify import BackupVerify, CheckedCopy
 from requorum.warning_codes import WarningCode
 
+__all__ = ["failure_of", "verify"]
+
 _BAD_HINT = "run `requorum backup create` to take a new backup, and `requorum backup list` to see the others"
 
 

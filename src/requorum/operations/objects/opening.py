@@ -28,6 +28,8 @@ from requorum.survey.unpacking import scope
 from requorum.survey.unpacking.failures import CannotUnpack
 from requorum.survey.unpacking.names import without_suffix
 
+__all__ = ["LIVE", "Inputs", "Opened", "Opener", "opener"]
+
 LIVE = "live"
 _SOURCE_ID = re.compile(r"snapshot |merged log |.*: ")
 _REMOTE = re.compile(r"[^/ ]+:/")

@@ -12,6 +12,8 @@ from requorum.operations.objects.opening import Inputs, Opened, opener
 from requorum.reasons import with_warnings
 from requorum.reports import objects as reports
 
+__all__ = ["diff", "extract", "history"]
+
 
 def diff(
     a: str, b: str, selector: Selector, inputs: Inputs, *, unified: bool = False, show_secrets: bool = False

@@ -18,6 +18,8 @@ from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.reasons import Reason, with_warnings
 from requorum.reports.backup_schedule import BackupSchedule, Change, ScheduleFile, Timer
 
+__all__ = ["Result", "install", "remove", "show"]
+
 Result = tuple[Timer, list[Reason]]
 _OWN_FILES = "environment requorum.yaml ca-*.pem etcd-client.pem .*.part"
 _STAMPS = Path("/var/lib/systemd/timers")
