@@ -230,3 +230,22 @@ def test_a_copy_of_a_store_works_as_a_directory_of_snapshots(sites, tmp_path):
     assert "snapshot-unreadable" not in finding_codes(report)
     assert site.json("restore", store / older, "--dry-run")["source"]["db"] == f"{store}/{older}/snapshot.db.zst"
     assert "--store" in site.requorum("restore", store, *site.hosts, code=2).hint
+
+
+@pytest.mark.parametrize("size", [1, pytest.param(3, marks=slow)])
+def test_wal_is_replayed_onto_the_snapshot_that_this_machine_restored(sites, tmp_path, size):
+    """The restore bumped the revision, the writes are plain puts, and the run was cleaned up."""
+    site = sites(size=size)
+    site.back_up()
+    site.wipe()
+    run = site.json("restore", "latest", "--yes", "--confirm", "prod-00000000")["run"]
+    site.json("cleanup", run, *site.yes)
+    keys = site.write()
+    served = max(member["live"]["revision"] for member in site.json("survey")["survey"]["members"])
+    site.cut()
+    for db in site.cluster.root.glob("m*/data/member/snap/db"):
+        db.write_bytes(bytes(db.stat().st_size))
+    source = site.json("plan")["source"]
+    assert (source["id"].endswith(" + WAL since restore"), source["revision"]) == (True, served)
+    assert site.json("recover", *site.yes)["predicted_lost_max"] == 0
+    assert site.served() == keys

@@ -145,17 +145,19 @@ class Recorder:
                 copy_function=_copy_trimmed,
             )
 
-    def restore(self, name):
-        """Restore a one-member cluster from a moment's backup with the same token, which reuses the IDs."""
+    def restore(self, name, bump=0, token=TOKEN):
+        """Restore a one-member cluster from a moment's backup. The default token reuses the IDs."""
         (member,) = self.members
         self.stop()
         shutil.rmtree(member.data_dir)
         self._run(
             *("etcdutl", "snapshot", "restore", self.moments[name].backup, "--data-dir", member.data_dir),
             *("--name", member.name, "--initial-cluster", f"{member.name}={member.peer_url}"),
-            *("--initial-advertise-peer-urls", member.peer_url, "--initial-cluster-token", TOKEN),
+            *("--initial-advertise-peer-urls", member.peer_url, "--initial-cluster-token", token),
+            *(("--bump-revision", str(bump), "--mark-compacted") if bump else ()),
         )
         self.states = dict(self.moments[name].states)
+        self.states[max(self.states) + bump] = self.keys
         self.start()
 
 

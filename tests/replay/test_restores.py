@@ -1,13 +1,15 @@
 """A restore with the same token reuses IDs, indexes and terms, so only the records can tell two timelines apart."""
 
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.rehearsal.gateway import b64
+from requorum.survey.compare.base_fit import WINDOWS
 
-from .recording import record
+from .recording import TOKEN, record
 from .scene import codes, corrupt, purge
 
 
@@ -156,18 +158,59 @@ def test_abandoned_backup_does_not_disturb_a_plain_power_cut(scene, shelf, suffi
     assert (verdict.kind, verdict.sources[0].revision) == ("start as is", shelf["end"].revision), verdict.summary
 
 
-def test_operator_can_name_the_snapshot_that_was_restored(scene, tmp_path_factory, etcd_dir):
+@pytest.mark.parametrize(("write", "bump"), [("put", 0), ("update", 1_000_000_000), ("update", 7_654_321)])
+def test_wal_since_a_restore_is_the_first_source_of_a_question(scene, tmp_path_factory, etcd_dir, write, bump):
+    """Nothing proves which snapshot was restored. The conditions of the updates show the bump."""
     with record(tmp_path_factory, etcd_dir) as etcd:
+        etcd.puts("old", 5)
+        etcd.save("older")
         etcd.puts("before", 20)
         etcd.save("origin")
-        etcd.restore("origin")
-        etcd.puts("after", 40)
+        etcd.restore("origin", bump)
+        for number in range(40):
+            getattr(etcd, write)(f"/before/{number % 8}", f"after {number}")
         etcd.save("end")
     scene.disk(etcd.moments["end"], db=False)
+    scene.backup(etcd.moments["older"])
     replay = f"{scene.backup(etcd.moments['origin'])} + WAL since restore"
-    verdict = scene.predicts(etcd.moments["end"], revision=21)
-    assert any(replay in finding.text for finding in verdict.findings)
-    assert not scene.rebuilds(etcd.moments["end"], source=replay).loss.known
+    verdict = scene.assess().verdict
+    assert (verdict.rule_code, verdict.source.id, verdict.source.restore_bump) == ("replay-unconfirmed", replay, bump)
+    source = scene.rebuilds(etcd.moments["end"], source=replay)
+    assert not source.loss.known
+    assert source.revision + source.bump > etcd.moments["end"].revision + 1_000_000_000 - 1
+
+
+@pytest.mark.parametrize(("token", "days_old"), [(TOKEN, 3), ("another", 3), ("another", 0)])
+def test_backup_from_right_after_a_restore_outranks_a_higher_revision(
+    scene, tmp_path_factory, etcd_dir, token, days_old
+):
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        etcd.puts("kept", 20)
+        etcd.save("origin")
+        etcd.puts("given-up", 40)
+        etcd.save("abandoned")
+        etcd.restore("origin", token=token)
+        etcd.save("fresh")
+    scene.disk(etcd.moments["fresh"], db=False)
+    scene.backup(etcd.moments["abandoned"], days_old)
+    fresh = scene.backup(etcd.moments["fresh"])
+    verdict = scene.assess().verdict
+    assert (verdict.source.base, verdict.kind) == (fresh, "rebuild" if days_old else "undecided")
+
+
+def test_entries_without_writes_do_not_hide_the_overlap(scene, tmp_path_factory, etcd_dir):
+    """Each health probe of etcdctl adds such an entry."""
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        etcd.puts("shared", 10)
+        with ThreadPoolExecutor(10) as pool:
+            list(pool.map(lambda _: etcd.call("maintenance/alarm", action="GET"), range(WINDOWS[0] + 100)))
+        etcd.save("idle")
+        etcd.puts("after", 10)
+        etcd.save("end")
+    purge(scene.disk(etcd.moments["end"], db=False), 3)
+    backup = scene.backup(etcd.moments["idle"])
+    source = scene.predicts(etcd.moments["end"]).source
+    assert (source.id, source.loss.at_most) == (f"{backup} + WAL", 0)
 
 
 @DATED

@@ -1,13 +1,15 @@
 """The bases of recovery sources. A source is a base plus the WAL slices that are replayed onto it."""
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from requorum.evidence.model import DbEvidence, MemberEvidence, SnapshotEvidence, Survey
+from requorum.evidence.backup_dates import parse_time
+from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, SnapshotEvidence, Survey
 from requorum.evidence.packing import Packing
 
 SINCE_RESTORE = " + WAL since restore"
-"""The suffix of a source ID with which the operator states that the cluster was restored from that snapshot."""
+"""The suffix of the source ID that replays a whole WAL onto the snapshot with whose restore that WAL begins."""
 SALVAGED = ": salvaged db"
 """The suffix of the source ID of a salvaged db, with or without a replay."""
 WITHOUT_AUTH = " without authentication"
@@ -38,6 +40,42 @@ class Base:
     def has_checksum(self) -> bool:
         """Whether the db is a saved snapshot that ends with its checksum."""
         return self.db.status.trailer if self.db.status and not self.member else self.db.saved_snapshot
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KnownRestore:
+    """A record that the cluster ``cluster_id`` was restored from the snapshot at ``path``, with the bump ``bump``.
+
+    - ``revision``, ``hash``: the snapshot's, if they are known.
+    - ``earliest``, ``latest``: the Unix times between which the restored cluster first started. A later restore by hand
+      can reuse the token, and with it the cluster ID.
+    - ``why``: the origin of the record, for messages.
+    """
+
+    cluster_id: int
+    path: str
+    host: str
+    revision: int = 0
+    hash: str = ""
+    bump: int
+    earliest: float = -math.inf
+    latest: float = math.inf
+    why: str
+
+    def created(self, wal: LogEvidence) -> bool:
+        """Return whether a WAL begins with this restore."""
+        if not wal.restored_at or wal.cluster_id != self.cluster_id:
+            return False
+        started = parse_time(wal.first_start)
+        return self.earliest <= started.timestamp() <= self.latest if started else self.latest == math.inf
+
+    def used(self, base: Base) -> bool:
+        """Return whether a base is the restored snapshot. A hash also identifies a copy in another place."""
+        if self.revision not in (0, base.db.revision):
+            return False
+        if self.hash and base.db.status:
+            return base.db.status.hash == self.hash
+        return (base.host, base.db.path) == (self.host, self.path)
 
 
 def list_bases(members: Sequence[MemberEvidence], snapshots: Sequence[SnapshotEvidence] = ()) -> list[Base]:

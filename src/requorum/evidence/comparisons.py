@@ -80,7 +80,9 @@ class BaseFit:
     - "unconfirmed": only the IDs, index and term agree. A restore with the same token reuses all three.
     - "mismatch": the db is not the result of this WAL's entries.
 
-    ``stated`` is true if the operator said that the WAL begins with a restore of this db.
+    - ``stated``: whether the fit rests on a record or an assumption that the WAL begins with a restore of this db.
+    - ``bump``: the ``--bump-revision`` of that restore, or 0.
+    - ``contested``: whether some evidence speaks against an unconfirmed fit, without ruling it out.
     """
 
     base: str
@@ -89,6 +91,8 @@ class BaseFit:
     index: int
     why: str
     stated: bool = False
+    bump: int = 0
+    contested: bool = False
 
     @property
     def confirmed(self) -> bool:

@@ -1,7 +1,7 @@
 """Choose the base onto which each timeline's WAL is replayed."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from requorum.evidence.bases import Base, list_bases
 from requorum.evidence.model import BaseFit, DbEvidence, Fork, MemberEvidence, WalCopy, WalSlice
@@ -20,6 +20,7 @@ class MergePlan:
 
     - ``base``: the starting point, or None to start from an empty store
     - ``follows``: the name of the member or copy whose WAL is reconstructed from the slices
+    - ``restore_bump``: the ``--bump-revision`` with which the base was restored before the first slice, or 0
     """
 
     follows: str
@@ -28,6 +29,7 @@ class MergePlan:
     to_index: int
     to_term: int
     slices: tuple[WalSlice, ...]
+    restore_bump: int = 0
 
     @property
     def proven(self) -> bool:
@@ -79,11 +81,10 @@ def plan_replays(timeline: Timeline, fitted: Sequence[tuple[Base, BaseFit]]) -> 
     candidates = [
         (plan, base, fit)
         for base, fit in fitted
-        if fit.kind != "mismatch" and (plan := _plan_from(timeline, base, fit.index))
+        if fit.kind != "mismatch" and (plan := plan_from_fit(timeline, base, fit))
     ]
     candidates.sort(
         key=lambda row: (
-            row[2].stated,
             row[0].to_index,
             row[0].proven,
             row[2].kind == "proven",
@@ -99,6 +100,12 @@ def plan_replays(timeline: Timeline, fitted: Sequence[tuple[Base, BaseFit]]) -> 
         plans.append(from_empty)
         reached = from_empty.to_index
     return (*plans, *[plan for plan, _, _ in candidates if plan.to_index > reached][:MAX_REPLAYS])
+
+
+def plan_from_fit(timeline: Timeline, base: Base, fit: BaseFit) -> MergePlan | None:
+    """Return the plan for the entries that follow a base according to ``fit``, or None if there are none."""
+    plan = _plan_from(timeline, base, fit.index)
+    return replace(plan, restore_bump=fit.bump) if plan else None
 
 
 def _best_plan(timeline: Timeline, bases: Sequence[Base]) -> MergePlan | None:

@@ -333,6 +333,7 @@ class ReplayResult:
     - ``doubts``: the reasons why the result is not exact. If there are any, ``revision`` and ``writes`` are upper
       bounds.
     - ``unchecked_deletion``: the first entry that etcd may have applied without a permission check, or 0.
+    - ``restore_bump``: the ``--bump-revision`` with which the db was restored before these entries, or 0.
     """
 
     from_index: int
@@ -342,6 +343,7 @@ class ReplayResult:
     writes: tuple[IndexRange, ...]
     doubts: tuple[str, ...]
     unchecked_deletion: int = 0
+    restore_bump: int = 0
 
 
 NO_COMPARABLE_RECORDS = "nothing"
@@ -420,6 +422,14 @@ class MergedWal:
     base: str
     pieces: tuple[WalSlice, ...]
     tail: ReplayResult
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AssumedRestore:
+    """A replay of a whole WAL onto a snapshot that the cluster may have been restored from. Nothing confirms that."""
+
+    fit: BaseFit
+    merged: MergedWal
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -620,6 +630,7 @@ class Survey:
     - ``untied``: the db comparisons for members whose WAL shares no entry with the other WALs. Each lists the member
       first, followed by the live cluster or the most advanced db. Its kind may be ``not-compared``.
     - ``other_backups``: the number of backups that were seen but not chosen for ``snapshots``.
+    - ``assumed_restores``: the most plausible first.
     """
 
     schema: Literal["requorum/Survey/v1"] = "requorum/Survey/v1"
@@ -645,6 +656,7 @@ class Survey:
     snapshot_timelines: tuple[SnapshotTimeline, ...] = ()
     stores: StoreEvidence = field(default_factory=StoreEvidence)
     salvaged: tuple[SalvagedDb, ...] = ()
+    assumed_restores: tuple[AssumedRestore, ...] = ()
 
     def fit_of(self, base: str, follows: str) -> BaseFit | None:
         """Return the comparison of a db with a WAL, or None if the survey did not make it."""

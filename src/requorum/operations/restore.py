@@ -174,7 +174,7 @@ def _earlier_revision(survey: Survey) -> int:
     return max(
         (
             journal.plan.least_revision + max(journal.discarded, 0)
-            for journal in journals.all_runs()[0]
+            for journal in journals.every_run()
             if any(urls.intersection(member.config.peer_urls) for member in journal.plan.members)
         ),
         default=0,

@@ -16,6 +16,7 @@ from requorum.operations import hosts, recovery_stores
 from requorum.operations.hosts import ClusterAccess
 from requorum.procedures import names
 from requorum.reports.survey import SurveyAndVerdict
+from requorum.run.state import own_restores
 from requorum.survey import gather
 from requorum.survey.readers import backups
 from requorum.survey.salvaging import results as salvaged_dbs
@@ -165,6 +166,7 @@ def survey_hosts(
         powered_off=powered_off,
         source=source,
         stores=stores,
+        find_restores=own_restores.recorded,
     )
     unreachable = [host for host in survey.hosts if host.unreachable]
     if unreachable and len(unreachable) == len(survey.hosts):

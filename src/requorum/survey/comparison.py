@@ -2,9 +2,9 @@
 
 import dataclasses
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
-from requorum.evidence.bases import SINCE_RESTORE
+from requorum.evidence.bases import SINCE_RESTORE, KnownRestore
 from requorum.evidence.model import (
     Comparison,
     Fork,
@@ -13,6 +13,7 @@ from requorum.evidence.model import (
     SnapshotTimeline,
 )
 from requorum.hosts.connection import Connection, Connections, LocalConnection
+from requorum.hosts.location import Location
 from requorum.survey.compare import (
     db_ahead_of_wal,
     dbs,
@@ -50,6 +51,7 @@ def compare_with_backups(
     connections: Connections | None,
     *,
     in_full: bool,
+    find_restores: Callable[[], Sequence[KnownRestore]] = tuple,
 ) -> ComparisonResults:
     """Compare the members and snapshots. If that shows a need for more backups, add them and compare again.
 
@@ -57,13 +59,20 @@ def compare_with_backups(
     """
     snapshots = selection.snapshots
     results = _compare_members(members, snapshots, connections, in_full=in_full)
-    if not Disks.of(results.members).suffice(results.combinations.trusted, results.compared):
+    disks, known = Disks.of(results.members), []
+    if not disks.suffice(results.combinations.trusted, results.compared):
         selection.add_fallbacks()
+        if any(wal.restored_at for wal in disks.wals):
+            known = [restore for restore in find_restores() if any(map(restore.created, disks.wals))]
+    for restore in known:
+        selection.add_source(f"snapshot {Location(restore.host, restore.path)}")
     selection.add_source(source)
-    restored_from = selection.name_of(source) if source.endswith(SINCE_RESTORE) else ""
-    if selection.snapshots == snapshots and not restored_from:
+    restored_from = selection.name_of(source) if SINCE_RESTORE in source else ""
+    if selection.snapshots == snapshots and not (restored_from or known):
         return results
-    return _compare_members(members, selection.snapshots, connections, in_full=in_full, restored_from=restored_from)
+    return _compare_members(
+        members, selection.snapshots, connections, in_full=in_full, known_restores=known, restored_from=restored_from
+    )
 
 
 def _compare_members(
@@ -72,6 +81,7 @@ def _compare_members(
     connections: Connections | None,
     *,
     in_full: bool,
+    known_restores: Sequence[KnownRestore] = (),
     restored_from: str = "",
 ) -> ComparisonResults:
     """Compare the members' WALs and dbs with each other.
@@ -111,6 +121,7 @@ def _compare_members(
         compared=comparisons,
         forks=forks,
         hash_key=WAL_HASH_KEY,
+        restores=known_restores,
         restored_from=restored_from,
     )
     timelines = snapshot_timelines.group(

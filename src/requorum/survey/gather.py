@@ -18,6 +18,7 @@ from requorum.etcd import versions
 from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError
+from requorum.evidence.bases import KnownRestore
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.model import (
     Certificate,
@@ -70,13 +71,14 @@ def survey_hosts(
     source: str = "",
     own_run: str = "",
     stores: StoreSearch | None = None,
+    find_restores: Callable[[], Sequence[KnownRestore]] = tuple,
 ) -> Survey:
     """Survey an inventory's hosts, members and snapshots, plus the extra ``snapshots``.
 
     Hosts in ``powered_off`` are skipped. ``binaries`` are used for members that run as plain processes. If ``readers``
     is given, it replaces ``connections`` for reading etcd's files (see :mod:`requorum.survey.member.copies`).
     The backup that the source ID ``source`` names is always read. The backups that ``own_run`` wrote are ignored.
-    The ``stores`` are listed while the members are read.
+    The ``stores`` are listed while the members are read. ``find_restores`` is called only if a backup is needed.
     """
     readers = readers or connections
     hosts = [host for host in inventory.hosts if host.name not in powered_off]
@@ -103,7 +105,7 @@ def survey_hosts(
     members = leftovers.drop_member_dirs(members)
     members = status.with_hashes(members, lambda member: connections[member.host])
     selection = Selection(members, given, backups, own_run, listing.result())
-    results = compare_with_backups(members, selection, source, readers, in_full=in_full)
+    results = compare_with_backups(members, selection, source, readers, in_full=in_full, find_restores=find_restores)
     return _assemble_survey(
         inventory.cluster, results, selection, in_full=in_full, binaries=binaries, hosts=host_evidence
     )
@@ -229,6 +231,7 @@ def _assemble_survey(
         merged=results.combinations.merged,
         wal_copies=results.combinations.copies,
         fits=results.combinations.fits,
+        assumed_restores=results.combinations.assumed_restores,
         snapshot_timelines=results.snapshot_timelines,
         forks=results.forks,
         logs_compared=True,

@@ -31,7 +31,7 @@ from requorum.verdict.loss.cross_check import cross_check_source, cross_check_st
 from requorum.verdict.loss.quorum_proof import build_quorum_proof, start_loss
 from requorum.verdict.loss.torn_tail import drop_torn_tails
 from requorum.verdict.model import Finding, QuorumProof, Source, StartAsIs, Verdict
-from requorum.verdict.recovery import ranking, salvages
+from requorum.verdict.recovery import ranking, replays, salvages
 from requorum.verdict.recovery.candidates import Candidate, to_source
 from requorum.verdict.recovery.ranking import TimelineCase
 from requorum.verdict.recovery.start_as_is import start_as_is
@@ -196,6 +196,8 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
     )
     unclear = bool(clusters or tie or len(cases) > 1 or stores.missed(survey, case.findings))
     unclear = unclear or any(finding.code == "snapshot-unconfirmed" for finding in case.findings)
+    if question is not None and start is None:
+        intact = ranking.most_complete_first(intact, replays.most_complete(survey, case.sources))
     candidates = ranking.with_salvages(survey, cluster, None if unclear else case.baseline, intact)
     sources = ranking.to_sources(candidates)
     if question is None and start is None and not disagreement:

@@ -141,6 +141,7 @@ class Source:
     - ``revision``: the predicted revision of the result. It is an upper bound unless ``revision_exact`` is true.
     - ``bump``: the amount to add to the revision during the restore.
     - ``last_resort``: whether this source is untrusted because other evidence contradicts it.
+    - ``restore_bump``: the amount to add to the base's revision before the replay, as an earlier restore did.
     - ``salvage``: what survives of ``db``, if that file is damaged and a salvaged copy takes its place.
     """
 
@@ -164,6 +165,7 @@ class Source:
     last_resort: bool = False
     base: str = ""
     salvage: SalvageSummary | None = None
+    restore_bump: int = 0
 
     @property
     def from_snapshot(self) -> bool:

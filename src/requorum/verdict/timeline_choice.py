@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Literal
 
+from requorum.evidence.bases import SINCE_RESTORE
 from requorum.evidence.model import Survey
 from requorum.grammar import join_names
 from requorum.verdict.checks import leftovers
@@ -102,13 +103,18 @@ def _describe_untrusted_snapshot(survey: Survey, case: TimelineCase) -> str:
 
 def _ask_about_replay(survey: Survey, case: TimelineCase) -> Reason[TimelineState] | None:
     """Describe a replay that may save writes, but may also mix two timelines or follow an abandoned one."""
-    if source := replays.find_open_replay(survey, case.sources, "replay-unconfirmed"):
+    for source in replays.find_open_replays(survey, case.sources, "replay-unconfirmed"):
+        risk = (
+            "the cluster was restored from another snapshot"
+            if SINCE_RESTORE in source.id
+            else "a restore came between the two"
+        )
         return Reason(
             "unconfirmed replay",
             f"replaying the WAL onto {source.base} would reach revision {source.revision}, but would corrupt "
-            f"the data if a restore came between the two: {source.loss.why[0]}; {_YOU_CHOOSE}",
+            f"the data if {risk}: {source.loss.why[0]}; {_YOU_CHOOSE}",
         )
-    if source := replays.find_open_replay(survey, case.sources, "snapshot-other-incarnation"):
+    for source in replays.find_open_replays(survey, case.sources, "snapshot-other-incarnation"):
         return Reason(
             "snapshots diverge",
             f"{source.id} may have writes that the other sources lack: {source.loss.why[0]}; {_YOU_CHOOSE}",

@@ -70,6 +70,7 @@ class Recipe:
     - ``parts``: the entries to replay, in order.
     - ``revision``: the expected revision. It is an upper bound unless ``exact`` is set.
     - ``keeps``: a revision that no replayed compaction may remove, or 0.
+    - ``bump``: the amount to add to the revision before the replay, or 0.
     """
 
     db: str
@@ -78,6 +79,7 @@ class Recipe:
     exact: bool
     saved_snapshot: bool
     keeps: int = 0
+    bump: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -137,6 +139,7 @@ def restore_command(recipe: Recipe, db: str | Path, build_dir: Path, binaries: B
         *("--initial-cluster", f"{MEMBER_NAME}={peer}", "--initial-advertise-peer-urls", peer),
         *("--initial-cluster-token", f"requorum-bench-{secrets.token_hex(16)}"),
         *(() if recipe.saved_snapshot else ("--skip-hash-check",)),
+        *(("--bump-revision", str(recipe.bump), "--mark-compacted") if recipe.bump else ()),
     ]
 
 

@@ -24,13 +24,15 @@ def apply(snapshot: BuiltSnapshot, amount: int, build_dir: Path, binaries: Binar
     afterward. Raises RequorumError if the result is damaged or its revision did not rise.
     """
     # etcdutl counts from the last record, which is below the revision if a compaction removed the last deletes.
-    recipe = Recipe(db=snapshot.path, parts=(), revision=snapshot.revision + amount, exact=False, saved_snapshot=True)
+    recipe = Recipe(
+        db=snapshot.path, parts=(), revision=snapshot.revision + amount, exact=False, saved_snapshot=True, bump=amount
+    )
     argv = build.restore_command(recipe, recipe.db, build_dir, binaries)
     db = build_dir / "data/member/snap/db"
     files.make_dir(build_dir)
     try:
         commands.run(
-            [*argv, "--bump-revision", str(amount), "--mark-compacted"],
+            argv,
             seconds=timeout_for_size(snapshot.size),
             cwd=str(build_dir),
         )

@@ -17,4 +17,5 @@ def recipe_of(source: Source, parts: tuple[WalPart, ...] = ()) -> Recipe:
         revision=source.revision,
         exact=source.revision_exact,
         saved_snapshot=source.saved_snapshot,
+        bump=source.restore_bump,
     )

@@ -219,3 +219,20 @@ def count_references(store: simulate.Store, entries: Sequence[Entry]) -> Referen
             written.update((put.key, store.revision) for put, _ in provenance.puts_of(requests.request_of(entry)))
     in_db = sum(revision <= start for revision in correct)
     return References(in_db, len(correct) - in_db, len(future), len(misplaced))
+
+
+def revision_offsets(store: simulate.Store, entries: Sequence[Entry]) -> List[int]:
+    """Apply ``entries`` to ``store``, and return how far their conditions are ahead of the revisions that it assigns.
+
+    Only conditions on keys that these entries wrote are used. Each distinct offset is returned once, in order. The
+    first ones are the most reliable, because a condition that fails here may have held in the cluster.
+    """
+    start = store.revision
+    offsets: Dict[int, None] = {}
+    for entry in entries:
+        for compare in expected_revisions(entry):
+            record = store.keys.get(compare.key)
+            if record and record.mod_revision > start and compare.number > store.revision:
+                offsets[compare.number - record.mod_revision] = None
+        store.apply([entry])
+    return list(offsets)

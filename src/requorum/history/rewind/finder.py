@@ -160,6 +160,8 @@ class Finder:
         if timeline is None:
             return None
         surveyed = survey.fit_of(base.name, timeline.head.name)
+        if surveyed and surveyed.bump:
+            return None  # a route counts revisions from its base, and cannot cross a bump
         return surveyed or base_fit.check(base, timeline, survey.members, survey.compared, self._open)
 
     def _replay(

@@ -11,7 +11,6 @@ from requorum.backups.manifest import Manifest
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Store
 from requorum.errors import Refused, RequorumError
-from requorum.etcdfiles.raft import identity
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import files
 from requorum.operations.backup import describe
@@ -85,9 +84,10 @@ def _continues(ours: Manifest, earlier: Manifest) -> bool:
 
 def _was_restored(store: Store, ours: Manifest, newest: Manifest, source: Member) -> bool:
     """Return whether a run built the live cluster from the disks or a backup of the cluster in ``newest``."""
+    from requorum.run.state.own_restores import built_cluster_id  # slow to import, and rarely needed
+
     for plan in _plans(source):
-        founders = [member.config.peer_urls for member in plan.members if member.role != "leave fenced"]
-        built = identity.cluster_id(identity.member_id(urls, plan.token) for urls in founders)
+        built = built_cluster_id(plan)
         if not plan.source or built != source.cluster_id or ours.cluster_id == newest.cluster_id:
             continue
         if f"{plan.cluster_id:x}" == newest.cluster_id:
@@ -104,7 +104,9 @@ def _plans(source: Member) -> Iterator["Plan"]:
     from requorum.procedures.model import Plan
 
     data_dir = source.client.config.data_dir.rstrip("/")
-    places: list[tuple[Connection, Path]] = [(LocalConnection(), state_directory() / "runs")]
+    places: list[tuple[Connection, Path]] = [
+        (LocalConnection(), state_directory() / name) for name in ("runs", "records")
+    ]
     places += [(source.client.host, Path(f"{data_dir}{separator}.requorum")) for separator in ("", "/")]
     for host, directory in places:
         with contextlib.suppress(RequorumError, OSError):

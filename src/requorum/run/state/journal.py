@@ -5,6 +5,7 @@ that the run set aside. A host is trusted only about itself: its lines about oth
 cluster-wide line is accepted only if a majority of hosts have it.
 """
 
+import contextlib
 import datetime
 import errno
 import functools
@@ -411,3 +412,14 @@ def all_runs() -> tuple[list[Journal], list[str]]:
         except UsageError as err:
             faults.append(err.message)
     return sorted(journals, key=lambda journal: journal.plan.made), faults
+
+
+def every_run() -> list[Journal]:
+    """Return the readable journals of this machine's runs, including those that were cleaned up."""
+    journals = all_runs()[0]
+    for directory in sorted(state_directory().glob("records/*")):
+        with contextlib.suppress(OSError, UsageError):
+            journals.append(
+                load_for_plan(codec.decode(files.read_file(directory / "plan.json"), Plan), directory=directory)
+            )
+    return journals

@@ -1,5 +1,6 @@
 """Decide whether a WAL can be replayed onto a db that was not read together with it, such as a backup."""
 
+import contextlib
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -7,9 +8,11 @@ from functools import partial
 from pathlib import Path
 
 from requorum.errors import RequorumError
+from requorum.etcdfiles import messages
+from requorum.etcdfiles.replay import simulate
 from requorum.etcdfiles.replay.alignment import CONCLUSIVE_MATCHES, MIN_MATCHES
 from requorum.evidence.backup_dates import parse_time
-from requorum.evidence.bases import Base
+from requorum.evidence.bases import Base, KnownRestore
 from requorum.evidence.leftovers import RECEIVED_DB
 from requorum.evidence.model import BaseFit, Comparison, DbEvidence, MemberEvidence, Unknown, WalAlignment, WalCopy
 from requorum.evidence.wal_timeline import Timeline
@@ -23,6 +26,8 @@ from requorum.survey.readers import bases, data_dir, originals
 
 WINDOWS = (5000, 200, 16)
 """How many entries to compare on each side of a db's index. The first size that fits ``MAX_WINDOW_BYTES`` is used."""
+WINDOW_WRITES = 200
+"""How many writes to compare before a db's index. The window grows backward until it has that many."""
 MAX_WINDOW_BYTES = 64 << 20
 MAX_DISTANCE = 50_000
 """How many entries a db's index can be past the nearest readable entry for the two to be compared."""
@@ -35,11 +40,11 @@ def check(
     compared: Sequence[Comparison],
     open_path: OpenPath,
     *,
-    restored_from: str = "",
+    restores: Sequence[KnownRestore] = (),
 ) -> BaseFit:
     """Compare a db's members, term, revision and records with a timeline's WAL.
 
-    ``restored_from`` is the base that the cluster was restored from, according to the operator.
+    ``restores`` are the records of the snapshots that clusters were restored from.
     """
     index = base.db.applied_index
     fit = BaseFit(
@@ -54,14 +59,37 @@ def check(
             fit = earlier if earlier.kind == "proven" else fit
     if not fit.confirmed and timeline.restored_at and timeline.restored_at != index:
         # If the cluster was restored from this snapshot, the whole WAL follows it, whatever its header says.
-        stated = base.name == restored_from
-        guess = replace(fit, index=timeline.restored_at, stated=stated)
-        restored = _compare_data(guess, base, timeline, open_path, (lambda: "") if stated else None)
+        guess = replace(fit, index=timeline.restored_at, contested=False)
+        if record := next((item for item in restores if item.created(timeline.wal) and item.used(base)), None):
+            guess = replace(guess, stated=True, bump=record.bump)
+        restored = _compare_data(guess, base, timeline, open_path, (lambda: record.why) if record else None)
         fit = restored if restored.kind != "mismatch" else fit
     if not fit.confirmed and (located := _locate_restored_db(base, timeline, open_path)):
         moved = _compare_data(replace(fit, index=located), base, timeline, open_path)
         fit = moved if moved.kind == "proven" else fit
     return fit
+
+
+def assume_restored(base: Base, timeline: Timeline, open_path: OpenPath) -> BaseFit:
+    """Compare a db with a WAL that begins with a restore, on the assumption that the restore used this db.
+
+    The result is never confirmed. Plain puts fit any snapshot, and an inferred bump can hide the difference between
+    two snapshots.
+    """
+    assert timeline.restored_at
+    index, bump = timeline.restored_at, 0
+    with contextlib.suppress(RequorumError, OSError):  # the comparison reports the problem
+        if (host := open_path(base.host, base.db.path)).has_python:
+            bump = host.call(bases.infer_bump, base.db.path, _fetch_window(timeline, index, open_path))
+    guess = BaseFit(
+        base=base.name, follows=timeline.head.name, kind="unconfirmed", index=index, why="", stated=True, bump=bump
+    )
+    fit = _compare_data(guess, base, timeline, open_path, lambda: "")
+    if fit.kind == "mismatch" or fit.contested:
+        return fit
+    with_bump = f", with a revision bump of {bump}" if bump else ""
+    why = f"the WAL begins with a restore, but nothing shows that it restored this snapshot{with_bump}"
+    return replace(fit, kind="unconfirmed", why=why)
 
 
 def _locate_restored_db(base: Base, timeline: Timeline, open_path: OpenPath) -> int:
@@ -115,7 +143,12 @@ def _compare_data(
             raise RequorumError(f"{base.host} has no Python; copy the file to this machine and pass it to --snapshot")
         entries = _fetch_window(timeline, fit.index, open_path)
         result = host.call(
-            bases.compare_with_entries, base.db.path, fit.index, entries, begins_empty=timeline.begins_empty
+            bases.compare_with_entries,
+            base.db.path,
+            fit.index,
+            entries,
+            begins_empty=timeline.begins_empty,
+            bump=fit.bump,
         )
         if isinstance(result, Unknown):
             raise RequorumError(result.unknown)
@@ -127,10 +160,10 @@ def _compare_data(
     if overlap.contradiction:
         return replace(fit, kind="mismatch", why=overlap.contradiction)
     if altered:
-        return replace(fit, kind="unconfirmed", why=altered)
+        return replace(fit, kind="unconfirmed", why=altered, contested=True)
     if references.to_future >= MIN_MATCHES and not references.to_replay:
         why = "the WAL's transactions refer to revisions that a replay onto the snapshot does not reach"
-        return replace(fit, kind="unconfirmed" if overlap.matched else "mismatch", why=why)
+        return replace(fit, kind="unconfirmed" if overlap.matched else "mismatch", why=why, contested=True)
     incomplete = overlap.unmatched >= CONCLUSIVE_MATCHES
     shared = f"the snapshot and the WAL share {format_count(overlap.matched, 'distinct write')}"
     if overlap.matched >= MIN_MATCHES and not incomplete:
@@ -143,11 +176,11 @@ def _compare_data(
         return replace(fit, kind="likely", why=why)
     if incomplete:
         why = f"{overlap.unmatched} consecutive writes in the WAL match no record in the snapshot"
-        return replace(fit, kind="unconfirmed" if overlap.matched else "mismatch", why=why)
+        return replace(fit, kind="unconfirmed" if overlap.matched else "mismatch", why=why, contested=True)
     if find_origin and (origin := find_origin()):
         return replace(fit, kind="likely", why=origin)
     if in_step:
-        why = "most of the WAL's transactions fit the snapshot, but some expect revisions that a replay lacks"
+        why = "some of the WAL's transactions refer to revisions that a replay onto the snapshot does not produce"
         return replace(fit, kind="unconfirmed", why=why)
     why = f"{shared}, which is too few to show that they have the same history"
     return replace(inconclusive, why=why if overlap.matched else "no write was found in both the snapshot and the WAL")
@@ -166,8 +199,33 @@ def _fetch_window(timeline: Timeline, index: int, open_path: OpenPath) -> tuple[
         slices = timeline.proven_slices(last - size + 1, end)
         entries = merge.fetch_entries(slices, locate_wal, MAX_WINDOW_BYTES)
         if entries is not None:
-            return entries
+            return _with_earlier_writes(entries, last - size, timeline, locate_wal) if size == WINDOWS[0] else entries
     raise RequorumError("the entries are too large")
+
+
+def _with_earlier_writes(
+    window: tuple[bytes, ...], before: int, timeline: Timeline, locate_wal: merge.WalLocator
+) -> tuple[bytes, ...]:
+    """Extend a window backward from entry ``before`` until the entries up to the db's index have enough writes.
+
+    Health probes add entries without writes, so an idle cluster's last writes can be far from its last entry.
+    """
+    last, size = before + WINDOWS[0], sum(map(len, window))
+    writes = _count_writes(window, last)
+    while writes < WINDOW_WRITES and (slices := timeline.proven_slices(before - MAX_DISTANCE + 1, before)):
+        earlier = merge.fetch_entries(slices, locate_wal, MAX_WINDOW_BYTES - size)
+        if earlier is None:
+            break
+        window, size, before = earlier + window, size + sum(map(len, earlier)), before - MAX_DISTANCE
+        writes += _count_writes(earlier, last)
+    return window
+
+
+def _count_writes(encoded: Sequence[bytes], last: int) -> int:
+    """Count the entries up to index ``last`` that may be writes."""
+    return len(
+        simulate.possible_writes([entry for entry in map(messages.decode_entry, encoded) if entry.index <= last])
+    )
 
 
 def _describe_origin(

@@ -8,12 +8,24 @@ from dataclasses import dataclass
 from functools import partial
 
 from requorum.evidence import majority, merge_plan
-from requorum.evidence.bases import Base, list_bases
+from requorum.evidence.bases import Base, KnownRestore, list_bases
 from requorum.evidence.merge_plan import MergePlan
-from requorum.evidence.model import BaseFit, Comparison, Fork, MemberEvidence, MergedWal, SnapshotEvidence, WalCopy
+from requorum.evidence.model import (
+    AssumedRestore,
+    BaseFit,
+    Comparison,
+    Fork,
+    MemberEvidence,
+    MergedWal,
+    SnapshotEvidence,
+    WalCopy,
+)
 from requorum.evidence.wal_timeline import Timeline, list_timelines
 from requorum.survey.compare import base_fit, merge, wal_copies
 from requorum.survey.compare.merge import OpenPath
+
+MAX_ASSUMED_RESTORES = 4
+"""The number of snapshots to offer as the origin of a WAL. ``--source`` can name any other."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,6 +35,7 @@ class Combinations:
     merged: tuple[MergedWal, ...] = ()
     copies: tuple[WalCopy, ...] = ()
     fits: tuple[BaseFit, ...] = ()
+    assumed_restores: tuple[AssumedRestore, ...] = ()
     members_suffice: bool = True
 
     @property
@@ -41,9 +54,13 @@ def combine(
     compared: Sequence[Comparison] = (),
     forks: Sequence[Fork] = (),
     hash_key: bytes = b"",
+    restores: Sequence[KnownRestore] = (),
     restored_from: str = "",
 ) -> Combinations:
-    """Return the merged WALs of each timeline. No WAL is replayed onto a db that disagrees with the majority."""
+    """Return the merged WALs of each timeline. No WAL is replayed onto a db that disagrees with the majority.
+
+    ``restored_from`` is the base that the cluster was restored from, according to the operator.
+    """
     outvoted = tuple(majority.find_outvoted(compared)[0])
     plans = merge_plan.plan_merges(members, outvoted, forks)
     timelines = list_timelines(members, forks)
@@ -54,6 +71,7 @@ def combine(
         timelines = list_timelines(members, forks, copies)
     bases = [base for base in list_bases(members, snapshots) if base.db.sound and base.name not in outvoted]
     fits: list[BaseFit] = []
+    assumed: list[tuple[BaseFit, MergePlan]] = []
     for timeline in timelines:
         is_complete = timeline.head.name in complete
         check = partial(
@@ -62,7 +80,7 @@ def combine(
             members=members,
             compared=compared,
             open_path=open_path,
-            restored_from=restored_from,
+            restores=restores,
         )
         needed = _bases_to_check(timeline, bases, is_complete)
         fitted = [(base, check(base)) for base in needed]
@@ -78,8 +96,55 @@ def combine(
             fits += [fit for fit in older if fit.kind == "mismatch"]
         if not is_complete:
             plans += merge_plan.plan_replays(timeline, fitted)
-    merged = tuple(merge.predict(plan, [*members, *copies], open_path, in_full=in_full) for plan in plans)
-    return Combinations(merged=merged, copies=copies, fits=tuple(fits), members_suffice=members_suffice)
+            assumed += _assume_restores(timeline, fitted, plans, restored_from, open_path)
+    predict = partial(merge.predict, disks=[*members, *copies], open_path=open_path, in_full=in_full)
+    return Combinations(
+        merged=tuple(map(predict, plans)),
+        copies=copies,
+        fits=tuple(fits),
+        assumed_restores=tuple(AssumedRestore(fit=fit, merged=predict(plan)) for fit, plan in assumed),
+        members_suffice=members_suffice,
+    )
+
+
+def _assume_restores(
+    timeline: Timeline,
+    fitted: Sequence[tuple[Base, BaseFit]],
+    plans: Sequence[MergePlan],
+    restored_from: str,
+    open_path: OpenPath,
+) -> list[tuple[BaseFit, MergePlan]]:
+    """Plan a replay of the whole WAL onto each snapshot that the members may have been restored from.
+
+    Such a replay is needed only if it leads further than every db that is known to fit the WAL. The most plausible
+    comes first.
+    """
+    head = timeline.head
+    if not timeline.restored_at or isinstance(head, WalCopy):
+        return []
+    doubtful = {base.name for base, fit in fitted if not fit.confirmed}
+    own_plans = [plan for plan in plans if plan.follows == head.name]
+    ends = [plan.to_index for plan in own_plans if plan.base is None or plan.base.name not in doubtful]
+    ends += [fit.index for _, fit in fitted if fit.confirmed]
+    ends += [
+        disk.replay.to_index
+        for disk in timeline.disks
+        if isinstance(disk, MemberEvidence) and disk.sound_db and disk.replay
+    ]
+    slices = timeline.slices_after(timeline.restored_at)
+    leads_further = bool(slices) and slices[-1].last > max(ends, default=0)
+    found = []
+    for base, own_fit in fitted:
+        already_planned = any(plan.base is base and plan.from_index == timeline.restored_at for plan in own_plans)
+        if own_fit.confirmed or not (base.name == restored_from or (leads_further and not already_planned)):
+            continue
+        fit = base_fit.assume_restored(base, timeline, open_path)
+        if fit.kind != "mismatch" and (plan := merge_plan.plan_from_fit(timeline, base, fit)):
+            # People choose round bumps, so one identifies the snapshot. Otherwise, most restores use the last backup.
+            round_bump = fit.bump > 0 and fit.bump % 1000 == 0
+            found.append(((base.name == restored_from, not fit.contested, round_bump, base.db.revision), fit, plan))
+    found.sort(key=lambda row: row[0], reverse=True)
+    return [(fit, plan) for _, fit, plan in found[:MAX_ASSUMED_RESTORES]]
 
 
 def _bases_to_check(timeline: Timeline, bases: Sequence[Base], is_complete: bool) -> list[Base]:

@@ -124,7 +124,15 @@ def _simulate_replay(plan: MergePlan, locate_wal: WalLocator, open_path: OpenPat
         )
         if fetched is None:
             return None
-        replay = host.call(data_dir.replay, base.db.path if base else "", wal_dir, own_ranges, fetched, plan.from_index)
+        replay = host.call(
+            data_dir.replay,
+            base.db.path if base else "",
+            wal_dir,
+            own_ranges,
+            fetched,
+            plan.from_index,
+            plan.restore_bump,
+        )
     except RequorumError:
         return None
     return None if isinstance(replay, Unknown) or replay.to_index != plan.to_index else replay
@@ -165,11 +173,13 @@ def _estimate_replay(plan: MergePlan, disks: Sequence[Disk]) -> ReplayResult:
         uncertain = within(member_wal.unreadable, wal_slice.first, wal_slice.last)
         writes = union(writes, classified, unclassified, uncertain)
     base = plan.base.db if plan.base else None
+    start = 1 if base is None else base.last_revision + plan.restore_bump if plan.restore_bump else base.revision
     return ReplayResult(
         from_index=plan.from_index,
         to_index=plan.to_index,
         to_term=plan.to_term,
-        revision=(base.revision if base else 1) + count(writes),
+        revision=start + count(writes),
         writes=writes,
         doubts=(data_dir.UPPER_BOUND_DOUBT,),
+        restore_bump=plan.restore_bump,
     )

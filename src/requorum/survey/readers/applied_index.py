@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Mapping, Sequence
 
 from requorum.etcdfiles.bolt import bbolt
@@ -121,3 +122,12 @@ def align_with_entries(
     return alignment.WalAlignment(
         alignment.MOVED, last_applied, why=f"the write in entry {last_applied + 1} is missing from the db"
     )
+
+
+def after_bump(facts: DbFacts, bump: int) -> DbFacts:
+    """Return a db's facts after a restore with ``--bump-revision`` and ``--mark-compacted``, or as they are for 0.
+
+    etcdutl adds the bump to the revision of the last record.
+    """
+    revision = facts.last_revision + bump
+    return dataclasses.replace(facts, revision=revision, compact_revision=revision) if bump else facts

@@ -19,6 +19,9 @@ from requorum.hosts.timeouts import time_limit
 from requorum.survey.readers import applied_index, cache, causes, data_dir
 from requorum.survey.readers import wal as wal_reader
 
+MIN_INFERRED_BUMP = 1000
+"""A smaller difference in revisions suggests that the cluster was restored from a later snapshot, and not a bump."""
+MAX_BUMPS_TRIED = 5
 MAX_EXAMPLES = 3
 MAX_EXAMPLE_RECORDS = 20_000
 MAX_KEY_LENGTH = 60
@@ -46,11 +49,12 @@ def read_live_wal(directory: str, wal_dir: str) -> LogEvidence | Unknown:
 
 @time_limit(1800.0)
 def compare_with_entries(
-    db: str, index: int, encoded: tuple[bytes, ...], *, begins_empty: bool
+    db: str, index: int, encoded: tuple[bytes, ...], *, begins_empty: bool, bump: int = 0
 ) -> tuple[Overlap, References] | Unknown:
     """Test whether a db's data ends at entry ``index`` of a WAL.
 
-    ``encoded`` are the entries around that index, in order. Only those up to the index may have gaps.
+    ``encoded`` are the entries around that index, in order. Only those up to the index may have gaps. ``bump`` is
+    the ``--bump-revision`` with which the db was restored at that index.
     """
     try:
         facts = dataclasses.replace(dbfile.read_facts(db), consistent_index=index)
@@ -65,7 +69,7 @@ def compare_with_entries(
         scan = cache.read(db, simulate.required_keys(entries))
         if not scan.sound:
             return Unknown(code="invalid", unknown="the db is damaged")
-        store = applied_index.store_of(facts, scan)
+        store = applied_index.store_of(applied_index.after_bump(facts, bump), scan)
         if not facts.alarms and (unapplied := overlap.find_unapplied(store, before, index)):
             return overlap.missing_write(unapplied), References()
         if not facts.alarms and len(idle) == index - result.last_write:
@@ -75,6 +79,31 @@ def compare_with_entries(
         return result, overlap.count_references(store, after)
     except (EtcdFileError, BadPage, WireError) as err:
         return causes.unknown_of(err)
+
+
+@time_limit(1800.0)
+def infer_bump(db: str, encoded: tuple[bytes, ...]) -> int:
+    """Return the ``--bump-revision`` that best explains the revisions that a restored cluster's entries refer to.
+
+    ``encoded`` are the first entries after the restore of ``db``. Return 0 if they fit best without a bump.
+    """
+    try:
+        entries = [messages.decode_entry(raw) for raw in encoded]
+        if not any(map(overlap.expected_revisions, entries)):
+            return 0
+        facts, scan = dbfile.read_facts(db), cache.read(db, simulate.required_keys(entries))
+    except (EtcdFileError, BadPage, WireError):
+        return 0
+
+    def agreement(bump: int) -> int:
+        references = overlap.count_references(
+            applied_index.store_of(applied_index.after_bump(facts, bump), scan), entries
+        )
+        return references.to_replay - references.to_future - references.misplaced
+
+    offsets = overlap.revision_offsets(applied_index.store_of(facts, scan), entries)
+    bumps = [offset + facts.revision - facts.last_revision for offset in offsets if offset >= MIN_INFERRED_BUMP]
+    return max([0, *bumps[:MAX_BUMPS_TRIED]], key=agreement)
 
 
 @time_limit(600.0)

@@ -6,6 +6,7 @@ import contextlib
 import datetime
 import os
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -451,12 +452,18 @@ def expect_replay(db: str, peer_entries: tuple[bytes, ...]) -> None:
 
 @time_limit(1800.0)
 def replay(
-    db: str, wal_dir: str, own_ranges: tuple[tuple[int, int], ...], peer_entries: tuple[bytes, ...], after: int
+    db: str,
+    wal_dir: str,
+    own_ranges: tuple[tuple[int, int], ...],
+    peer_entries: tuple[bytes, ...],
+    after: int,
+    restore_bump: int = 0,
 ) -> ReplayResult | Unknown:
     """Simulate replaying the entries after index ``after`` onto a db, or onto an empty store if ``db`` is "".
 
     ``own_ranges`` are read from the local WAL, and ``peer_entries`` are encoded entries from other members. The db is
     read in full, unless a cached read has all the keys that the entries use (see :func:`expect_replay`).
+    ``restore_bump`` is the ``--bump-revision`` with which the db was restored before those entries.
     """
     entries: dict[int, Entry] = {}
     try:
@@ -483,7 +490,9 @@ def replay(
                 unchecked_deletion=auth_bypass.first_deletion(ordered) if outcome.doubts else 0,
             )
         verified = cache.read(db, simulate.required_keys(ordered))
-        return _replay_entries(dbfile.read_facts(db), ordered, verified, after, last.index, last.term)
+        facts = applied_index.after_bump(dbfile.read_facts(db), restore_bump)
+        result = _replay_entries(facts, ordered, verified, after, last.index, last.term)
+        return replace(result, restore_bump=restore_bump)
     except (EtcdFileError, WireError) as err:
         return causes.unknown_of(err)
 

@@ -149,9 +149,7 @@ def _plan_replay(
     timelines = list_timelines(survey.members, survey.forks, survey.wal_copies)
     timelines.sort(key=lambda line: (any(disk.name == base.name for disk in line.disks), line.wal.last), reverse=True)
     for timeline in timelines if result.consistent_index else ():
-        fit = base_fit.check(
-            base, timeline=timeline, members=survey.members, compared=(), open_path=open_path, restored_from=""
-        )
+        fit = base_fit.check(base, timeline=timeline, members=survey.members, compared=(), open_path=open_path)
         if not fit.confirmed:
             continue
         slices, locate = timeline.slices_after(fit.index), merge.locator([*timeline.disks, *timeline.rivals], open_path)

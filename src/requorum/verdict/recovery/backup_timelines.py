@@ -48,6 +48,8 @@ def find_conflict(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterVi
 
     A timeline counts as abandoned only if another one shows a later restore, and the dates or the disks agree.
     """
+    if later_restore := _find_later_restore(snapshot, survey, cluster):
+        return later_restore
     own = _timeline_of(snapshot, survey)
     if own is None or db_of(snapshot).revision <= own.shared_revision or _is_on_disks(own, survey, cluster):
         return None
@@ -74,6 +76,41 @@ def find_conflict(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterVi
                 f"it cannot be matched with {other.path}, which matches the disks"
             )
     return Reason("snapshot-other-incarnation", conflict) if conflict else None
+
+
+def _find_later_restore(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> Doubt | None:
+    """Return a reason to distrust a snapshot if one with a lower revision was taken after a restore that undid it.
+
+    Until that cluster's first write, its snapshot looks like an earlier state of the abandoned one. Only the member
+    IDs, the index and the dates tell them apart, so those count for more than the revision.
+    """
+    own, db = _timeline_of(snapshot, survey), db_of(snapshot)
+    current_ids = {member.wal.member_id for member in cluster.counted if member.wal}
+    is_current = any(peer.id in current_ids for peer in db.peers)
+    for other in _snapshots_of(own, survey) if own else ():
+        other_db = db_of(other)
+        if other_db.revision >= db.revision or not _peer_urls(other) & _peer_urls(snapshot):
+            continue
+        if _matched_revision(snapshot, survey, cluster) > other_db.revision:
+            continue  # the disks have some of its later writes
+        other_is_current = any(peer.id in current_ids for peer in other_db.peers)
+        replaced_members = other_is_current and not is_current
+        restored = replaced_members or (
+            other_is_current == is_current and backup_order.was_restored_since(other_db, db)
+        )
+        if restored and backup_order.is_newer(other, snapshot):
+            return Reason(
+                "snapshot-superseded",
+                f"the snapshot appears to predate a restore, and {other.path} to follow it; that restore may have "
+                f"discarded the snapshot's writes after revision {other_db.revision}",
+            )
+        if replaced_members:
+            return Reason(
+                "snapshot-other-incarnation",
+                f"the snapshot may be from another incarnation of the cluster: it lacks the member IDs of the WAL, "
+                f"which {other.path} has",
+            )
+    return None
 
 
 def describe_choice(survey: Survey, cluster: ClusterView, sources: Sequence[Source]) -> str:

@@ -183,6 +183,7 @@ def to_source(candidate: Candidate) -> Source:
         pieces=candidate.pieces,
         last_resort=candidate.last_resort,
         salvage=candidate.salvage,
+        restore_bump=end.restore_bump,
     )
 
 

@@ -61,6 +61,7 @@ def rank_timeline(survey: Survey, cluster: ClusterView, keep_source: str = "") -
     snapshots = evaluate_snapshots(survey, baseline, cluster)
     unproven = replays.unproven_replays(survey, cluster, baseline, [*on_disks, *snapshots.candidates])
     outside = [*snapshots.candidates, *(members.distrust_if_altered(candidate, cluster) for candidate in unproven)]
+    outside += replays.assumed_restores(survey, cluster, baseline, snapshots.candidates)
     rejected = members.rejected_dbs(survey, cluster, baseline)
 
     facts = _facts(survey, cluster, baseline, snapshots, outside)
@@ -78,7 +79,7 @@ def rank_timeline(survey: Survey, cluster: ClusterView, keep_source: str = "") -
     )
     since = find_origin(cluster)
     final = tuple(
-        replace(candidate, reached=reached, since=since)
+        replace(candidate, reached=max(reached, candidate.reached), since=since)
         for candidate in adjust(ranked, loss_rules.AFTER_RANKING, facts)
     )
     sources = tuple(map(to_source, final))
@@ -256,6 +257,11 @@ def inflated_last(survey: Survey, candidates: Sequence[Candidate]) -> list[Candi
     """Move the dbs that applied entries twice to the end. Unknown losses are ranked by revision, which that inflates."""
     inflated = {member.name for member in survey.members if member.readable_db and member.readable_db.reapplied}
     return sorted(candidates, key=lambda candidate: candidate.db_member in inflated)
+
+
+def most_complete_first(candidates: Sequence[Candidate], source_id: str) -> list[Candidate]:
+    """Move the candidate ``source_id`` to the front. Use this only if the operator must choose, because it is unproven."""
+    return sorted(candidates, key=lambda candidate: candidate.id != source_id)
 
 
 def with_salvages(

@@ -15,7 +15,7 @@ from requorum.verdict.loss.divergent_writes import extending_copies, max_writes_
 from requorum.verdict.loss.proof_gaps import check_replays
 from requorum.verdict.model import BARE_DB, SNAPSHOT, Loss, Source
 from requorum.verdict.recovery import base_loss
-from requorum.verdict.recovery.candidates import Candidate, as_last_resort
+from requorum.verdict.recovery.candidates import FALLBACK_BUMP, Candidate, as_last_resort
 from requorum.verdict.recovery.snapshot_match import is_proven_base
 
 
@@ -90,21 +90,56 @@ def unproven_replays(
             yield _separate_replay(candidate, bare, copy, _find_rival(merged, bare, survey, baseline, others))
 
 
-def find_open_replay(survey: Survey, sources: Sequence[Source], code: DoubtCode) -> Source | None:
-    """Return a replay that is distrusted for the reason ``code``, but may have later writes than the best source."""
+def assumed_restores(
+    survey: Survey, cluster: ClusterView, baseline: LossBaseline, snapshots: Sequence[Candidate]
+) -> Iterator[Candidate]:
+    """Yield the replays of the whole WAL onto a usable snapshot that the cluster may have been restored from."""
+    usable = {candidate.base_name for candidate in snapshots}
+    for assumed in survey.assumed_restores:
+        fit = assumed.fit
+        if fit.base in usable and any(member.name == fit.follows for member in cluster.counted):
+            candidate = replay(assumed.merged, survey, cluster, baseline)
+            # Plain puts do not show a bump, so clients may have seen revisions far above the replay's.
+            reached = 0 if fit.bump else candidate.revision + FALLBACK_BUMP
+            candidate = replace(candidate, id=fit.base + SINCE_RESTORE, reached=reached)
+            yield as_last_resort(candidate, Loss.unknown(Reason("replay-unconfirmed", fit.why)))
+
+
+def _replays_by_id(survey: Survey) -> dict[str, tuple[MergedWal, BaseFit | None]]:
+    """Return each replay with its fit. Those that continue a base at its own index come before the assumed ones."""
+    found = {
+        _source_id(merged, survey): (merged, survey.fit_of(merged.base, merged.follows)) for merged in survey.merged
+    }
+    return found | {item.fit.base + SINCE_RESTORE: (item.merged, item.fit) for item in survey.assumed_restores}
+
+
+def find_open_replays(survey: Survey, sources: Sequence[Source], code: DoubtCode) -> list[Source]:
+    """Return the replays that are distrusted for the reason ``code``, but may have later writes than the best source.
+
+    The most plausible comes first.
+    """
     if not sources or sources[0].loss.at_most == 0:
-        return None
-    best, by_id = sources[0], {_source_id(merged, survey): merged for merged in survey.merged}
-    for source in sources:
-        merged = by_id.get(source.id)
-        if merged is None or not merged.tail.writes or not source.last_resort or source.loss.unknown_code != code:
+        return []
+    best, by_id, found = sources[0], {source.id: source for source in sources}, []
+    for source_id, (merged, fit) in _replays_by_id(survey).items():
+        source = by_id.get(source_id)
+        if source is None or not merged.tail.writes or not source.last_resort or source.loss.unknown_code != code:
             continue
-        if code == "replay-unconfirmed" and source.revision > best.revision:
-            return source
+        is_ahead = code == "replay-unconfirmed" and source.revision > best.revision
         # Nothing ties a backup with an unknown loss to the disks, so its higher revision may be of another timeline.
-        if best.from_snapshot and not best.loss.known and not _is_later(best, merged, survey):
-            return source
-    return None
+        may_be_current = best.from_snapshot and not best.loss.known and not _is_later(best, merged, survey)
+        if is_ahead or may_be_current:
+            found.append((bool(fit and fit.contested), source))
+    return [source for _, source in sorted(found, key=lambda pair: pair[0])]
+
+
+def most_complete(survey: Survey, sources: Sequence[Source]) -> str:
+    """Return the ID of an unconfirmed replay that may add writes and that no evidence speaks against, or ""."""
+    replays = _replays_by_id(survey)
+    for source in find_open_replays(survey, sources, "replay-unconfirmed"):
+        if (fit := replays[source.id][1]) and not fit.contested:
+            return source.id
+    return ""
 
 
 def _is_later(source: Source, merged: MergedWal, survey: Survey) -> bool:
@@ -196,7 +231,7 @@ def _source_id(merged: MergedWal, survey: Survey) -> str:
     if (fit := survey.fit_of(merged.base, merged.follows)) and fit.stated:
         return f"{merged.base}{SINCE_RESTORE}{suffix}"
     if merged.base:
-        is_first = merged is next(other for other in survey.merged if other.base == merged.base)
+        is_first = merged is next((other for other in survey.merged if other.base == merged.base), None)
         return f"{merged.base} + WAL" + ("" if is_first else f" ({merged.follows})")
     holders = {wal_slice.member for wal_slice in merged.pieces}
     return (

@@ -3,11 +3,10 @@
 from dataclasses import dataclass, replace
 
 from requorum.evidence import revision_bumps
-from requorum.evidence.bases import SINCE_RESTORE, list_bases
+from requorum.evidence.bases import list_bases
 from requorum.evidence.model import BaseFit, DbEvidence, SnapshotEvidence, Survey
 from requorum.evidence.wal_timeline import list_timelines
 from requorum.grammar import format_count
-from requorum.shellwords import quote
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.explain import rolled_back
@@ -134,6 +133,8 @@ def _replay_findings(
     """Explain why the WAL is not replayed to its end onto a snapshot, unless some other base gets there."""
     if fit is None or baseline.wal is None or baseline.state.index >= baseline.wal.last_index:
         return []
+    if any(assumed.fit.base == snapshot.name for assumed in survey.assumed_restores):
+        return []
     reason = fit.why
     if fit.kind != "mismatch":
         timelines = list_timelines(survey.members, survey.forks, survey.wal_copies)
@@ -145,13 +146,6 @@ def _replay_findings(
             f"the snapshot ends at entry {fit.index}, and there is a gap: entry {last + 1} was not found in any WAL"
         )
     text = f"the WAL's latest entries cannot be replayed onto this snapshot: {reason}"
-    rebuild = revision_bumps.cluster_rebuild_records(survey.members, baseline.wal.cluster_id)
-    bumped = any(run.bumped_to for run in rebuild)
-    if fit.kind == "mismatch" and baseline.wal.restored_at and not (baseline.state.revision or bumped):
-        text += (
-            "; the WAL begins with a restore, so if you are certain that it restored this very file, without a "
-            f"revision bump, add `--source {quote(snapshot.name + SINCE_RESTORE)}`"
-        )
     return [Finding(code="snapshot-not-replayed", level="warning", subject=snapshot.path, text=text)]
 
 

@@ -23,6 +23,7 @@ from requorum.procedures.recover import holding_run, make_plan
 from requorum.procedures.regressions import find_regressions
 from requorum.procedures.skip_host import skip_hosts
 from requorum.reasons import reasons_of, with_warnings
+from requorum.run.state import own_restores
 from requorum.run.steps.restore import build_snapshot
 from requorum.run.support import lost_writes, mirrors, rewind
 from requorum.run.support.context import Context
@@ -273,6 +274,7 @@ def survey_again(
         source=plan.source.id if plan.source else "",
         own_run=plan.run,
         stores=plan.stores,
+        find_restores=lambda: [*own_restores.recorded(), *own_restores.relied_on(plan)],
     )
     members = tuple(_without_own_files(member, plan.run) for member in survey.members)
     # A store that has become unreachable must not make the disks look complete.

@@ -57,6 +57,8 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     ]
     if not source.saved_snapshot:
         restore.append("--skip-hash-check")
+    if source.restore_bump:
+        restore += ["--bump-revision", str(source.restore_bump), "--mark-compacted"]
     notes = [
         (
             f"take entries {wal_slice.first} to {wal_slice.last} from {wal_slice.origin}, and append "
