@@ -4,6 +4,8 @@ import datetime
 from dataclasses import dataclass
 from typing import Literal
 
+from requorum.backups.identity import ClusterIdentity, parse_id
+
 SCHEMA = "requorum/Backup/v1"
 VERIFICATION_SCHEMA = "requorum/BackupVerification/v1"
 
@@ -77,12 +79,19 @@ class Manifest:
         """The file that contains the snapshot."""
         return next(file for file in self.files if file.role == "snapshot")
 
+    @property
+    def identity(self) -> ClusterIdentity:
+        """The cluster that the backup was taken from."""
+        return ClusterIdentity(
+            cluster_ids=frozenset({parse_id(self.cluster_id)} - {0}),
+            member_ids=frozenset({parse_id(member.id) for member in self.members} - {0}),
+            peer_urls=frozenset(url for member in self.members for url in member.peer_urls),
+            kubernetes_uid=self.kubernetes_uid,
+        )
+
     def same_cluster(self, other: "Manifest") -> bool:
         """Return whether two backups are of one cluster, which may have been rebuilt in between."""
-        if self.kubernetes_uid or other.kubernetes_uid:
-            return self.kubernetes_uid == other.kubernetes_uid
-        urls = [{url for member in manifest.members for url in member.peer_urls} for manifest in (self, other)]
-        return self.cluster_id == other.cluster_id or bool(urls[0] & urls[1])
+        return bool(self.identity.same_cluster(other.identity))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

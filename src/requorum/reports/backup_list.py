@@ -9,6 +9,7 @@ from requorum.reasons import Reason
 __all__ = ["BackupCopy", "BackupList", "BackupShow", "ListedBackup", "ListedStore", "State"]
 
 State = Literal["verified", "unverified", "damaged", "unreadable", "incomplete"]
+Relation = Literal["", "other-cluster", "abandoned"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,13 +25,17 @@ class BackupCopy:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListedBackup:
-    """A backup with its copies, best first. ``state`` is that of the best, and ``restored`` the latest test restore."""
+    """A backup with its copies, best first. ``state`` is that of the best, and ``restored`` the latest test restore.
+
+    ``relation`` is set if the backup is known to be of another cluster, or to have writes that the cluster gave up.
+    """
 
     id: str
     state: State
     restored: Verification | None
     manifest: Manifest | None
     copies: tuple[BackupCopy, ...]
+    relation: Relation = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -22,7 +22,8 @@ def list_backups(where: HostSelection, stores: tuple[str, ...], output: str) -> 
     """List the backups, newest first, and when each was last restored in a test. Changes nothing.
 
     The command needs only the stores, so it works while the cluster is down. Without an inventory, it lists every
-    cluster in them. It reads records and compares sizes; `requorum backup verify` reads the data.
+    cluster in them. With one, it asks the hosts for up to 8 s which cluster they run, to mark the backups of another
+    cluster or of an abandoned timeline. It reads records and compares sizes; `requorum backup verify` reads the data.
 
     Exits with 3 if there are warnings, such as a damaged backup or a failed store, and 1 if no store can be read.
     """

@@ -34,7 +34,8 @@ def print_list(report: BackupList, *, wide: bool) -> None:
     for backup in report.backups:
         manifest = backup.manifest
         cells = [backup.id, *((_age(manifest.time), str(manifest.revision)) if manifest else ("-", "-"))]
-        state = console.styled((backup.state, _STYLES.get(backup.state, "yellow")))
+        relation = f", {backup.relation.replace('-', ' ')}" if backup.relation else ""
+        state = console.styled((backup.state, _STYLES.get(backup.state, "yellow")), (relation, "yellow"))
         good = sum(copy.state in ("verified", "unverified") for copy in backup.copies)
         more = [f"{good}/{len(report.stores)}"] if several else []
         if wide and manifest:

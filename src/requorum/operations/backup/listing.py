@@ -3,7 +3,7 @@
 import os
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from requorum.backups import catalog, selection, unfinished
 from requorum.backups.catalog import StoredBackup
@@ -15,6 +15,7 @@ from requorum.errors import NoSource, RequorumError, UsageError
 from requorum.grammar import format_count
 from requorum.hosts.parallel import parallel_map
 from requorum.operations import recovery_stores
+from requorum.operations.backup import ownership
 from requorum.operations.backup.targets import Target
 from requorum.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.reports.backup_list import BackupCopy, BackupList, BackupShow, ListedBackup, ListedStore, State
@@ -34,10 +35,15 @@ def list_backups(target: Target) -> BackupList:
     """List a cluster's backups. Raises StoreError if no store can be read."""
     copies, stores = _read_stores(target, LATEST)
     ordered = selection.newest_first(copies)
-    backups = [_describe(backup.copies) for backup in ordered]
+    marked = ownership.relations([backup.manifest for backup in ordered], _owner(target, ordered))
+    ours = [backup for backup in ordered if marked.get(backup.id) != "other-cluster"]
+    backups = [replace(_describe(backup.copies), relation=marked.get(backup.id, "")) for backup in ordered]
     backups += [_describe([copy]) for copy in copies if copy.manifest is None]
-    warnings = [*_store_warnings(stores), *_doubts(ordered), *_backup_warnings(backups)]
-    latest = next((backup.id for backup in ordered if backup.usable), "")
+    warnings = [*_store_warnings(stores), *_doubts(ours), *_backup_warnings(backups)]
+    if ordered and ordered[0] not in ours:
+        text = f"the newest backup named {target.cluster}, {ordered[0].id}, is of another cluster than the one on these hosts"
+        warnings.append(Reason(code="backup-other-cluster", subject=ordered[0].id, text=text))
+    latest = next((backup.id for backup in ours if backup.usable), "")
     report = BackupList(
         cluster=target.cluster, latest=latest, backups=tuple(backups), stores=stores, notes=_left_in_default(target)
     )
@@ -48,6 +54,8 @@ def show_backup(target: Target, name: str = LATEST) -> BackupShow:
     """Describe the backup that ``name`` selects. Raises UsageError or NoSource if there is none, or StoreError."""
     copies, stores = _read_stores(target, name)
     warnings = _store_warnings(stores)
+    if name == LATEST and (owner := _owner(target, copies)):
+        copies = [copy for copy in copies if not (copy.manifest and owner.rejects(copy.manifest))]
     try:
         backup = _describe(selection.resolve(copies, name))
     except (NoSource, UsageError) as err:
@@ -57,7 +65,7 @@ def show_backup(target: Target, name: str = LATEST) -> BackupShow:
         warnings += _doubts(selection.newest_first(copies))
     warnings += _backup_warnings([backup])
     if backup.state == "incomplete":
-        text = f"{backup.id} is incomplete, and cannot be restored"
+        text = f"{backup.id} is incomplete: it has no manifest, and can be restored only if its snapshot was stored"
         warnings.append(Reason(code="backup-incomplete", subject=backup.id, text=text))
     return with_warnings(BackupShow(cluster=target.cluster, backup=backup, stores=stores), warnings)
 
@@ -76,6 +84,10 @@ def show_in_any(targets: Sequence[Target], name: str) -> list[BackupShow]:
     if name == LATEST:  # every cluster should have one
         reports[-1] = add_warnings(reports[-1], *(Reason(code="backup-not-found", text=err.message) for err in misses))
     return reports
+
+
+def _owner(target: Target, backups: Sequence[object]) -> ownership.Owner | None:
+    return ownership.find_owner(target.access) if backups else None
 
 
 def _read_stores(target: Target, name: str) -> tuple[list[StoredBackup], tuple[ListedStore, ...]]:

@@ -1,7 +1,5 @@
 """Read the stores for ``requorum check``, within a time limit."""
 
-import contextlib
-import functools
 import os
 import time
 from collections.abc import Callable
@@ -9,18 +7,16 @@ from dataclasses import replace
 
 from requorum.backups import freshness
 from requorum.backups.freshness import BackupFreshness, StoreFreshness
-from requorum.backups.manifest import BackupMember, Manifest
+from requorum.backups.manifest import Manifest
 from requorum.backups.stores.opening import open_stores
 from requorum.errors import RequorumError
 from requorum.evidence.model import Survey
 from requorum.hosts import activity
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.inventory.backups import StoreSettings
-from requorum.operations.backup import describe, members, targets
+from requorum.operations.backup import ownership, targets
 from requorum.operations.hosts import ClusterAccess
-from requorum.procedures.replace import is_serving_voter
 from requorum.proof import backup_age
-from requorum.survey.member.endpoint import Endpoint
 
 STORE_SECONDS = 6.0
 
@@ -38,7 +34,7 @@ def read_stores(access: ClusterAccess, survey: Survey) -> BackupFreshness | None
     wanted = targets.store_settings(inventory)
     if not report.configured and not os.path.isdir(os.path.join(wanted[0].url, inventory.backup_name)):
         return None
-    is_ours = functools.partial(_is_ours, survey, _live_identity(access, survey))
+    is_ours = ownership.owner_in(access, survey).continues
     stores = parallel_map(lambda store: _read_store(access, store, is_ours), wanted, abandon=True)
     verified = [store.verified for store in stores if store.verified]
     return replace(report, stores=tuple(stores), verified=max(verified, key=lambda backup: backup.time, default=None))
@@ -58,29 +54,3 @@ def _read_store(access: ClusterAccess, settings: StoreSettings, is_ours: Callabl
         found = StoreFreshness(store=settings.url, error=err.message.removeprefix(f"{settings.url}: "))
     shared_url = sum(other.url == settings.url for other in access.inventory.backups.stores) > 1
     return replace(found, store=f"{settings.url} at {settings.endpoint}") if shared_url and settings.endpoint else found
-
-
-def _live_identity(access: ClusterAccess, survey: Survey) -> tuple[int, str] | None:
-    """Return the cluster's revision and the UID of its kube-system namespace, or None if no member supplies them."""
-    for member in filter(is_serving_voter, survey.members):
-        if member.binaries and member.known_config:
-            host = access.connections[member.host]
-            client = Endpoint(host=host, binaries=member.binaries, config=member.known_config)
-            with contextlib.suppress(RequorumError, OSError):
-                return describe.catch_up(members.query(client))
-    return None
-
-
-def _is_ours(survey: Survey, live: tuple[int, str] | None, manifest: Manifest) -> bool:
-    """Compare a backup with the surveyed cluster. A wiped cluster gets its old IDs, but a new UID and revision."""
-    revision, uid = live or (manifest.revision, "")
-    ids = {f"{part.cluster_id:x}" for member in survey.members for part in (member.status, member.wal) if part}
-    configs = [member.known_config for member in survey.members if member.known_config]
-    ours = replace(
-        manifest,
-        cluster_id=manifest.cluster_id if manifest.cluster_id in ids else "",
-        kubernetes_uid=uid,
-        members=tuple(BackupMember(name=config.name, id="", peer_urls=config.peer_urls) for config in configs),
-    )
-    theirs = manifest if live else replace(manifest, kubernetes_uid="")
-    return ours.same_cluster(theirs) and (bool(uid) or manifest.revision <= revision)

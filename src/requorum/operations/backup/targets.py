@@ -51,7 +51,7 @@ def store_settings(inventory: Inventory | None, urls: Sequence[str] = ()) -> tup
 
 @contextlib.contextmanager
 def open_targets(at: HostSelection, urls: Sequence[str] = (), *, every: bool = False) -> Iterator[list[Target]]:
-    """Yield a target for each selected cluster. A host is contacted only if it has a store.
+    """Yield a target for each selected cluster. Opening them contacts a host only if it has a store.
 
     Without an inventory, ``at.cluster`` is a directory in the stores. It may be omitted if they have only one, or if
     ``every`` allows all of them to be selected.

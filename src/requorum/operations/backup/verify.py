@@ -5,13 +5,14 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from requorum import shellwords
 from requorum.backups import catalog, selection
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.stores.base import StoreError
 from requorum.errors import NoSource, RequorumError, UsageError
 from requorum.grammar import join_names
-from requorum.operations.backup import encryption_keys
+from requorum.operations.backup import encryption_keys, ownership
 from requorum.operations.backup.targets import Target
 from requorum.operations.backup.verify_copy import check_copy
 from requorum.operations.hosts import HostSelection
@@ -87,10 +88,25 @@ def _select(stored: Sequence[StoredBackup], name: str | None, target: Target) ->
             + join_names(store.url for store in target.stores),
             hint="run `requorum backup create` to take one, or name another store with `--store URL`",
         )
+    complete = _without_other_clusters(complete, target)
     if name is None:
         return complete
     newest = next((backup.copies[0].entry.id for backup in selection.newest_first(complete)), "")
     return [copy for copy in complete if copy.entry.id == newest or (not copy.manifest and copy.entry.id > newest)]
+
+
+def _without_other_clusters(copies: Sequence[StoredBackup], target: Target) -> list[StoredBackup]:
+    """Drop the backups of other clusters with the same name. Raises NoSource if none is left."""
+    owner = ownership.find_owner(target.access)
+    ours = [copy for copy in copies if not (owner and copy.manifest and owner.rejects(copy.manifest))]
+    if not ours:
+        raise NoSource(
+            f"every backup named {target.cluster} is of another cluster than the one on these hosts",
+            code="snapshot-other-cluster",
+            hint="if two clusters share the store, give each its own `backups.name` in the inventory; to check the "
+            f"newest backup anyway, run `{shellwords.requorum('backup', 'verify', copies[0].entry.id)}`",
+        )
+    return ours
 
 
 @dataclass

@@ -4,25 +4,22 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from requorum.evidence import backup_dates, majority
+from requorum.backups.identity import ClusterIdentity
+from requorum.evidence import backup_dates, identity, majority
 from requorum.evidence.model import Comparison, DbEvidence, LogEvidence, MemberEvidence, MergedWal
 from requorum.survey.snapshots.candidates import Candidate
-
-_BUILT_BY_REQUORUM = "requorum-workbench"
-"""The name of the only member listed in a snapshot that requorum built."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Disks:
-    """The members of the cluster that most WALs belong to, with its member IDs and its configured peer URLs.
+    """The members of the cluster that most WALs belong to, with its identity.
 
     A db does not store its cluster ID, so a backup is matched by its member list. A restore changes the member IDs
     unless it reuses the cluster token.
     """
 
     members: tuple[MemberEvidence, ...]
-    ids: frozenset[int]
-    urls: frozenset[str]
+    identity: ClusterIdentity
 
     @classmethod
     def of(cls, members: Sequence[MemberEvidence]) -> "Disks":
@@ -30,15 +27,12 @@ class Disks:
         clusters = Counter(member.wal.cluster_id for member in members if member.wal and member.wal.cluster_id)
         cluster_id = clusters.most_common(1)[0][0] if clusters else 0
         own = tuple(member for member in members if not member.wal or member.wal.cluster_id in (0, cluster_id))
-        ids: set[int] = set()
-        for member in own:
-            if (wal := member.wal) and wal.cluster_id:
-                ids |= {wal.member_id, *(peer.id for peer in wal.peers)}
-                ids |= {member_id for voters in wal.voter_sets for member_id in (*voters.voters, *voters.learners)}
-            if member.readable_db:
-                ids |= member_ids(member.readable_db)
-        urls = {url for member in members if member.known_config for url in member.known_config.peer_urls}
-        return cls(members=own, ids=frozenset(ids - {0}), urls=frozenset(urls))
+        return cls(members=own, identity=identity.of_members(members, own))
+
+    @property
+    def ids(self) -> frozenset[int]:
+        """The IDs of the cluster's members."""
+        return self.identity.member_ids
 
     @property
     def wals(self) -> list[LogEvidence]:
@@ -79,13 +73,8 @@ class Disks:
 
     def owns(self, candidate: Candidate, db: DbEvidence) -> bool:
         """Return whether a db is from any incarnation of this cluster. A supplied one is, unless it shows otherwise."""
-        peers = [peer for member in self.members if member.readable_db for peer in member.readable_db.peers]
-        peers += [peer for wal in self.wals for peer in wal.peers]
-        ours = self.urls | {url for peer in peers for url in peer.peer_urls}
-        theirs = {url for peer in db.peers if peer.name != _BUILT_BY_REQUORUM for url in peer.peer_urls}
-        if ours and theirs:
-            return bool(ours & theirs) or self.shares_ids(db)
-        return candidate.own or not candidate.found or self.shares_ids(db)
+        same = self.identity.same_cluster(identity.of_db(db))
+        return candidate.own or not candidate.found if same is None else same
 
     def predate(self, candidate: Candidate) -> bool:
         """Return whether the data dirs were created before a backup was taken."""

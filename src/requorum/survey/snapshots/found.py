@@ -31,7 +31,7 @@ def nearby(members: Sequence[MemberEvidence], disks: Disks, reader: BackupReader
         locate(member, path, reader): (db.modified, leftovers.may_be_in_use(member, path))
         for member in members
         for path, db in leftovers.dbs(member).items()
-        if not db.note and (disks.ids & set(db.ids) or (by_url and disks.urls & set(db.urls)))
+        if not db.note and (disks.ids & set(db.ids) or (by_url and disks.identity.peer_urls & set(db.urls)))
     }
     return [
         Candidate(location=location, found=True, in_use=dbs[location][1])

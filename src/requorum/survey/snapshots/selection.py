@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from requorum.etcdfiles import datadir
+from requorum.evidence import identity
 from requorum.evidence.bases import salvaged_name
 from requorum.evidence.model import MemberEvidence, SnapshotEvidence
 from requorum.evidence.stores import StoreEvidence, is_stored
@@ -54,9 +55,10 @@ class Selection:
         known = {*member_dbs, *self._read}
         self._found = self._without(listed, known)
         owner = disks
-        if not (disks.ids or disks.urls):  # only the supplied backups identify the cluster
+        if not (disks.ids or disks.identity.peer_urls):  # only the supplied backups identify the cluster
             dbs = filter(None, (snapshot.sound_db for snapshot in self._read.values()))
-            owner = replace(disks, urls=frozenset(url for db in dbs for peer in db.peers for url in peer.peer_urls))
+            urls = frozenset(url for db in dbs for url in identity.of_db(db).peer_urls)
+            owner = replace(disks, identity=replace(disks.identity, peer_urls=urls))
         nearby = [candidate for candidate in found.nearby(members, owner, reader) if candidate.location not in known]
         self._add(reader.read(nearby[: found.MAX_NEARBY]))
         self._add(found.read_ahead(self._found, disks, reader))

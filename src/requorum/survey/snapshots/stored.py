@@ -1,11 +1,11 @@
 """Turn the manifests in the stores into candidates, and compare them with the disks without any download."""
 
-import re
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from requorum.backups import selection
+from requorum.backups.identity import parse_id
 from requorum.backups.selection import Backup
 from requorum.evidence import backup_dates
 from requorum.evidence.model import DbEvidence, Peer, SnapshotEvidence, Unknown
@@ -144,7 +144,7 @@ def _header(backup: Backup) -> DbEvidence:
         applied_index=manifest.index,
         term=manifest.term,
         peers=tuple(
-            Peer(id=_id(member.id), name=member.name, peer_urls=member.peer_urls) for member in manifest.members
+            Peer(id=parse_id(member.id), name=member.name, peer_urls=member.peer_urls) for member in manifest.members
         ),
         removed=(),
         cluster_version="",
@@ -155,10 +155,6 @@ def _header(backup: Backup) -> DbEvidence:
         checked=Unknown(code="skipped", unknown="only the manifest was read"),
         faults=(),
     )
-
-
-def _id(text: str) -> int:
-    return int(text, 16) if re.fullmatch("[0-9a-fA-F]{1,16}", text) else 0
 
 
 def _compare(backup: Backup, disks: Disks) -> MissedBackup | None:
@@ -195,7 +191,7 @@ def _was_rolled_back(backup: Backup, disks: Disks) -> bool:
     """Return whether a backup's revision is among those that a rollback set aside. The verdict reports them."""
     runs = [run for member in disks.members if member.leftovers for run in member.leftovers.runs]
     return any(
-        run.rebuilt_cluster_id == _id(backup.manifest.cluster_id) != 0
+        run.rebuilt_cluster_id == parse_id(backup.manifest.cluster_id) != 0
         or 0 <= backup.manifest.revision - run.least_revision <= max(run.discarded, 0)
         for run in runs
         if run.state in ("rolling back", "rolled back")

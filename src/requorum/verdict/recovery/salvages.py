@@ -17,7 +17,7 @@ from requorum.verdict.loss.proof_gaps import server_log_high_water
 from requorum.verdict.model import Loss, Source, Verdict
 from requorum.verdict.recovery import candidates
 from requorum.verdict.recovery.candidates import Candidate, to_source
-from requorum.verdict.recovery.snapshots import TEMPORARY_MEMBER_NAME, known_peer_urls
+from requorum.verdict.recovery.snapshots import is_foreign
 from requorum.verdict.rules import ReadState, TimelineState
 
 _UNPROVEN = "the db was salvaged from a damaged file, and no checksum covers its values"
@@ -61,7 +61,8 @@ def salvaged_dbs(
     reached = max([_served_revision(survey, cluster), *(candidate.revision for candidate in intact)])
     offered = []
     for salvaged in survey.salvaged:
-        if (db := known(salvaged.db)) and not _is_foreign(salvaged, db, survey, cluster):
+        on_member = any(member.name == salvaged.name for member in survey.members)
+        if (db := known(salvaged.db)) and (on_member or not is_foreign(db, survey, cluster)):
             candidate = _candidate(salvaged, db, survey)
             if baseline and not candidate.last_resort and candidate.revision >= reached:
                 candidate = _with_bound(candidate, salvaged, db, survey, cluster, baseline)
@@ -99,12 +100,6 @@ def _may_add_writes(source: Source, best: Source) -> bool:
     unrelated = best.last_resort or best.loss.unknown_code == "snapshot-other-incarnation"
     later = not best.revision_exact and source.to_index > best.to_index
     return source.revision > best.revision or later or bool(source.member and unrelated)
-
-
-def _is_foreign(salvaged: SalvagedDb, db: DbEvidence, survey: Survey, cluster: ClusterView) -> bool:
-    ours = known_peer_urls(survey, cluster)
-    theirs = {url for peer in db.peers if peer.name != TEMPORARY_MEMBER_NAME for url in peer.peer_urls}
-    return bool(ours and theirs and not ours & theirs) and all(salvaged.name != m.name for m in survey.members)
 
 
 def _candidate(salvaged: SalvagedDb, db: DbEvidence, survey: Survey) -> Candidate:

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, replace
 
-from requorum.evidence import revision_bumps
+from requorum.evidence import identity, revision_bumps
 from requorum.evidence.bases import list_bases
 from requorum.evidence.model import BaseFit, DbEvidence, SnapshotEvidence, Survey
 from requorum.evidence.wal_timeline import list_timelines
@@ -18,8 +18,6 @@ from requorum.verdict.recovery.backup_timelines import wal_fit
 from requorum.verdict.recovery.candidates import Candidate
 from requorum.verdict.recovery.snapshot_match import find_mismatch, possible_double_voter, revision_on_disks
 
-TEMPORARY_MEMBER_NAME = "requorum-workbench"
-"""The name of the only member listed in a snapshot that requorum built."""
 BAD_CHECKSUM = "the snapshot's checksum is wrong; all records are readable, but some values may be corrupt"
 
 
@@ -220,13 +218,9 @@ def _usable_db(
             )
         )
         return None
-    cluster_urls = known_peer_urls(survey, cluster)
-    snapshot_urls = {url for peer in db.peers if peer.name != TEMPORARY_MEMBER_NAME for url in peer.peer_urls}
-    if cluster_urls and snapshot_urls and not cluster_urls & snapshot_urls:
-        text = (
-            "the snapshot cannot be used: it is from a cluster with different members "
-            f"({', '.join(sorted(snapshot_urls))})"
-        )
+    if is_foreign(db, survey, cluster):
+        urls = ", ".join(sorted(identity.of_db(db).peer_urls))
+        text = f"the snapshot cannot be used: it is from a cluster with different members ({urls})"
         findings.append(Finding(code="snapshot-other-cluster", level="danger", subject=snapshot.path, text=text))
         return None
     return db
@@ -238,13 +232,6 @@ def candidate_of(snapshot: SnapshotEvidence, count: Loss) -> Candidate:
     return candidates.bare(base, snapshot.name, count)
 
 
-def known_peer_urls(survey: Survey, cluster: ClusterView) -> set[str]:
-    """Return the cluster's peer URLs, collected from the members' configurations and dbs."""
-    urls: set[str] = set()
-    for member in survey.members:
-        if member.known_config:
-            urls |= set(member.known_config.peer_urls)
-    for member in cluster.counted:
-        if member.readable_db:
-            urls |= {url for peer in member.readable_db.peers for url in peer.peer_urls}
-    return urls
+def is_foreign(db: DbEvidence, survey: Survey, cluster: ClusterView) -> bool:
+    """Return whether a db is known to be from another cluster."""
+    return identity.of_members(survey.members, cluster.counted).differs_from(identity.of_db(db))

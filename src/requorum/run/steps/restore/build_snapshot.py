@@ -9,6 +9,7 @@ from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.wal import waldir
+from requorum.evidence.identity import TEMPORARY_MEMBER_NAME
 from requorum.evidence.model import WalSlice
 from requorum.evidence.stores import is_stored
 from requorum.hosts import transfer
@@ -23,7 +24,6 @@ from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment, line
 from requorum.survey.compare import merge
 from requorum.survey.snapshots import access
-from requorum.verdict.recovery.snapshots import TEMPORARY_MEMBER_NAME
 from requorum.workbench import audit, build, remote
 from requorum.workbench.build import BuiltSnapshot, Recipe, WalPart
 from requorum.workbench.recipes import recipe_of
