@@ -73,3 +73,38 @@ def test_any_of_many_backups_can_be_named_and_a_file_comes_first(sites):
         site.requorum("restore", name, *site.hosts, code=2)
     site.cluster.save_snapshot_as(site.requorum.state / "latest")
     assert site.json("restore", "latest", "--dry-run")["source"]["db"] == str(site.requorum.state / "latest")
+
+
+@pytest.mark.parametrize("has_data", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_snapshot_file_is_restored_on_hosts_with_other_addresses(sites, tmp_path, has_data):
+    old, new, file = sites(), sites(start=has_data), tmp_path / "snapshot.db"
+    keys = old.write()
+    old.cluster.save_snapshot_as(file)
+    old.cut()
+    option = ()
+    if has_data:
+        new.write()
+        error = new.fails("snapshot-other-cluster", "restore", file, "--dry-run")
+        assert all(text in error for text in (old.cluster.first.peer_url, new.cluster.first.peer_url))
+        option = ("--from-other-cluster",)
+    assert "backup-other-cluster" in warning_codes(new.json("restore", file, *option, *new.yes))
+    assert new.served() == keys
+
+
+def test_every_command_tells_another_clusters_backup_from_an_abandoned_one(sites, tmp_path):
+    first, second = sites(), sites()
+    for site in (first, second):
+        site.configure(stores=[tmp_path / "store"])
+    second.write()
+    older, newer = first.back_up()[0], first.back_up()[0]
+
+    def relations(site):
+        listed = {backup["id"]: backup["relation"] for backup in site.json("backup", "list")["backups"]}
+        return [listed[path.partition("/")[2]] for path in (older, newer)]
+
+    assert relations(second) == ["other-cluster", "other-cluster"]
+    second.fails("snapshot-other-cluster", "backup", "verify", code=6)
+    second.fails("snapshot-other-cluster", "restore", "latest", "--dry-run")
+    assert relations(first) == ["", ""]
+    first.json("restore", older, *first.yes)
+    assert relations(first) == ["", "abandoned"]

@@ -44,6 +44,7 @@ def restore(
     without: Sequence[str] = (),
     seen_revision: int = 0,
     at: int | None = None,
+    from_other_cluster: bool = False,
 ) -> Recovery:
     """Replace the cluster's data with exactly that of ``snapshot`` or revision ``at``, and run the after-recovery hooks.
 
@@ -52,7 +53,13 @@ def restore(
     step fails after a change; the run can then be resumed or rolled back.
     """
     planned = plan_restore(
-        world, snapshot, powered_off=powered_off, without=without, seen_revision=seen_revision, at=at
+        world,
+        snapshot,
+        powered_off=powered_off,
+        without=without,
+        seen_revision=seen_revision,
+        at=at,
+        from_other_cluster=from_other_cluster,
     )
     if operator.yes or not operator.attended:  # no prompt will say this
         for line in procedure.statement(planned.plan).split("\n"):
@@ -76,6 +83,7 @@ def plan_restore(
     without: Sequence[str] = (),
     seen_revision: int = 0,
     at: int | None = None,
+    from_other_cluster: bool = False,
 ) -> PlanReport:
     """Verify a snapshot, survey the cluster, and return the plan of a restore, without changing anything.
 
@@ -84,6 +92,8 @@ def plan_restore(
     - ``without``: stopped members to leave unchanged
     - ``seen_revision``: a revision that the cluster is known to have served, or 0; the bump exceeds it
     - ``at``: the revision to go back to; ``snapshot`` may then be empty, to search the members and the backups
+    - ``from_other_cluster``: let another cluster's snapshot replace data on these hosts; a stored backup's full
+      ``NAME/ID`` does too
 
     Raises UsageError if ``snapshot`` names several files, NoSource if it is damaged, and Refused if a safety check
     fails or ``at`` is out of reach.
@@ -114,7 +124,13 @@ def plan_restore(
             if not (backup := backups.choose(finder, places, replace(search, stores=only or search.stores))):
                 raise refusal.out_of_reach(finder)
             return plan_restore(
-                world, backup, powered_off=powered_off, without=without, seen_revision=seen_revision, at=at
+                world,
+                backup,
+                powered_off=powered_off,
+                without=without,
+                seen_revision=seen_revision,
+                at=at,
+                from_other_cluster=from_other_cluster,
             )
     plan = procedure.make_plan(
         survey,
@@ -127,6 +143,7 @@ def plan_restore(
         without=excluded,
         earlier_revision=_earlier_revision(survey),
         route=route,
+        from_other_cluster=from_other_cluster or (stored is not None and snapshot == stored.path),
     )
     if stored:
         plan = add_warnings(replace(plan, stores=stored.search), *stored.caveats)

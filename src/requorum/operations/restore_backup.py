@@ -14,7 +14,6 @@ from requorum.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.evidence.model import SnapshotEvidence, Unknown
 from requorum.evidence.store_search import StoreSearch
 from requorum.hosts.connection import LocalConnection
-from requorum.hosts.location import Location
 from requorum.operations import recovery_stores
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
@@ -22,7 +21,6 @@ from requorum.procedures import stored_backups
 from requorum.procedures.restore import UNCHANGED
 from requorum.reasons import Reason
 from requorum.survey.snapshots import access, stored
-from requorum.survey.snapshots.candidates import Candidate
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.stored import StoredBackups
 
@@ -43,7 +41,7 @@ class Choice:
 def choose(world: ClusterAccess, text: str, powered_off: Sequence[str]) -> Choice | None:
     """Return the backup that ``text`` names, or None if it names a file.
 
-    Raises RequorumError if there is no such backup, and Refused if it may be another cluster's.
+    Raises RequorumError if there is no such backup, and Refused if ``latest`` is ambiguous.
     """
     if os.path.lexists(text):
         return None
@@ -62,13 +60,7 @@ def choose(world: ClusterAccess, text: str, powered_off: Sequence[str]) -> Choic
         snapshot, warnings = _latest(listed, disks)
     else:
         snapshot, warnings = _read(_by_id(listed, match[2], anywhere=not match[1])), []
-    path, db = snapshot.path, snapshot.sound_db
-    if db and not disks.owns(Candidate(location=Location("", path), found=True), db):
-        urls = abridged(sorted(url for peer in db.peers for url in peer.peer_urls))
-        moved = f"{path} was taken from a cluster with other peer URLs ({urls})"
-        if text != path and (disks.revision > 1 or any(wal.possible_writes for wal in disks.wals)):
-            raise _ambiguous(f"{moved}, and these hosts have data of their own", [path])
-        warnings.append(Reason(code="backup-other-cluster", subject=path, text=moved))
+    path = snapshot.path
     return Choice(path=path, search=replace(search, name=path.partition("/")[0]), caveats=tuple(warnings))
 
 

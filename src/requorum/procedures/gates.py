@@ -359,7 +359,11 @@ def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str]
     for finding in verdict.findings:
         if finding.code == "snapshot-other-cluster":
             text = f"{finding.subject}: {finding.text}"
-            raise Refused(text, code="snapshot-other-cluster", hint="supply a snapshot of this cluster")
+            hint = (
+                "supply a snapshot of this cluster; if the cluster has moved to these hosts, run "
+                f"`requorum restore {operand(finding.subject)} --dry-run`"
+            )
+            raise Refused(text, code="snapshot-other-cluster", hint=hint)
     off = [*powered_off, *(member.name for member in survey.members if not member.reachable)]
     if off:
         raise Unreachable(

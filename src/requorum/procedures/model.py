@@ -208,6 +208,7 @@ class Restore:
     - ``serving``: the members that had a leader when the operator was asked.
     - ``entry``: the snapshot's name in its archive, if any.
     - ``at``: set if the restore goes to a revision.
+    - ``from_other_cluster``: whether the operator allowed another cluster's snapshot to replace this one's data.
     """
 
     snapshot: str
@@ -218,6 +219,7 @@ class Restore:
     serving: tuple[str, ...] = ()
     entry: str = ""
     at: Rewind | None = None
+    from_other_cluster: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -288,7 +290,8 @@ class Plan:
         if self.restore is None:
             return shellwords.requorum("recover")
         at = ("--at", str(self.restore.at.revision)) if self.restore.at else ()
-        return shellwords.requorum("restore", *filter(None, [self.restore.snapshot]), *at)
+        other = ("--from-other-cluster",) if self.restore.from_other_cluster else ()
+        return shellwords.requorum("restore", *filter(None, [self.restore.snapshot]), *at, *other)
 
     @property
     def switches(self) -> bool:

@@ -5,11 +5,11 @@ from dataclasses import replace
 
 from requorum.abridge import abridged
 from requorum.errors import NoSource, Refused, RequorumError, Unreachable
+from requorum.evidence import identity
 from requorum.evidence.backup_dates import taken_at
 from requorum.evidence.bases import find_base
 from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import DbEvidence, SnapshotEvidence, Survey, Unknown
-from requorum.evidence.stores import is_stored
 from requorum.history.losses.model import suffix
 from requorum.history.rewind.route import Route, Users
 from requorum.procedures import discarded, gates, recover
@@ -35,7 +35,7 @@ _USERS: dict[Users, str] = {
 def usable_snapshot(survey: Survey, verdict: Verdict, location: str) -> SnapshotEvidence:
     """Return the snapshot that the operator supplied to the survey as ``location``.
 
-    Raises NoSource if it is unreadable or damaged, and Refused if it must not be restored on this cluster.
+    Raises NoSource if it is unreadable or damaged, and Refused if it must not be restored.
     """
     supplied = [snapshot for snapshot in survey.snapshots if not snapshot.found]
     hint = "check the path, or name another snapshot"
@@ -55,10 +55,6 @@ def usable_snapshot(survey: Survey, verdict: Verdict, location: str) -> Snapshot
         damage = db.faults[0].detail if db.faults else "revisions are missing"
         hint = "name another snapshot, or run `requorum salvage PATH -o FILE` on a local copy and restore the result"
         raise NoSource(f"{location} is damaged: {damage}", changed=UNCHANGED, hint=hint)
-    for finding in () if is_stored(location) else verdict.findings:  # a stored backup may go to new addresses
-        if (finding.code, finding.subject) == ("snapshot-other-cluster", snapshot.path):
-            hint = "name a snapshot of this cluster"
-            raise Refused(f"{location}: {finding.text}", code="snapshot-other-cluster", changed=UNCHANGED, hint=hint)
     for member in survey.members:
         running = member.known_process is not None and member.known_process.running
         if running and member.readable_db and member.readable_db.path == db.path and snapshot.host in ("", member.host):
@@ -78,6 +74,26 @@ def usable_snapshot(survey: Survey, verdict: Verdict, location: str) -> Snapshot
     return snapshot
 
 
+def check_cluster(survey: Survey, verdict: Verdict, location: str, db: DbEvidence, *, allowed: bool) -> list[Reason]:
+    """Return a warning if the snapshot at ``location`` is from a cluster with other members than these hosts have.
+
+    Raises Refused if the hosts have data of their own, unless that is ``allowed``.
+    """
+    theirs, ours = identity.of_db(db), identity.of_members(survey.members, survey.members)
+    if not ours.differs_from(theirs):
+        return []
+    text = f"{location} was taken from a cluster with other peer URLs ({abridged(sorted(theirs.peer_urls))})"
+    if identity.has_data(survey.members) and not allowed:
+        raise Refused(
+            f"{text}, and these hosts hold the data of {verdict.cluster} ({abridged(sorted(ours.peer_urls))})",
+            code="snapshot-other-cluster",
+            changed=UNCHANGED,
+            hint="check the inventory and the snapshot; to set this cluster's data aside and replace it with the other "
+            "cluster's, add `--from-other-cluster`",
+        )
+    return [Reason(code="backup-other-cluster", subject=location, text=text)]
+
+
 @leftovers.mention_unfinished_runs
 def make_plan(
     survey: Survey,
@@ -93,6 +109,7 @@ def make_plan(
     bump: int = 0,
     served: int = 0,
     route: Route | None = None,
+    from_other_cluster: bool = False,
 ) -> Plan:
     """Return the plan that restores the snapshot at ``location``. Raises Refused if a safety check fails.
 
@@ -100,10 +117,12 @@ def make_plan(
     - ``bump``: the revision bump, if it is already fixed.
     - ``served``: the revision up to which the writes were counted before the fence, or 0.
     - ``route``: the way to a chosen revision. ``location`` is empty if it needs no snapshot.
+    - ``from_other_cluster``: whether another cluster's snapshot may replace data on these hosts.
     """
     snapshot = usable_snapshot(survey, verdict, location) if location else None
     base = find_base(survey, route.source.base) if route else None
     db = snapshot.readable_db if snapshot else base.db if base else None
+    moved = check_cluster(survey, verdict, location, db, allowed=from_other_cluster) if snapshot and db else []
     suppliers = {part.member for part in route.source.slices} if route else set()
     for written in (db, *(member.sound_db for member in survey.members if member.name in suppliers)):
         gates.check_restore(survey, verdict, written, powered_off, without)
@@ -151,13 +170,16 @@ def make_plan(
             counted_to=discarded.serving_revision(survey),
             entry=snapshot.packing.entry if snapshot and snapshot.packing else "",
             at=route.rewind if route else None,
+            from_other_cluster=from_other_cluster,
         ),
     )
     if serving:
         plan = replace(plan, source=source, loss_at_most=source.loss.at_most)
     if snapshot is None or db is None:
         return plan
-    return add_warnings(plan, *_warnings(survey, replace(snapshot, wal_dir="") if route else snapshot, db, lineage))
+    return add_warnings(
+        plan, *moved, *_warnings(survey, replace(snapshot, wal_dir="") if route else snapshot, db, lineage)
+    )
 
 
 def _warnings(survey: Survey, snapshot: SnapshotEvidence, db: DbEvidence, lineage: Lineage) -> Iterator[Reason]:

@@ -31,6 +31,11 @@ def _parse_revision(_context: click.Context, _option: click.Parameter, text: str
     metavar="REVISION",
     help="Go back to this revision, using a db's own history, or a backup and the WAL. SNAPSHOT is then optional.",
 )
+@click.option(
+    "--from-other-cluster",
+    is_flag=True,
+    help="Restore a snapshot of another cluster, although these hosts have data of their own. Empty hosts need no option.",
+)
 @options.cluster_selection
 @options.stores
 @options.powered_off
@@ -43,6 +48,7 @@ def _parse_revision(_context: click.Context, _option: click.Parameter, text: str
 def restore(
     snapshot: str | None,
     at: int | None,
+    from_other_cluster: bool,
     where: HostSelection,
     powered_off: tuple[str, ...],
     without: tuple[str, ...],
@@ -89,11 +95,24 @@ def restore(
         if not dry_run:
             operator = cli_confirm.make_operator(yes, confirm, output, explain=explain)
             report = operation.restore(
-                access, snapshot, operator, powered_off=powered_off, without=without, seen_revision=seen_revision, at=at
+                access,
+                snapshot,
+                operator,
+                powered_off=powered_off,
+                without=without,
+                seen_revision=seen_revision,
+                at=at,
+                from_other_cluster=from_other_cluster,
             )
             return render_recovery.report_recovery(report, output)
         planned = operation.plan_restore(
-            access, snapshot, powered_off=powered_off, without=without, seen_revision=seen_revision, at=at
+            access,
+            snapshot,
+            powered_off=powered_off,
+            without=without,
+            seen_revision=seen_revision,
+            at=at,
+            from_other_cluster=from_other_cluster,
         )
     if options.is_machine_readable(output):
         render.print_data(planned.plan, output, [planned.plan.run])

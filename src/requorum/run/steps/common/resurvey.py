@@ -12,6 +12,7 @@ from requorum.errors import Refused, RequorumError, Unreachable
 from requorum.etcd.binaries import Binaries
 from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import MemberEvidence, Survey
+from requorum.evidence.stores import is_stored
 from requorum.history.rewind.finder import Finder
 from requorum.history.rewind.route import Route
 from requorum.hosts.connection import Connections
@@ -197,6 +198,8 @@ def replan(
             without=without,
             bump=agreed.bump,
             route=route,
+            # An earlier release did not record its check of a stored backup in the plan.
+            from_other_cluster=agreed.restore.from_other_cluster or is_stored(agreed.restore.snapshot),
             served=agreed.restore.counted_to if agreed.restore.discarded.known else 0,
         )
         current = restore.update(agreed, current, survey)
