@@ -275,3 +275,13 @@ def test_indexes_behave_like_a_tuple() -> None:
     assert (4 in sequence, 6 in sequence, bool(Indexes())) == (True, False, False)
     with pytest.raises(IndexError):
         sequence[4]
+
+
+@pytest.mark.parametrize(("ids", "kept"), [((7, 9), [1, 2]), ((6, 8), [1, 2, 3, 4])], ids=["cluster", "member"])
+def test_only_a_segment_of_another_cluster_is_ignored(tmp_path: Path, ids, kept) -> None:
+    """The stray segment continues the sequence numbers, the indexes and even the checksum."""
+    own, crc = chain([metadata(), entry(1), entry(2), state(commit=2)])
+    stray, _ = chain([metadata(*ids), entry(3), entry(4), state(commit=4)], crc)
+    log = read(tmp_path, own + TAIL, stray + TAIL, first=(0, 3))
+    assert (indexes(log), log.hard_state.commit) == (kept, kept[-1])
+    assert "identity" in {damage.kind for damage in log.damage}

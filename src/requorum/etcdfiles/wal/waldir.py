@@ -17,7 +17,7 @@ from typing import Iterator, List, Optional
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.wal.chain import ENTRY, SNAPSHOT, parse_entry_header
+from requorum.etcdfiles.wal.chain import ENTRY, METADATA, SNAPSHOT, parse_entry_header
 from requorum.etcdfiles.wal.hashes import EntryHashes
 from requorum.etcdfiles.wal.reading import Log, Segment, TermRange, WalReader
 from requorum.etcdfiles.wal.scan import Record, Scan
@@ -104,7 +104,7 @@ def read_log(
             raise EtcdFileError(wal_dir, "the directory contains no WAL files", "absent")
         try:
             reader = WalReader(wal_dir, max(keep_after, start), EntryHashes(key) if key else None, start)
-            return _read(wal_dir, segments, reader, from_index, live)
+            return _read(wal_dir, _without_other_clusters(segments, reader), reader, from_index, live)
         except EtcdFileError:
             # A running etcd purges old segments, so retry if one has disappeared.
             if attempt + 1 == _MAX_ATTEMPTS or not live or all(os.path.exists(segment.path) for segment in segments):
@@ -120,6 +120,33 @@ def _segments_before_repair(segments: List[Segment], broken: str) -> List[Segmen
         raise EtcdFileError(broken, "the file name does not match etcd's SEQUENCE-INDEX.wal.broken format")
     copy = Segment(broken, int(match.group(1), 16), int(match.group(2), 16))
     return [*(segment for segment in segments if segment.seq < copy.seq), copy]
+
+
+def _without_other_clusters(segments: List[Segment], reader: WalReader) -> List[Segment]:
+    """Report and omit each segment whose header names another cluster than the first readable header does.
+
+    Such a file can continue the sequence numbers and the indexes, so its entries would otherwise be replayed. A
+    segment of another member of the same cluster is kept, because raft's rules apply to its entries.
+    """
+    own, kept = 0, []
+    for segment in segments:
+        cluster_id = _cluster_id_of(segment) if len(segments) > 1 else 0
+        own = own or cluster_id
+        if cluster_id in (0, own):
+            kept.append(segment)
+        else:
+            detail = f"the WAL segment belongs to another cluster ({cluster_id:x}), so its entries are ignored"
+            reader.report(segment.path, 0, "identity", detail)
+    return kept
+
+
+def _cluster_id_of(segment: Segment) -> int:
+    """Return the cluster ID in a segment's header, or 0 if it is damaged or cannot be read."""
+    with contextlib.suppress(EtcdFileError, WireError):
+        for record in itertools.islice(Scan(segment.path, None, None).records(), 2):
+            if record.type == METADATA and record.sound:
+                return messages.decode_wal_metadata(record.data)[1]
+    return 0
 
 
 def _read(wal_dir: str, segments: List[Segment], reader: WalReader, from_index: int, live: bool) -> Log:
