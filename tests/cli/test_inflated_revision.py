@@ -3,7 +3,9 @@
 import shutil
 
 import pytest
+import yaml
 
+from lab.programs import run
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import b64
 from tests.damage import bits, rawdisk
@@ -60,6 +62,35 @@ def test_member_that_applied_entries_twice_is_replaced(requorum, three):
     assert "member replace m3" in requorum("check", "-i", three.inventory, code=1, answers=True).out
     requorum("member", "replace", "m3", "-i", three.inventory, *three.yes, code=0)
     assert _verdict(requorum, three)["kind"] == "healthy"
+    _assert_all_writes_kept(three)
+
+
+@pytest.mark.slow
+def test_member_that_was_restored_alone_and_received_the_whole_log_is_replaced(requorum, three, tmp_path):
+    last = three.members[2]
+    three.running += cluster.start([*three.members[:2], last], three.etcd_dir)
+    for key in KEYS:
+        three.call("/v3/kv/put", key=b64(key), value=b64("x"))
+    three.save_snapshot_as(tmp_path / "fresh.db")
+    three.kill()
+    config = yaml.safe_load(last.config.read_text())
+    shutil.rmtree(last.data_dir)
+    flags = ("name", "data-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")
+    run(
+        [
+            three.etcd_dir / "etcdutl",
+            "snapshot",
+            "restore",
+            tmp_path / "fresh.db",
+            *(f"--{f}={config[f]}" for f in flags),
+        ]
+    )
+    three.running += cluster.start(three.members[:2], three.etcd_dir)  # a new leader knows nothing of m3's log
+    three.running += cluster.start([last], three.etcd_dir)
+    wait_until(lambda: db_revision(last) > three.revision() + len(KEYS), "m3 has applied every entry twice")
+    _stop_last(three)
+    assert _verdict(requorum, three, "--verify")["rule_code"] == "quorum-running"
+    requorum("member", "replace", "m3", "-i", three.inventory, *three.yes, code=0)
     _assert_all_writes_kept(three)
 
 

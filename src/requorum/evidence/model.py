@@ -141,11 +141,13 @@ class WalAlignment:
 class Reapplied:
     """Evidence that a db applied WAL entries twice, which added at least ``revisions`` revisions.
 
-    ``only_puts`` is true if every write from those entries on is a plain put, whose result cannot depend on the db.
+    - ``only_puts``: whether every write from those entries on is a plain put, whose result cannot depend on the db.
+    - ``explained``: whether a WAL that begins with an empty store has an entry for every record in the db.
     """
 
     revisions: int
     only_puts: bool
+    explained: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

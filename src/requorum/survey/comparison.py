@@ -102,7 +102,7 @@ def _compare_members(
     forks = wals.find_forks(members, connection_of)
     members = inflated_dbs.verify_outliers(members, connection_of)
     if any(member.status for member in members):
-        members = inflated_dbs.mark_reapplied(members, connection_of)
+        members = inflated_dbs.mark_reapplied(members, connection_of, forks=forks)
         comparable = inflated_dbs.without_reapplied(members, forks)
         disjoint = disjoint_wals.compare_all(comparable, connection_of, forks, live=True)
         timelines = snapshot_timelines.group(snapshots, open_path, needed=False)
@@ -110,7 +110,7 @@ def _compare_members(
     members = db_ahead_of_wal.align_dbs_ahead_of_wal(members, connection_of, forks)
     members = restores.add_initial_revisions(members, connection_of)
     comparisons = dbs.compare_all(members, connection_of, snapshots, connection_of, in_full=in_full)
-    members = inflated_dbs.mark_reapplied(members, connection_of, comparisons)
+    members = inflated_dbs.mark_reapplied(members, connection_of, comparisons, forks)
     if in_full:
         members = dbs.with_provenance(members, comparisons, connection_of, forks, snapshots, connection_of)
     combinations = combine(

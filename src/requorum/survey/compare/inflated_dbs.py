@@ -53,7 +53,10 @@ def _verify(member: MemberEvidence, members: Sequence[MemberEvidence], connectio
 
 
 def mark_reapplied(
-    members: Sequence[MemberEvidence], connection_of: ConnectionOf, compared: Sequence[Comparison] = ()
+    members: Sequence[MemberEvidence],
+    connection_of: ConnectionOf,
+    compared: Sequence[Comparison] = (),
+    forks: Sequence[Fork] = (),
 ) -> list[MemberEvidence]:
     """Mark the dbs that applied entries twice as refuted, unless that would leave no other db to use.
 
@@ -65,7 +68,7 @@ def mark_reapplied(
     for member in members:
         db = _stopped_db(member, connection_of)
         suspect = db and (live or member.wal is None or member.name in differing or _is_outlier(member, db, members))
-        if db and suspect and (found := _find_reapplied(member, db, members, connection_of)):
+        if db and suspect and (found := _find_reapplied(member, db, members, connection_of, forks)):
             why = f"entries were applied twice, which added at least {format_count(found.revisions, 'revision')}"
             member = replace(
                 member, db=replace(db, reapplied=found, footing=WalAlignment(kind="refuted", index=0, why=why))
@@ -105,13 +108,25 @@ def _is_outlier(member: MemberEvidence, db: DbEvidence, members: Sequence[Member
 
 
 def _find_reapplied(
-    member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence], connection_of: ConnectionOf
+    member: MemberEvidence,
+    db: DbEvidence,
+    members: Sequence[MemberEvidence],
+    connection_of: ConnectionOf,
+    forks: Sequence[Fork],
 ) -> Reapplied | None:
-    """Check the db against its own WAL or, if that lacks its last entry, against another member's."""
+    """Check the db against its own WAL or, if that lacks its last entry, against another member's.
+
+    A member that was restored alone applies the whole log again. Only a WAL that begins with an empty store shows that
+    the snapshot already had those writes, so such a WAL is preferred if it has the member's entries.
+    """
     if db.applied_index > db.consistent_index:
         return None  # the entries after the consistent index explain the surplus
     peers = sorted(_peers(member, db, members), key=lambda other: other.wal.last if other.wal else (0, 0), reverse=True)
-    for holder in (member, *peers):
+    holders = [member, *peers]
+    if member.wal and member.wal.restored_at:
+        same_log = [peer for peer in peers if wals_overlap(member, peer, forks)]
+        holders = [*(peer for peer in same_log if peer.wal and peer.wal.restored_at == 0), *holders]
+    for holder in holders:
         wal = holder.wal
         if wal and (entries := _entries_around(wal, db)):
             break

@@ -55,8 +55,10 @@ def read_reapplied(
                     break
             else:
                 return None
+            writers = _Writers(entries)
+            explained = begins_empty and all(writers.explains(change) for _, change in restore_point.records(bolt))
         later = [entry for entry in entries if entry.index > after]
-        return Reapplied(revisions=surplus, only_puts=simulate.has_only_plain_puts(later))
+        return Reapplied(revisions=surplus, only_puts=simulate.has_only_plain_puts(later), explained=explained)
     except (EtcdFileError, BadPage, WireError):
         return None
 
@@ -110,6 +112,10 @@ class _Writers:
                     self.indexes.setdefault((operation.key, None), []).append(entry.index)
                 elif isinstance(operation, (requests.DeleteRange, requests.Revoke)):
                     self._deletes_unnamed_keys = True
+
+    def explains(self, change: Change | None) -> bool:
+        """Return whether some entry could have made the change."""
+        return change is not None and (change in self.indexes or self.is_uncountable(change))
 
     def is_uncountable(self, change: Change) -> bool:
         """Return whether an entry could have made the change without naming it."""

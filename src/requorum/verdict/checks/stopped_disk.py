@@ -155,11 +155,13 @@ def _describe_different_result(survey: Survey, member: MemberEvidence, db: DbEvi
 def _is_corroborated(survey: Survey, member: MemberEvidence, db: DbEvidence, running: _LiveCluster) -> bool:
     """Return whether anything besides its revision suggests that a failed db is ahead."""
     ids = {peer.id for peer in db.peers}
+    # A snapshot that was restored on this member alone adds nothing if the cluster's own entries wrote all its records.
+    only_repeats = db.reapplied is not None and db.reapplied.explained
     return (
         db.applied_index > running.commit
         or _is_from_other_cluster(member, running)
         or bool(ids and running.ids and not ids & running.ids)
-        or bool(describe_separate_restore(member.log, running.wals))
+        or (bool(describe_separate_restore(member.log, running.wals)) and not only_repeats)
         or any(index <= db.applied_index for index in _fork_points(survey, member, running))
         or (db.revision == db.last_revision and max_unique_writes(member, survey.untied) > 0)
     )
