@@ -1426,3 +1426,10 @@ def test_small_live_revision_difference_matters_only_on_a_restored_member() -> N
     ]
     assert decide(survey(*serving)).rule_code == "healthy"
     assert decide(survey(*serving[:2], restored(serving[2], 3))).rule_code == "live-data-differs"
+
+
+def test_host_without_a_deployment_was_not_read():
+    reason = Unknown(code="not-installed", unknown="no etcd unit, static pod or process was found")
+    fields = dict.fromkeys(("config", "deployment", "place", "db", "log", "tail"), reason)
+    verdict = decide(survey(dataclasses.replace(lost(1), data_dir="", wal_dir="", absent=True, **fields)))
+    assert (verdict.rule_code, reason.unknown in verdict.summary) == ("disks-not-read", True)

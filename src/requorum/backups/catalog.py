@@ -18,8 +18,8 @@ from typing import TypeVar
 import msgspec
 
 from requorum.backups import records
-from requorum.backups.manifest import Manifest, Verification, timestamp
-from requorum.backups.stores.base import Missing, Store, StoredObject, StoreError, take
+from requorum.backups.manifest import BackupFile, Manifest, Verification, timestamp
+from requorum.backups.stores.base import Archived, Denied, Missing, Store, StoredObject, StoreError, take
 from requorum.hosts.parallel import parallel_map
 
 T = TypeVar("T")
@@ -29,6 +29,7 @@ SUMS = "SHA256SUMS"
 PARALLEL_READS = 8
 _ID = r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]{6}"
 _KEY = re.compile(rf"(?!\.\.?/)([\w.-]+)/({_ID})/([^/]+)")
+_SNAPSHOT = re.compile(r"snapshot\.db\.zst(\.age)?")
 _VERIFICATION = re.compile(rf"verified-{_ID}\.json")
 
 
@@ -61,6 +62,11 @@ class Entry:
         """The earlier of a complete backup's two dates, so that neither a fast clock nor a copy makes it look new."""
         return max(min(id_time(self.id), self.arrival // 1), 0)
 
+    @property
+    def snapshot_name(self) -> str:
+        """The name of the snapshot file, or an empty string if the listing has none."""
+        return next(filter(_SNAPSHOT.fullmatch, self.objects), "")
+
     def key(self, name: str) -> str:
         """Return the key of one of the backup's files."""
         return f"{self.cluster}/{self.id}/{name}"
@@ -84,6 +90,14 @@ class StoredBackup:
         """The latest test restore, or None if there was none or the backup may have a problem."""
         restores = [check for check in self.verifications if check.method == "restore" and check.passed]
         return restores[-1] if restores and not self.problem and not self.unreadable_check else None
+
+    @property
+    def snapshot_problem(self) -> str:
+        """Why the snapshot is not worth downloading. The loss of any other file does not count."""
+        if self.manifest is None:
+            return "" if self.entry.snapshot_name else self.problem
+        restores = [check for check in self.verifications if check.method == "restore"]
+        return _problem(self.entry, [self.manifest.snapshot], restores)
 
 
 def new_id(now: datetime.datetime) -> str:
@@ -141,24 +155,41 @@ def load_stores(stores: Sequence[Store], cluster: str) -> tuple[list[StoredBacku
 
 
 def load_all(entries: Sequence[Entry]) -> list[StoredBackup]:
-    """Load backups in parallel. Raises the first StoreError, without waiting for every other read to fail too."""
+    """Load backups in parallel. Raises the first StoreError, without waiting for every other read to fail too.
+
+    A backup that the store denies access to is only marked as unreadable, unless that happens to all of them.
+    """
     failures: list[StoreError] = []
+    denials: list[Denied] = []
 
     def load_one(entry: Entry) -> StoredBackup:
         if failures:
             raise failures[0]
         try:
             return load(entry)
+        except Denied as err:
+            denials.append(err)
+            return _unreadable(entry, err)
         except StoreError as err:
             failures.append(err)
             raise
 
-    return parallel_map(load_one, entries, limit=PARALLEL_READS)
+    backups = parallel_map(load_one, entries, limit=PARALLEL_READS)
+    if denials and not any(backup.manifest for backup in backups):
+        raise denials[0]
+    return backups
+
+
+def _unreadable(entry: Entry, err: StoreError) -> StoredBackup:
+    return StoredBackup(entry=entry, manifest=None, problem=err.message.removeprefix(f"{entry.store.url}: "))
 
 
 def load(entry: Entry) -> StoredBackup:
     """Read a backup's records, and compare them with the listing. Raises StoreError if the store fails."""
-    raw = read_record(entry, MANIFEST) if entry.complete else None
+    try:
+        raw = read_record(entry, MANIFEST) if entry.complete else None
+    except Archived as err:
+        return _unreadable(entry, err)
     if raw is None:  # a prune may have deleted it since the listing
         rest = replace(entry, objects={name: stored for name, stored in entry.objects.items() if name != MANIFEST})
         return StoredBackup(entry=rest, manifest=None, problem="no manifest: an upload or a deletion has not finished")
@@ -171,7 +202,7 @@ def load(entry: Entry) -> StoredBackup:
         entry=entry,
         manifest=manifest,
         verifications=checks,
-        problem=_problem(entry, manifest, checks),
+        problem=_problem(entry, manifest.files, checks),
         unreadable_check=unreadable,
     )
 
@@ -199,7 +230,7 @@ def _read_checks(entry: Entry, manifest: Manifest) -> tuple[tuple[Verification, 
     for name in sorted(names, key=lambda name: (_check_time(name), entry.objects[name].modified)):
         try:
             check = records.parse_verification(read_record(entry, name) or b"", manifest)
-        except ValueError:
+        except (ValueError, Archived, Denied):
             unreadable = True
             continue
         checks.append(check)
@@ -219,8 +250,8 @@ def _from_each(stores: Sequence[Store], read: Callable[[Store], list[T]]) -> tup
     return found, [result for result in results if isinstance(result, StoreError)]
 
 
-def _problem(entry: Entry, manifest: Manifest, checks: tuple[Verification, ...]) -> str:
-    for file in manifest.files:
+def _problem(entry: Entry, files: Sequence[BackupFile], checks: Sequence[Verification]) -> str:
+    for file in files:
         if file.name not in entry.objects:
             return f"{file.name} is missing"
         if (size := entry.objects[file.name].size) != file.size:

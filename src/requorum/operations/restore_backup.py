@@ -11,6 +11,7 @@ from requorum.abridge import abridged
 from requorum.backups import selection
 from requorum.backups.selection import LATEST, Backup
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
+from requorum.evidence import identity
 from requorum.evidence.model import SnapshotEvidence, Unknown
 from requorum.evidence.store_search import StoreSearch
 from requorum.hosts.connection import LocalConnection
@@ -88,12 +89,23 @@ def _by_id(listed: StoredBackups, name: str, *, anywhere: bool) -> str:
 def _latest(listed: StoredBackups, disks: Disks) -> tuple[SnapshotEvidence, list[Reason]]:
     """Read the newest backup that is not damaged. One that only needs a key or a working store is never skipped."""
     ours, warnings = _one_cluster(listed, disks), list[Reason]()
+    for path in listed.bare_snapshots(stored.path_of(ours[0]) if ours else ""):
+        snapshot = _read(path)
+        if _is_damaged(snapshot):
+            warnings.append(stored_backups.skipped(snapshot))
+        elif snapshot.sound_db and ours and ours[0].manifest.identity.differs_from(identity.of_db(snapshot.sound_db)):
+            warnings.append(Reason(code="latest-uncertain", text=f"{path} is newer, but is of another cluster"))
+        else:
+            text = f"{path} has no readable manifest, so only the checksums in its snapshot were verified"
+            return snapshot, [*warnings, Reason(code="backup-incomplete", subject=path, text=text)]
+        access.release(LocalConnection(), path)
     for position, backup in enumerate(ours):
         snapshot = _read(stored.path_of(backup))
-        if snapshot.sound_db or (isinstance(snapshot.db, Unknown) and snapshot.db.code not in _DAMAGE):
+        if not _is_damaged(snapshot):
             warnings += [
                 Reason(code="backup-skipped", subject=item.subject, text=f"{item.subject} was skipped: {item.text}")
                 for item in listed.without_manifest(snapshot.path)
+                if all(item.subject != warning.subject for warning in warnings)
             ]
             doubts = selection.doubts(ours[position:])
             if listed.backups[0] not in ours:
@@ -105,6 +117,11 @@ def _latest(listed: StoredBackups, disks: Disks) -> tuple[SnapshotEvidence, list
         f"{item.subject}: {item.text}" for item in listed.without_manifest("")
     ]
     raise _not_found(listed, f"found no usable backup of {listed.search.name}", NoSource, problems[:3])
+
+
+def _is_damaged(snapshot: SnapshotEvidence) -> bool:
+    """Return whether a backup is known to be unusable, rather than lacking a key or a working store."""
+    return snapshot.db.code in _DAMAGE if isinstance(snapshot.db, Unknown) else not snapshot.db.sound
 
 
 def _one_cluster(listed: StoredBackups, disks: Disks) -> list[Backup]:

@@ -1,6 +1,7 @@
 """Safety checks that must pass before a recovery is planned. Each refusal states the problem and how to fix it."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from requorum.errors import NoSource, Refused, Unreachable, UsageError
 from requorum.evidence.bases import salvaged_name
@@ -11,8 +12,8 @@ from requorum.procedures import names
 from requorum.reasons import Reason
 from requorum.shellwords import operand, quote
 from requorum.verdict import model
-from requorum.verdict.checks import clocks, leftovers, packing, refusals, settings
-from requorum.verdict.checks.members import certificate_findings, is_inaccessible
+from requorum.verdict.checks import clocks, leftovers, packing, refusals, settings, stores
+from requorum.verdict.checks.members import certificate_findings, is_inaccessible, is_not_located
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster.wal_checks import majority
 from requorum.verdict.explain import rolled_back
@@ -45,6 +46,9 @@ def check_all(
         raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
     _refuse_live_cluster(survey, verdict)
     require_backups_opened(survey, verdict, source_id)
+    if verdict.rule_code == "disks-not-read" and not any(is_inaccessible(survey, member) for member in survey.members):
+        _check_members(replace(survey, members=tuple(filter(is_not_located, survey.members))), without)
+    require_stores_read(survey, verdict, source_id)
     if needs_choice(verdict) and not source_id:
         raise Refused(
             verdict.summary,
@@ -121,8 +125,8 @@ def undecided_hint(verdict: Verdict) -> str:
     """Return advice on how to choose a recovery source when the verdict is undecided."""
     if not verdict.sources:
         return (
-            "restore a snapshot with `--snapshot FILE --source 'snapshot FILE'`; writes that are only on the disks "
-            "will be lost"
+            "supply a backup with `--snapshot FILE` or `--store URL`, and requorum replays any WAL that continues it; as "
+            "a last resort, `--snapshot FILE --source 'snapshot FILE'` discards the writes that are only on the disks"
         )
     available = "; ".join(
         f"{source.id} ({'' if source.revision_exact else 'at most '}revision {source.revision})"
@@ -348,6 +352,22 @@ def require_backups_opened(survey: Survey, verdict: Verdict, source_id: str) -> 
             hint="keep the file; rerun the command once it can be opened, or supply another with `--snapshot FILE`",
             changed="nothing was changed",
         )
+
+
+def require_stores_read(survey: Survey, verdict: Verdict, source_id: str) -> None:
+    """Raise Refused if a store or a manifest that could not be read may lead to writes that the recovery would lose."""
+    best = verdict.source if verdict.kind == model.REBUILD and not source_id else None
+    if best is None or not (unread := stores.unread(survey)):
+        return
+    wals_have_every_write = verdict.basis is not None and not verdict.basis.unproven
+    if best.loss.at_most == 0 and wals_have_every_write:
+        return
+    raise Refused(
+        f"a backup that was not read may have more writes than {best.id}: {'; '.join(unread)}",
+        code="store-not-read",
+        hint=f"rerun the command once the store can be read, or add `--source {quote(best.id)}` to go on without it",
+        changed="nothing was changed",
+    )
 
 
 def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str] = ()) -> None:

@@ -11,7 +11,7 @@ from requorum.evidence.model import (
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers, packing, stores
 from requorum.verdict.checks.live_cluster import LiveState, check_live_cluster, describe_down_members, startable_members
-from requorum.verdict.checks.members import is_inaccessible, member_findings
+from requorum.verdict.checks.members import is_inaccessible, is_not_located, member_findings
 from requorum.verdict.checks.refusals import find_refusals
 from requorum.verdict.cluster.origin import find_origin
 from requorum.verdict.cluster.view import ClusterView, cluster_views
@@ -248,7 +248,7 @@ def _unread_dbs(survey: Survey) -> Reason[ReadState] | None:
     unread = [
         f"{member.name}'s db: {member.db.unknown}"
         for member in survey.members
-        if isinstance(member.db, Unknown) and is_inaccessible(survey, member)
+        if isinstance(member.db, Unknown) and (is_inaccessible(survey, member) or is_not_located(member))
     ]
     text = f"no usable data was found, but some files could not be read: {'; '.join(unread)}"
     return Reason("not disks", text) if unread else None

@@ -25,6 +25,10 @@ class Missing(StoreError):
     """The store responded, and does not have the object."""
 
 
+class Archived(StoreError):
+    """The store has the object, but in a storage class from which it cannot be read."""
+
+
 class Denied(StoreError):
     """The store refused the request for lack of permission."""
 

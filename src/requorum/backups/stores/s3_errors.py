@@ -6,7 +6,7 @@ which can echo a session token, so only the status and the code are passed on.
 
 import re
 
-from requorum.backups.stores.base import FULL_HINT, Denied, Missing, StoreError
+from requorum.backups.stores.base import FULL_HINT, Archived, Denied, Missing, StoreError
 
 _CREDENTIALS = "check the AWS credentials in the environment or the profile"
 _NETWORK = "check the store's `endpoint`, the server and the network"
@@ -54,7 +54,8 @@ def translate(url: str, verb: str, key: str, text: str) -> StoreError:
     response = f"{status and 'HTTP'} {status} {code}".strip()
     for pattern, reason, hint in _BY_RESPONSE if response else _BY_CAUSE:
         if re.search(pattern, response or text):
-            return StoreError(f"{subject}: {reason}" + (response and f" ({response})"), hint=hint)
+            error = Archived if code == "InvalidObjectState" else StoreError
+            return error(f"{subject}: {reason}" + (response and f" ({response})"), hint=hint)
     if code == "NoSuchKey" and verb != "write":  # a bare 404 may come from a proxy that has lost its server
         return Missing(f"{url}: {key or 'the prefix'} is missing")
     if status in ("401", "403"):

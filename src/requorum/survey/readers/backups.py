@@ -30,7 +30,7 @@ _NOT_A_BACKUP = re.compile(
     re.IGNORECASE,
 )
 _PACKED = re.compile(r"\.(t?gz|t?xz|t?zstd?|bz2|zip|tar|age)$", re.IGNORECASE)
-_BACKUP_LIKE = re.compile(r"etcd|snap|backup|\bdb\b", re.IGNORECASE)
+_BACKUP_LIKE = re.compile(r"etcd|snap|backup|\bdb\b|^Incr-\d", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

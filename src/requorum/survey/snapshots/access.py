@@ -158,12 +158,11 @@ def _key(host: Connection, file: str) -> tuple[str, str]:
 
 
 def _download(path: str, identities: Sequence[Path], work: workspace.Workspace) -> "list[Content]":
-    from requorum.backups.manifest import timestamp
     from requorum.survey.snapshots import store_access
     from requorum.survey.unpacking import backup, layers
 
-    file, manifest, origin = store_access.fetch(path, identities, work)
-    content = backup.arrange(layers.Unpacker(work, identities).unpack(file), timestamp(manifest.time), work)[0]
+    file, written, origin = store_access.fetch(path, identities, work)
+    content = backup.arrange(layers.Unpacker(work, identities).unpack(file), written, work)[0]
     packing = replace(content.packing, url=origin.url, cluster_id=origin.cluster_id, taken=origin.taken)
     return [replace(content, packing=packing)]
 

@@ -14,7 +14,7 @@ from typing import IO, TypeVar
 
 from requorum.backups import catalog, download
 from requorum.backups.catalog import Entry, StoredBackup
-from requorum.backups.manifest import Manifest, timestamp
+from requorum.backups.manifest import timestamp
 from requorum.backups.stores.base import Missing, Store
 from requorum.backups.stores.opening import open_stores
 from requorum.errors import RequorumError, UsageError
@@ -87,7 +87,10 @@ class _Client:
             if not self.abandoned:
                 listing.loaded[entry.id] = catalog.load(entry)
 
-        listing.entries = entries = [entry for entry in catalog.list_entries(store, name) if entry.complete]
+        listed = catalog.list_entries(store, name)
+        listing.entries = [entry for entry in listed if entry.complete or entry.snapshot_name]
+        entries = [entry for entry in listed if entry.complete]
+        listing.loaded |= {entry.id: catalog.load(entry) for entry in listing.entries if not entry.complete}
         if not entries and store.url.startswith("/") and not os.path.isdir(store.url):
             raise RequorumError("the directory does not exist")  # it may not be mounted
         by_time = sorted(entries, key=lambda entry: -entry.objects[catalog.MANIFEST].modified)
@@ -154,24 +157,27 @@ def path_of(entry: Entry) -> str:
     return f"{entry.cluster}/{entry.id}"
 
 
-def fetch(path: str, identities: Sequence[Path], workspace: Workspace) -> tuple[IO[bytes], Manifest, Packing]:
-    """Download the first intact copy of a snapshot, and return it with its manifest and origin. Raises CannotUnpack.
+def fetch(path: str, identities: Sequence[Path], workspace: Workspace) -> tuple[IO[bytes], float, Packing]:
+    """Download the first intact copy of a snapshot, and return it with its Unix time and origin. Raises CannotUnpack.
 
-    Nothing is downloaded if the backup is encrypted and ``identities`` cannot decrypt it.
+    Nothing is downloaded if the manifest shows that ``identities`` cannot decrypt the backup. A copy without a manifest
+    is tried last; the checksums inside the file still reveal any damage.
     """
     clients = sorted(_CLIENTS.values(), key=lambda client: (bool(client.problem), client.settings.url[0] != "/"))
     found = parallel_map(lambda client: client.copy_of(path), clients)
     copies = [(client, copy) for client, copy in zip(clients, found, strict=True) if copy]
-    damage = [f"{client.settings.url}: {copy.problem}" for client, copy in copies if copy.problem]
-    usable = [(client, copy, copy.manifest) for client, copy in copies if copy.manifest and not copy.problem]
-    for client, copy, manifest in usable:
-        if manifest.recipients:
+    damage = [f"{client.settings.url}: {copy.snapshot_problem}" for client, copy in copies if copy.snapshot_problem]
+    usable = [(client, copy) for client, copy in copies if not copy.snapshot_problem]
+    usable.sort(key=lambda pair: pair[1].manifest is None)
+    for client, copy in usable:
+        manifest, entry = copy.manifest, copy.entry
+        if manifest and manifest.recipients:
             age.require_identity(manifest.recipients, identities)
         if client.stalled:
             continue
         seconds = _wait_seconds() * (LAST_COPY_PATIENCE if client is usable[-1][0] else 1)
         try:
-            with contextlib.closing(_chunks(client, copy, manifest, seconds)) as chunks:
+            with contextlib.closing(_chunks(client, copy, seconds)) as chunks:
                 file = workspace.store(chunks, any_content=True)
         except (Missing, download.Altered) as err:
             damage.append(err.message)
@@ -179,9 +185,12 @@ def fetch(path: str, identities: Sequence[Path], workspace: Workspace) -> tuple[
             client.stalled = isinstance(err, TimeoutError)
             client.fail(err, slow=client.stalled or client.abandoned)
         else:
-            url = f"{client.settings.url}/{copy.entry.key(manifest.snapshot.name)}"
-            taken = min(timestamp(manifest.time), copy.entry.objects[catalog.MANIFEST].modified)
-            return file, manifest, Packing(url=url, cluster_id=manifest.cluster_id, taken=int(taken))
+            if manifest is None:
+                url = f"{client.settings.url}/{entry.key(entry.snapshot_name)}"
+                return file, catalog.id_time(entry.id), Packing(url=url)
+            url, written = f"{client.settings.url}/{entry.key(manifest.snapshot.name)}", timestamp(manifest.time)
+            taken = int(min(written, entry.arrival))
+            return file, written, Packing(url=url, cluster_id=manifest.cluster_id, taken=taken)
     if copies and len(damage) == len(copies):
         raise CannotUnpack("archive-damaged", f"the backup is damaged: {'; '.join(damage)}", "use another backup")
     advice = "add `--store URL` or `-i INVENTORY` for a store that has it"
@@ -191,12 +200,15 @@ def fetch(path: str, identities: Sequence[Path], workspace: Workspace) -> tuple[
     raise CannotUnpack("absent", "no known store has this backup", advice)
 
 
-def _chunks(client: _Client, copy: StoredBackup, manifest: Manifest, seconds: float) -> Generator[bytes, None, None]:
+def _chunks(client: _Client, copy: StoredBackup, seconds: float) -> Generator[bytes, None, None]:
+    entry, manifest = copy.entry, copy.manifest
+    name = manifest.snapshot.name if manifest else entry.snapshot_name
     with (
         open_stores([client.settings], client.connections) as (store,),
-        activity.transferring(f"download {copy.entry.id}", manifest.snapshot.size) as advance,
+        activity.transferring(f"download {entry.id}", entry.objects[name].size) as advance,
     ):
-        chunks = download.checked_chunks(replace(copy, entry=replace(copy.entry, store=store)), manifest.snapshot)
+        opened = replace(copy, entry=replace(entry, store=store))
+        chunks = download.checked_chunks(opened, manifest.snapshot) if manifest else iter(store.get(entry.key(name)))
         while (chunk := call_with_timeout(lambda: next(chunks, None), seconds)) is not None:
             advance(len(chunk))
             yield chunk

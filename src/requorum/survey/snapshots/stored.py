@@ -4,7 +4,7 @@ import time
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from requorum.backups import selection
+from requorum.backups import catalog, selection
 from requorum.backups.identity import parse_id
 from requorum.backups.selection import Backup
 from requorum.evidence import backup_dates
@@ -38,7 +38,16 @@ class StoredBackups:
 
     def candidates(self, disks: Disks) -> list[Candidate]:
         """Return the backups that the survey may choose from."""
-        return [*map(candidate_of, self.owned(disks))] if self.search.automatic else []
+        if not self.search.automatic:
+            return []
+        owned = self.owned(disks)
+        newest = max((path_of(backup) for backup in owned if backup.usable), default="")
+        return [*map(candidate_of, owned), *map(_candidate_without_header, self.bare_snapshots(newest))]
+
+    def bare_snapshots(self, after: str) -> list[str]:
+        """Return the backups after the path ``after`` that have a snapshot but no readable manifest, newest first."""
+        paths = {store_access.path_of(copy.entry) for copy in self._copies if copy.entry.snapshot_name}
+        return sorted((path for path in paths - set(map(path_of, self.backups)) if path > after), reverse=True)
 
     def ahead(self, disks: Disks) -> list[Candidate]:
         """Return the backups to read even if the stopped disks look complete."""
@@ -59,7 +68,7 @@ class StoredBackups:
     def without_manifest(self, after: str) -> tuple[StoreProblem, ...]:
         """Return the backups after the path ``after`` whose manifests are unreadable in every store."""
         known = set(map(path_of, self.backups))
-        problems = {store_access.path_of(copy.entry): copy.problem for copy in self._copies}
+        problems = {store_access.path_of(copy.entry): copy.problem for copy in self._copies if copy.entry.complete}
         unknown = sorted((path for path in problems if path > after and path not in known), reverse=True)
         return tuple(StoreProblem(subject=path, text=problems[path]) for path in unknown)
 
@@ -128,6 +137,11 @@ def path_of(backup: Backup) -> str:
 def candidate_of(backup: Backup) -> Candidate:
     """Return the candidate for a backup, with its manifest as the header."""
     file = ListedFile(path=path_of(backup), size=0, modified=backup.taken, header=_header(backup))
+    return replace(candidates.from_file("", file), found=True)
+
+
+def _candidate_without_header(path: str) -> Candidate:
+    file = ListedFile(path=path, size=0, modified=catalog.id_time(path.partition("/")[2]), header=None)
     return replace(candidates.from_file("", file), found=True)
 
 

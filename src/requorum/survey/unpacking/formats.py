@@ -31,6 +31,9 @@ FOREIGN = {
     "OpenPGP": (rb"-----BEGIN PGP MESSAGE|\x8c\x0d\x04|\x85[\x01\x02].\x03|\x84\x5e\x03", "gpg --decrypt FILE"),
 }
 """The signature of each format that is recognized but not opened, and the command that opens it."""
+GARDENER_DELTA = "Gardener delta"
+"""A file of watch events that continues a full snapshot of Gardener's etcd-backup-restore. requorum cannot apply it."""
+_GARDENER_DELTA = re.compile(rb'\[\s*\{\s*"etcdEvent"')
 _BASE64_LINE = re.compile(rb"(?m)^[A-Za-z0-9+/]{40}")
 _BASE64_RUN = re.compile(rb"[A-Za-z0-9+/\r\n]*")
 _PAGE = 4096
@@ -46,6 +49,8 @@ class Format:
 
 def detect(head: bytes) -> Format | None:
     """Return the format of a file that starts with ``head``, or None if it is not recognized."""
+    if _GARDENER_DELTA.match(head):
+        return Format(GARDENER_DELTA)
     if found := _find_signature(head):
         return found
     if SIGNATURES[DB].match(head, _PAGE + _SIGNATURE_OFFSETS[DB]):

@@ -109,6 +109,13 @@ class Unpacker:
     def _open(self, file: IO[bytes], kind: str, depth: int) -> list[Item]:
         if kind == formats.DB:
             return [self._trim(file)]
+        if kind == formats.GARDENER_DELTA:
+            raise CannotUnpack(
+                "unsupported-format",
+                "it is a delta of Gardener's etcd-backup-restore, which has writes that follow a full snapshot; requorum "
+                "cannot apply it",
+                "run `etcdbrctl restore` on the whole set of backups, and supply the resulting data dir instead",
+            )
         if kind in formats.FOREIGN:
             raise failures.unsupported(f"{kind} data", formats.FOREIGN[kind][1])
         if kind == formats.ARMOR:

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from requorum.etcd.versions import fixed_in, serious_bugs
+from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.majority import could_not_compare, max_unconfirmed_writes
 from requorum.evidence.model import (
     MANUAL_FENCE_PREFIX,
@@ -31,6 +32,11 @@ _CHECK_CLOCK_HINT = "; check the host's clock"
 _NOT_READ: dict[str, FindingCode] = {"WAL": "wal-not-read", "db": "db-not-read"}
 _MISSING: dict[str, FindingCode] = {"WAL": "wal-missing", "db": "db-missing"}
 _DAMAGED: dict[str, FindingCode] = {"WAL": "wal-damaged", "db": "db-damaged"}
+
+
+def is_not_located(member: MemberEvidence) -> bool:
+    """Return whether a member's disk was not read because no deployment or configuration says where it is."""
+    return not member.data_dir and isinstance(member.db, Unknown) and member.db.code not in NO_DATA_CODES
 
 
 def is_inaccessible(survey: Survey, member: MemberEvidence) -> bool:

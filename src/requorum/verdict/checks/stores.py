@@ -6,7 +6,7 @@ from typing import Literal
 from requorum import shellwords
 from requorum.abridge import abridged
 from requorum.evidence.model import Survey, Unknown
-from requorum.evidence.stores import MissedBackup, is_stored
+from requorum.evidence.stores import MissedBackup, StoreProblem, is_stored
 from requorum.verdict.codes import Reason
 from requorum.verdict.model import Finding, Source
 
@@ -30,13 +30,26 @@ def gaps(survey: Survey) -> Iterator[tuple[_GapCode, str, str]]:
     """Yield the code, subject and text of each reason why the stores may have better data than the survey read."""
     for store in survey.stores.failures:
         yield "store-not-read", store.subject, f"cannot read the backup store, which may have newer data: {store.text}"
-    for backup in survey.stores.damaged:
+    for backup in _skipped(survey):
         yield "backup-skipped", backup.subject, f"the backup was skipped: {backup.text}"
     if others := survey.stores.others:
         # The full NAME/ID would skip the check that protects hosts with data of their own.
         command = shellwords.requorum("restore", others[0].partition("/")[2] if len(others) == 1 else "NAME/latest")
         text = f"backups with another name or other peer URLs are not used ({abridged(others)})"
         yield "backup-other-cluster", "cluster", f"{text}; if they are this cluster's, run `{command}`"
+
+
+def _skipped(survey: Survey) -> list[StoreProblem]:
+    """Return the backups without a readable manifest, except those whose snapshot was read anyway."""
+    read = {snapshot.path for snapshot in survey.snapshots if snapshot.readable_db}
+    return [backup for backup in survey.stores.damaged if backup.subject not in read]
+
+
+def unread(survey: Survey) -> list[str]:
+    """Describe each store, and each backup without a manifest, that was neither read nor found to be unusable."""
+    tried = {snapshot.path for snapshot in survey.snapshots}
+    problems = (*survey.stores.failures, *(backup for backup in survey.stores.damaged if backup.subject not in tried))
+    return [f"{problem.subject}: {problem.text}" for problem in problems]
 
 
 def missed(survey: Survey, known: Sequence[Finding]) -> MissedBackup | None:
