@@ -17,7 +17,7 @@ from requorum.inventory.ansible import inventory as ansible
 from requorum.inventory.ansible import patterns as ansible_patterns
 from requorum.inventory.ansible import yaml as ansible_yaml
 from requorum.inventory.ansible.groups import Groups
-from requorum.inventory.ansible.templates import resolve
+from requorum.inventory.ansible.templates import failure, resolve
 from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, Vaulted
 from requorum.inventory.kubespray import KubesprayHost, kubespray_hosts
 
@@ -408,3 +408,19 @@ def to_flow_yaml(tree: object) -> str:
     if tree is None or isinstance(tree, bool):
         return "~" if tree is None else "yes" if tree else "no"
     return str(tree)
+
+
+@pytest.mark.parametrize(
+    ("template", "reason"),
+    [
+        ("{{ ipp }}", "does not define ipp"),
+        ("{{ access_ip | default(ipp) }}", "does not define ipp"),
+        ("{{ indirect }}", "does not define subnet"),
+        ("{{ ip }", "not closed"),
+        ("{{ hostvars['a'].ip }}", "only Ansible"),
+    ],
+)
+def test_template_without_a_result_has_a_reason(template, reason):
+    host = AnsibleHost(name="a", groups=(), variables={"ip": "192.0.2.1", "indirect": "{{ subnet }}.1"})
+    assert resolve(template, host) is None
+    assert reason in failure(template, host)

@@ -4,7 +4,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from requorum.inventory import backup_section
-from requorum.inventory.ansible.templates import evaluate
+from requorum.inventory.ansible.templates import evaluate, failure
 from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory
 from requorum.inventory.backup_section import ANSIBLE_VARIABLE
 from requorum.inventory.backups import BackupSettings
@@ -45,8 +45,9 @@ def _expand(host: AnsibleHost, errors: list[Invalid]) -> Field:
             return None
         value = evaluate(field.value, host)
         if value is None or len(field.keys) > _MAX_DEPTH or next(budget, None) is None:
+            reason = f", because {failure(field.value, host)}" if value is None else ""
             hint = "use only plain values and simple {{ name }} references to unencrypted variables"
-            errors.append(field.invalid("requorum cannot evaluate the value", hint))
+            errors.append(field.invalid(f"requorum cannot evaluate the value{reason}", hint))
             return backup_section.UNUSABLE
         field = Field(value, field.keys)
         if isinstance(value, dict):

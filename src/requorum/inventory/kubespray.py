@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
-from requorum.inventory.ansible.templates import evaluate, resolve
+from requorum.inventory.ansible.templates import evaluate, failure, resolve
 from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, Vaulted
 from requorum.inventory.inventory import WORKER
 
@@ -132,7 +132,7 @@ class _VariableReader:
             elif isinstance(value, Vaulted):
                 self.notes.append(f"{name} is encrypted with ansible-vault")
             else:
-                self.notes.append(f"{name} is ignored because only Ansible can evaluate it")
+                self.notes.append(f"{name} is ignored because {failure(value, self.host)}")
         return result
 
     def read(self, convert: Callable[[str], T], default: T, *names: str) -> T:

@@ -136,7 +136,10 @@ class _Builder:
 
 def _key(node: Node) -> str:
     if not isinstance(node, ScalarNode):
-        raise Malformed("a YAML mapping key must be a string or a number", node.line)
+        raise Malformed(
+            "a YAML mapping key must be a string or a number; put quotes around a value that starts with '{{'",
+            node.line,
+        )
     if _type(node) in ("str", "python/unicode", "value"):
         return node.text
     key = _scalar(node, unsafe=False)

@@ -21,7 +21,10 @@ _CONSTANTS = {"true": True, "True": True, "false": False, "False": False}
 
 
 class _UnsupportedError(Exception):
-    """Raised for a template that only Ansible can evaluate."""
+    """Raised for a template that cannot be evaluated. The message gives the reason, and never a variable's value."""
+
+    def __init__(self, reason: str = "only Ansible can evaluate it") -> None:
+        super().__init__(reason)
 
 
 def evaluate(value: object, host: AnsibleHost) -> object:
@@ -36,6 +39,15 @@ def evaluate(value: object, host: AnsibleHost) -> object:
         return None
 
 
+def failure(value: object, host: AnsibleHost) -> str:
+    """Return why a value has no result as a string, as a clause such as "the inventory does not define ip"."""
+    try:
+        _evaluate_value(value, host, 0, iter(range(MAX_REFERENCES)))
+    except _UnsupportedError as err:
+        return str(err)
+    return "it is a list or a mapping"
+
+
 def resolve(value: object, host: AnsibleHost) -> str | None:
     """Evaluate a value and return it as a string, or None if it cannot be evaluated or is a list or a mapping."""
     result = evaluate(value, host)
@@ -47,8 +59,10 @@ def _evaluate_value(value: object, host: AnsibleHost, depth: int, budget: Iterat
         raise _UnsupportedError
     if not isinstance(value, str) or isinstance(value, Unsafe) or "{" not in value:
         return value
-    if "{%" in value or "{#" in value or "{{" in _EXPRESSION.sub("", value):
+    if "{%" in value or "{#" in value:
         raise _UnsupportedError
+    if "{{" in _EXPRESSION.sub("", value):
+        raise _UnsupportedError("a '{{' in it is not closed")
     if whole := _EXPRESSION.fullmatch(value):
         return _evaluate_expression(whole[1], host, depth, budget)
     text = _EXPRESSION.sub(lambda match: _text(_evaluate_expression(match[1], host, depth, budget)), value)
@@ -68,13 +82,15 @@ def _evaluate_expression(expression: str, host: AnsibleHost, depth: int, budget:
     match = _NAME.match(expression)
     if match is None or next(budget, None) is None:
         raise _UnsupportedError
-    value = _evaluate_value(_variable(match[0], host), host, depth + 1, budget)
+    name = match[0]
+    value = _evaluate_value(_variable(name, host), host, depth + 1, budget)
     while expression := expression[match.end() :].strip():
         if (match := _BOOL.match(expression)) and value is not None:
             value = value == 1 or _text(value).lower() in ("true", "yes", "on", "1")
         elif match := _DEFAULT.match(expression):
             single, double, number, fallback_name, when_empty = match.groups()
             if value is None or (when_empty and not value):
+                name = fallback_name or name
                 literal = int(number) if number else single or double or ""
                 value = (
                     _evaluate_value(_variable(fallback_name, host), host, depth + 1, budget)
@@ -84,7 +100,7 @@ def _evaluate_expression(expression: str, host: AnsibleHost, depth: int, budget:
         else:
             raise _UnsupportedError
     if value is None:
-        raise _UnsupportedError
+        raise _UnsupportedError(f"the inventory does not define {name[:60]}")
     return value
 
 
