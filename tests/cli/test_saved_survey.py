@@ -17,7 +17,18 @@ def test_a_saved_survey_gives_the_same_verdict(requorum: Requorum, one: Cluster,
     assert json.loads(reloaded) == json.loads(original)
 
 
-@pytest.mark.parametrize("text", ["", "{", "[]", "1", '{"survey": 3}', '{"schema": "requorum/Survey/v1"}', "[" * 5000])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        "{",
+        "[]",
+        "1",
+        '{"survey": 3}',
+        '{"schema": "requorum/Survey/v1"}',
+        pytest.param("[" * 5000 + "]" * 5000, id="deep"),
+    ],
+)
 def test_invalid_saved_survey_is_a_usage_error(requorum: Requorum, tmp_path: Path, text: str) -> None:
     saved = tmp_path / "survey.json"
     saved.write_text(text)

@@ -183,6 +183,8 @@ def test_bundle_provides_the_native_crc32c(tmp_path: Path, same_python: bool) ->
             other_abi = name.endswith(".suffix") and not same_python
             sent.writestr(name, b".cpython-38-any.so" if other_abi else original.read(name))
     program = (
+        # The agent's bootstrap code supplies memfd_create to a Python that was built without it.
+        "import ctypes, os; os.memfd_create = lambda name: ctypes.CDLL(None).memfd_create(name.encode(), 1); "
         f"import sys; sys.path.insert(0, {str(zipped)!r}); from requorum.etcdfiles import checksum as c; "
         "data = bytes(range(256)) * 999; print(c.crc32c.__qualname__, c.crc32c(data, 7) == c.crc32c_python(data, 7))"
     )

@@ -30,7 +30,7 @@ socket sre_compile sre_constants sre_parse ssl stat string stringprep struct sub
 token tokenize traceback tracemalloc types typing urllib uu warnings weakref zipfile zipimport
 _hashlib _ssl _bisect _blake2 _csv _datetime _heapq _md5 _opcode _pickle _posixsubprocess _random _sha1 _sha256 _sha3 _sha512
 _socket _struct array binascii fcntl grp math select unicodedata zlib
-_bootlocale _colorize _sha2 _opcode_metadata
+_bootlocale _colorize _sha2 _opcode_metadata _py_warnings _ast_unparse annotationlib compression _math_integer
 """
 """Debian 12's libpython3.11-minimal, the extensions that its interpreter has built in, and what other versions need for those."""
 
