@@ -12,13 +12,14 @@ from requorum.procedures import names
 from requorum.reasons import Reason
 from requorum.shellwords import operand, quote
 from requorum.verdict import model
-from requorum.verdict.checks import clocks, leftovers, packing, refusals, settings, stores
+from requorum.verdict.checks import clocks, leftovers, packing, refusals, settings
 from requorum.verdict.checks.members import certificate_findings, is_inaccessible, is_not_located
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster.wal_checks import majority
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import describe_serving, loss_text
 from requorum.verdict.model import Source, Verdict
+from requorum.verdict.recovery import stores
 
 
 class NothingToRecover(Refused):

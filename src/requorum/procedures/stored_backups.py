@@ -9,8 +9,8 @@ from requorum.evidence.stores import is_stored
 from requorum.procedures import gates
 from requorum.procedures.model import Plan
 from requorum.reasons import Reason
-from requorum.verdict.checks import stores
 from requorum.verdict.model import Source, Verdict
+from requorum.verdict.recovery import stores
 
 
 def require_hosts_listed(survey: Survey, verdict: Verdict, plan: Plan, listed: int) -> None:

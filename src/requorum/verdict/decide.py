@@ -9,7 +9,7 @@ from requorum.evidence.model import (
     Unknown,
 )
 from requorum.verdict import model
-from requorum.verdict.checks import leftovers, packing, stores
+from requorum.verdict.checks import leftovers, packing
 from requorum.verdict.checks.live_cluster import LiveState, check_live_cluster, describe_down_members, startable_members
 from requorum.verdict.checks.members import is_inaccessible, is_not_located, member_findings
 from requorum.verdict.checks.refusals import find_refusals
@@ -31,7 +31,7 @@ from requorum.verdict.loss.cross_check import cross_check_source, cross_check_st
 from requorum.verdict.loss.quorum_proof import build_quorum_proof, start_loss
 from requorum.verdict.loss.torn_tail import drop_torn_tails
 from requorum.verdict.model import Finding, QuorumProof, Source, StartAsIs, Verdict
-from requorum.verdict.recovery import ranking, replays, salvages
+from requorum.verdict.recovery import ranking, replays, salvages, stores
 from requorum.verdict.recovery.candidates import Candidate, to_source
 from requorum.verdict.recovery.ranking import TimelineCase
 from requorum.verdict.recovery.start_as_is import start_as_is

@@ -12,7 +12,6 @@ from dataclasses import dataclass, replace
 from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey, Unknown
 from requorum.grammar import join_names
 from requorum.shellwords import operand
-from requorum.verdict.checks import stores
 from requorum.verdict.checks.members import is_inaccessible
 from requorum.verdict.checks.stopped_disk import MAX_IN_FLIGHT, ahead_of_live
 from requorum.verdict.cluster.db_checks import describe_separate_restore
@@ -21,6 +20,7 @@ from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import is_running, majority
 from requorum.verdict.codes import FindingCode, Reason
 from requorum.verdict.model import Finding, Source
+from requorum.verdict.recovery import stores
 from requorum.verdict.recovery.start_as_is import start_blocker
 from requorum.verdict.rules import Conflict, Liveness
 

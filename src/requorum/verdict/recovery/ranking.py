@@ -10,7 +10,6 @@ from dataclasses import dataclass, replace
 from requorum.evidence.model import Survey
 from requorum.evidence.revision_bumps import may_include_bump
 from requorum.grammar import format_count
-from requorum.verdict.checks import stores
 from requorum.verdict.cluster.origin import find_origin
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason, text_of
@@ -19,7 +18,7 @@ from requorum.verdict.loss.cross_check import count_missed_writes
 from requorum.verdict.loss.incarnations import other_incarnation_dbs
 from requorum.verdict.loss.proof_gaps import server_log_high_water
 from requorum.verdict.model import BARE_DB, MERGED_LOG, OWN_LOG, SNAPSHOT, Finding, Source
-from requorum.verdict.recovery import backup_timelines, loss_rules, members, replays, salvages
+from requorum.verdict.recovery import backup_timelines, loss_rules, members, replays, salvages, stores
 from requorum.verdict.recovery.candidates import Candidate, loss_order, to_source
 from requorum.verdict.recovery.loss_rules import LossFacts, adjust
 from requorum.verdict.recovery.snapshots import SnapshotResults, evaluate_snapshots
