@@ -26,11 +26,11 @@ class ClusterIdentity:
         uids = (self.kubernetes_uid, other.kubernetes_uid)
         if None not in uids and any(uids):
             return self.kubernetes_uid == other.kubernetes_uid
-        if (
-            self.cluster_ids & other.cluster_ids
-            or self.member_ids & other.member_ids
-            or self.peer_urls & other.peer_urls
-        ):
+        if self.cluster_ids and other.cluster_ids:
+            shared_ids = self.cluster_ids & other.cluster_ids
+        else:  # a db file has no cluster ID
+            shared_ids = self.member_ids & other.member_ids
+        if shared_ids or self.peer_urls & other.peer_urls:
             return True
         return False if self.peer_urls and other.peer_urls else None
 
