@@ -66,6 +66,7 @@ def survey_of(life: SimulatedCluster) -> Survey:
         merged=combined.merged,
         fits=combined.fits,
         wal_copies=combined.copies,
+        assumed_restores=combined.assumed_restores,
         snapshot_timelines=tuple(timelines),
         forks=forks,
         compared=compared,

@@ -40,6 +40,10 @@ class SimulatedHost:
         """Locate nothing: the simulation does not model the search for a restored db's last entry."""
         return Unknown(code="undetermined", unknown="not simulated")
 
+    def infer_bump(self, *_):
+        """Find no bump: the simulated restores use none."""
+        return 0
+
     def surviving_hashes(self, db, revision, _key):
         """Return the writes themselves. Each write has a key of its own, so all of them survive."""
         return self._disk(db).data[: revision - 1]
@@ -70,7 +74,7 @@ class SimulatedHost:
     def _decode(self, encoded):
         return {index: disk.log[index - 1] for disk, index in map(self.sent.get, encoded)}
 
-    def replay(self, db, wal_dir, own_ranges, fetched, from_index):
+    def replay(self, db, wal_dir, own_ranges, fetched, from_index, bump):
         entries = self._decode([*fetched, *(raw for span in own_ranges for raw in self.read_entries(wal_dir, *span))])
         last = max(entries)
         writes = tuple(IndexRange(first=n, last=n) for n in range(from_index + 1, last + 1) if entries[n].writes)
@@ -78,12 +82,13 @@ class SimulatedHost:
             from_index=from_index,
             to_index=last,
             to_term=entries[last].term,
-            revision=1 + len(self._disk(db).data if db else ()) + len(writes),
+            revision=1 + bump + len(self._disk(db).data if db else ()) + len(writes),
             writes=writes,
             doubts=(),
         )
 
-    def compare_with_entries(self, db, index, encoded, *, begins_empty):
+    def compare_with_entries(self, db, index, encoded, *, begins_empty, bump):
+        assert not bump
         data, entries = self._disk(db).data, self._decode(encoded)
         unpaired, matched = {len(data)}, 0
         for number in range(index, min(entries, default=index + 1) - 1, -1):

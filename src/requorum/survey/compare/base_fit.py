@@ -211,13 +211,13 @@ def _with_earlier_writes(
     Health probes add entries without writes, so an idle cluster's last writes can be far from its last entry.
     """
     last, size = before + WINDOWS[0], sum(map(len, window))
-    writes = _count_writes(window, last)
-    while writes < WINDOW_WRITES and (slices := timeline.proven_slices(before - MAX_DISTANCE + 1, before)):
-        earlier = merge.fetch_entries(slices, locate_wal, MAX_WINDOW_BYTES - size)
-        if earlier is None:
+    writes, uncounted = 0, window
+    while slices := timeline.proven_slices(before - MAX_DISTANCE + 1, before):
+        writes += _count_writes(uncounted, last)
+        if writes >= WINDOW_WRITES or not (earlier := merge.fetch_entries(slices, locate_wal, MAX_WINDOW_BYTES - size)):
             break
         window, size, before = earlier + window, size + sum(map(len, earlier)), before - MAX_DISTANCE
-        writes += _count_writes(earlier, last)
+        uncounted = earlier
     return window
 
 
