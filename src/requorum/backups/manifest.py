@@ -47,6 +47,8 @@ class Manifest:
     - ``time``: when the snapshot was taken, in RFC 3339 and UTC, by the clock of the machine ``taken_by``.
     - ``reset_time``: the ``time`` of the store's first backup after the cluster was last replaced on purpose, if any.
     - ``source``: the name of the member that supplied the snapshot.
+    - ``request_id``: the hexadecimal ID of the request in WAL entry ``index``, if known. It identifies the WAL that
+      continues the snapshot, because no other incarnation of the cluster has that request.
     - ``hash``: etcd's HashKV at ``revision``, which depends on ``compact_revision``. None if it is unknown.
     - ``keys``: the number of live keys at ``revision``. None if it is unknown.
     - ``encryption_keys``: the PROVIDER:NAME of each key that Kubernetes encrypted a value with. None if unknown.
@@ -67,6 +69,7 @@ class Manifest:
     reset_time: str = ""
     taken_by: str = ""
     source: str = ""
+    request_id: str = ""
     compact_revision: int = 0
     hash: int | None = None
     keys: int | None = None

@@ -16,7 +16,7 @@ class Packing:
 
     - ``layers``: the formats that were removed, outermost first.
     - ``url``: where a stored backup was downloaded from.
-    - ``cluster_id``: the hexadecimal cluster ID in a stored backup's manifest.
+    - ``cluster_id``, ``request_id``: the hexadecimal IDs in a stored backup's manifest.
     - ``taken``: a stored backup's Unix time, by its writer's clock or its store's, whichever is earlier.
     - ``entry``: the name of the db in its archive, if any.
     - ``repairs``: the steps that undid a change in transfer. A checksum confirmed their result.
@@ -30,6 +30,7 @@ class Packing:
     layers: tuple[str, ...] = ()
     url: str = ""
     cluster_id: str = ""
+    request_id: str = ""
     taken: int = 0
     entry: str = ""
     repairs: tuple[str, ...] = ()

@@ -243,6 +243,7 @@ class _Attempt:
 
     def _finish(self, manifest: Manifest, snapshot: Capture[Agreement]) -> publish.Records:
         facts, agreed = snapshot.result()
+        request_id = Task(lambda: describe.read_request_id(self._source, facts.consistent_index), daemon=True)
         manifest = replace(
             manifest,
             revision=facts.revision,
@@ -255,7 +256,8 @@ class _Attempt:
         if unknown := [name for name, value in (("hash", agreed.hash), ("key count", agreed.keys)) if value is None]:
             text = f"etcd compacted its history, so a test restore cannot compare the backup's {join_names(unknown)}"
             self._notes.append(Reason(code="backup-hash-unknown", text=text))
-        return self._verify(manifest, snapshot) if self._options.verify else (manifest, None)
+        manifest, verification = self._verify(manifest, snapshot) if self._options.verify else (manifest, None)
+        return replace(manifest, request_id=request_id.result()), verification
 
     def _verify(self, manifest: Manifest, snapshot: Capture[Agreement]) -> publish.Records:
         from requorum.operations.backup import encryption_keys, trial_restore  # slow to import

@@ -11,6 +11,7 @@ from requorum.errors import RequorumError
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.replay import simulate
 from requorum.etcdfiles.replay.alignment import CONCLUSIVE_MATCHES, MIN_MATCHES
+from requorum.etcdfiles.wal import first_start
 from requorum.evidence.backup_dates import parse_time
 from requorum.evidence.bases import Base, KnownRestore
 from requorum.evidence.leftovers import RECEIVED_DB
@@ -253,13 +254,24 @@ def _describe_origin(
     for run in (run for member in members if member.leftovers for run in member.leftovers.runs):
         if base.db.path.startswith(f"{run.path}/") and run.rebuilt_cluster_id == timeline.wal.cluster_id:
             return f"the snapshot was saved by run {run.run}, which created this cluster"
-    if (
-        base.packing
-        and base.packing.cluster_id == f"{timeline.wal.cluster_id:x}"
-        and _was_in_use(timeline, base.packing.taken, open_path)
-    ):
+    if not base.packing or base.packing.cluster_id != f"{timeline.wal.cluster_id:x}":
+        return ""
+    if base.packing.request_id and (logged := _read_request_id(timeline, base.db.consistent_index, open_path)):
+        same = logged == base.packing.request_id
+        return "the WAL has the request that the backup's manifest records as its last" if same else ""
+    if _was_in_use(timeline, base.packing.taken, open_path):
         return "the backup's manifest has the WAL's cluster ID, and a time at which the WAL was in use"
     return ""
+
+
+def _read_request_id(timeline: Timeline, index: int, open_path: OpenPath) -> str:
+    """Return the ID of the request in a timeline's entry, or an empty string if it has none or cannot be read."""
+    locate_wal = merge.locator([*timeline.disks, *timeline.rivals], open_path)
+    try:
+        entries = merge.fetch_entries(timeline.proven_slices(index, index), locate_wal, MAX_WINDOW_BYTES)
+    except (RequorumError, OSError):
+        return ""
+    return first_start.request_id_of(entries[0]) if entries else ""
 
 
 def _was_in_use(timeline: Timeline, moment: int, open_path: OpenPath) -> bool:

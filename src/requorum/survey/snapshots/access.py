@@ -163,7 +163,9 @@ def _download(path: str, identities: Sequence[Path], work: workspace.Workspace) 
 
     file, written, origin = store_access.fetch(path, identities, work)
     content = backup.arrange(layers.Unpacker(work, identities).unpack(file), written, work)[0]
-    packing = replace(content.packing, url=origin.url, cluster_id=origin.cluster_id, taken=origin.taken)
+    packing = replace(
+        content.packing, url=origin.url, cluster_id=origin.cluster_id, request_id=origin.request_id, taken=origin.taken
+    )
     return [replace(content, packing=packing)]
 
 

@@ -190,7 +190,11 @@ def fetch(path: str, identities: Sequence[Path], workspace: Workspace) -> tuple[
                 return file, catalog.id_time(entry.id), Packing(url=url)
             url, written = f"{client.settings.url}/{entry.key(manifest.snapshot.name)}", timestamp(manifest.time)
             taken = int(min(written, entry.arrival))
-            return file, written, Packing(url=url, cluster_id=manifest.cluster_id, taken=taken)
+            return (
+                file,
+                written,
+                Packing(url=url, cluster_id=manifest.cluster_id, request_id=manifest.request_id, taken=taken),
+            )
     if copies and len(damage) == len(copies):
         raise CannotUnpack("archive-damaged", f"the backup is damaged: {'; '.join(damage)}", "use another backup")
     advice = "add `--store URL` or `-i INVENTORY` for a store that has it"
