@@ -41,12 +41,14 @@ class References:
     - ``to_replay``: the same, for the revisions that the replay adds.
     - ``to_future``: revisions that the replay had not reached when an entry referred to them.
     - ``misplaced``: revisions that the replay had added, but without writing the key that an entry expected.
+    - ``unmet``: revisions that entries expected, but at which no condition ever held.
     """
 
     to_db: int = 0
     to_replay: int = 0
     to_future: int = 0
     misplaced: int = 0
+    unmet: int = 0
 
 
 class _Revisions:
@@ -201,6 +203,7 @@ def expected_revisions(entry: Entry) -> List[requests.Compare]:
 def count_references(store: simulate.Store, entries: Sequence[Entry]) -> References:
     """Apply ``entries`` to ``store``, and count the revisions that their conditions refer to."""
     start = store.revision
+    expected: Set[int] = set()
     correct: Set[int] = set()
     future: Set[int] = set()
     misplaced: Set[int] = set()
@@ -209,6 +212,7 @@ def count_references(store: simulate.Store, entries: Sequence[Entry]) -> Referen
         if store.doubts:
             break
         for compare in expected_revisions(entry):
+            expected.add(compare.number)
             if store.evaluate(compare):
                 correct.add(compare.number)
             elif compare.number > store.revision:
@@ -218,7 +222,7 @@ def count_references(store: simulate.Store, entries: Sequence[Entry]) -> Referen
         if store.apply([entry]).writes:
             written.update((put.key, store.revision) for put, _ in provenance.puts_of(requests.request_of(entry)))
     in_db = sum(revision <= start for revision in correct)
-    return References(in_db, len(correct) - in_db, len(future), len(misplaced))
+    return References(in_db, len(correct) - in_db, len(future), len(misplaced), len(expected - correct))
 
 
 def revision_offsets(store: simulate.Store, entries: Sequence[Entry]) -> List[int]:

@@ -180,6 +180,16 @@ def _compare_data(
         return replace(fit, kind="unconfirmed" if overlap.matched else "mismatch", why=why, contested=True)
     if find_origin and (origin := find_origin()):
         return replace(fit, kind="likely", why=origin)
+    # On the right base, a client that loses a race reads the key again, and its next condition holds.
+    met = references.to_db + references.to_replay
+    if fit.stated and references.unmet >= MIN_MATCHES:
+        why = (
+            f"{references.unmet} of the WAL's conditions on revisions would fail on the snapshot, and {met} would hold"
+        )
+        if references.unmet >= MIN_MATCHES + 2 * met:
+            return replace(fit, kind="mismatch", why=why)
+        if 2 * references.unmet >= met:
+            return replace(fit, kind="unconfirmed", why=why, contested=True)
     if in_step:
         why = "some of the WAL's transactions refer to revisions that a replay onto the snapshot does not produce"
         return replace(fit, kind="unconfirmed", why=why)
