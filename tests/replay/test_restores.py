@@ -1,11 +1,13 @@
 """A restore with the same token reuses IDs, indexes and terms, so only the records can tell two timelines apart."""
 
+import os
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from requorum.etcdfiles.mvcc import dbfile
+from requorum.rehearsal import damage
 from requorum.rehearsal.gateway import b64
 from requorum.survey.compare.base_fit import WINDOWS
 
@@ -35,18 +37,29 @@ def twins(request, tmp_path_factory, etcd_dir):
 
 
 @pytest.mark.parametrize("suffix", ["", "-alike"], ids=["different", "alike"])
-def test_wal_is_replayed_only_onto_the_backup_of_its_own_timeline(scene, twins, suffix):
+def test_wal_is_replayed_only_onto_the_backup_of_its_own_timeline(request, scene, twins, suffix):
     abandoned, current = twins[f"abandoned{suffix}"], twins[f"current{suffix}"]
     headers = [dbfile.read_facts(str(moment.backup)) for moment in (abandoned, current)]
     assert len({(db.members[0].id, db.consistent_index, db.term, db.revision) for db in headers}) == 1
     scene.disk(twins["end"], db=False)
     bare = scene.backup(abandoned)
+    # Plain puts would be the same if the cluster had been restored from this backup. Half of the updates would fail.
+    assumed, plain = f"{bare} + WAL since restore", request.node.callspec.params["twins"] == "put"
     for in_full in (False, True):
         verdict = scene.assess(in_full=in_full).verdict
-        assert [(source.id, source.loss.known) for source in verdict.sources] == [(bare, False)]
-        assert "snapshot-not-replayed" in codes(verdict)
+        assert [source.id for source in verdict.sources] == ([assumed, bare] if plain else [bare, assumed])
+        assert verdict.kind == "undecided"
+        assert not any(source.loss.known for source in verdict.sources)
     backup = scene.backup(current, days_old=1)
     assert scene.predicts(twins["end"]).source.id == f"{backup} + WAL"
+
+
+def test_salvage_of_the_members_db_outranks_a_replay_onto_another_timeline(scene, twins):
+    db = scene.disk(twins["end"]) / "member/snap/db"
+    damage.write_at(db, 0, bytes(2 * os.sysconf("SC_PAGE_SIZE")))
+    scene.backup(twins["abandoned"])
+    first = scene.assess().verdict.sources[0]
+    assert (bool(first.salvage), first.revision) == (True, twins["end"].revision)
 
 
 def test_set_aside_wal_of_another_timeline_fills_no_hole(scene, twins):

@@ -90,8 +90,17 @@ def _kept(candidate: Candidate) -> int:
 
 
 def outranks(salvage: Candidate, best: Candidate) -> bool:
-    """Return whether a salvage is expected to keep more than the best intact candidate."""
-    return _may_add_writes(to_source(salvage), to_source(best)) and _kept(salvage) > best.revision
+    """Return whether a salvage is expected to keep more than the best intact candidate.
+
+    A member's db is of the WAL's timeline. If ``best`` may be of another one, its higher revision does not count.
+    """
+    if not _may_add_writes(to_source(salvage), to_source(best)):
+        return False
+    if salvage.member and best.loss.unknown_code in ("snapshot-other-incarnation", "replay-unconfirmed"):
+        refuted = salvage.end.to_index == best.end.to_index and salvage.revision < best.revision
+        if refuted or (not salvage.last_resort and salvage.end.to_index >= best.end.to_index):
+            return True
+    return _kept(salvage) > best.revision
 
 
 def _may_add_writes(source: Source, best: Source) -> bool:
