@@ -13,6 +13,7 @@ import yaml
 from requorum.polling import wait_until
 from tests.backup import recovery_site
 from tests.backup.recovery_site import new_key
+from tests.damage import cases
 
 pytestmark = pytest.mark.etcd
 slow, sites = pytest.mark.slow, recovery_site.sites
@@ -60,6 +61,27 @@ def test_a_backup_taken_right_after_a_restore_is_rolled_forward(sites, size):
 
 
 @slow
+def test_an_idle_clusters_backup_is_rolled_forward_after_its_writes_were_purged(sites):
+    site = sites()
+    cluster = site.cluster
+    site.write()
+    cases.fill_wal_file(cluster.first)
+    for _ in range(20):
+        cluster.call("/v3/maintenance/alarm", action="GET")
+    manifest = site.json("backup", "create", "--no-verify")["manifest"]
+    site.write()
+    lose_dbs(site)
+    min(cluster.data.glob("member/wal/*.wal")).unlink()
+    file = site.requorum.state / "backups/prod" / manifest["id"] / "manifest.json"
+    for other in ("", "1234"):  # an older manifest, and another incarnation's
+        file.write_text(json.dumps(manifest | {"request_id": other}))
+        site.fails("undecided", "plan")
+    file.write_text(json.dumps(manifest))
+    assert site.json("recover", *site.yes, code=3)["source"] == f"snapshot prod/{manifest['id']} + WAL"
+    assert site.served() == site.keys
+
+
+@slow
 def test_a_later_restore_with_the_same_token_is_not_replayed_onto_the_backup(sites):
     site = sites()
     cluster, config = site.cluster, yaml.safe_load(site.cluster.first.config.read_text())
@@ -85,7 +107,7 @@ def test_a_later_restore_with_the_same_token_is_not_replayed_onto_the_backup(sit
     site.fails("undecided", "plan")
     file = site.requorum.state / "backups/prod" / manifest["id"] / "manifest.json"
     stat, written = file.stat(), time.gmtime(cluster.wal.stat().st_mtime)
-    file.write_text(json.dumps(manifest | {"time": time.strftime("%Y-%m-%dT%H:%M:%SZ", written)}))
+    file.write_text(json.dumps(manifest | {"request_id": "", "time": time.strftime("%Y-%m-%dT%H:%M:%SZ", written)}))
     os.utime(file, (stat.st_atime, stat.st_mtime))
     site.fails("undecided", "plan")  # the store's clock contradicts a writer's that was fast
     report = site.json("recover", "--source", f"snapshot prod/{manifest['id']}", *site.yes, code=3)

@@ -3,6 +3,7 @@
 import gzip
 import os
 import shutil
+import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -12,7 +13,13 @@ from typing import Literal
 
 from tests.damage.stage import PlacedBackup, Stage
 
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
+
 DAMAGE = ("cut", "value flipped", "metas zeroed")
+UNREACHABLE, NO_MANIFESTS = STORE_FAULTS = ("store unreachable", "store without manifests")
 
 Place = Literal["given", "in a data dir", "next to a data dir"]
 
@@ -34,18 +41,22 @@ class Backup:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupSet:
-    """The backups of a case, in the order in which they are copied and passed."""
+    """The backups of a case, in the order in which they are copied and passed.
+
+    With ``NO_MANIFESTS``, the given backups are in a store. With ``UNREACHABLE``, the case has a store that is not mounted.
+    """
 
     files: tuple[Backup, ...] = ()
     dates_lost: bool = False
     dated_names: bool = False
     as_directory: bool = False
+    store_fault: str = ""
 
     @property
     def traits(self) -> list[str]:
         """The labels that describe the whole set."""
         flags = {"dates lost": self.dates_lost, "dated names": self.dated_names, "as a directory": self.as_directory}
-        return [label for label, is_set in flags.items() if is_set]
+        return [label for label, is_set in flags.items() if is_set] + ([self.store_fault] if self.store_fault else [])
 
 
 def random_set(names: Sequence[str], rng: Random) -> BackupSet:
@@ -61,24 +72,34 @@ def random_set(names: Sequence[str], rng: Random) -> BackupSet:
         dates_lost=rng.random() < 0.25,
         dated_names=rng.random() < 0.5,
         as_directory=rng.random() < 0.35,
+        store_fault=rng.choice(STORE_FAULTS) if rng.random() < 0.2 else "",
     )
 
 
 def place_all(stage: Stage, wanted: BackupSet) -> None:
-    """Copy the backups into the case, and record them and their ``--snapshot`` arguments."""
+    """Copy the backups into the case, and record them and their ``--snapshot`` and ``--store`` arguments."""
+    if wanted.store_fault:
+        stage.stores.append(stage.root / "store")
+    if wanted.store_fault == NO_MANIFESTS:
+        stage.stores[0].mkdir()
     for number, backup in enumerate(wanted.files):
-        original = stage.killed.backups[backup.name]
-        date = time.strftime("-%Y-%m-%dT%H%M%S", time.gmtime(original.stat().st_mtime)) if wanted.dated_names else ""
-        path = _directory(stage, backup.place) / f"backup{number}{date}.db{'.gz' if backup.gzipped else ''}"
+        original, given = stage.killed.backups[backup.name], backup.place == "given"
+        taken = time.gmtime(original.stat().st_mtime)
         content = _damaged(original.read_bytes(), backup.damage, stage.rng)
-        path.write_bytes(gzip.compress(content, 1, mtime=0) if backup.gzipped else content)
+        if given and wanted.store_fault == NO_MANIFESTS:
+            path = stage.stores[0] / f"case/{time.strftime('%Y%m%dT%H%M%SZ', taken)}-{number:06x}/snapshot.db.zst"
+            path.parent.mkdir(parents=True)
+            path.write_bytes(zstd.compress(content))
+        else:
+            date = time.strftime("-%Y-%m-%dT%H%M%S", taken) if wanted.dated_names else ""
+            path = _directory(stage, backup.place) / f"backup{number}{date}.db{'.gz' if backup.gzipped else ''}"
+            path.write_bytes(gzip.compress(content, 1, mtime=0) if backup.gzipped else content)
+            argument = path.parent if wanted.as_directory else path
+            if given and argument not in stage.snapshots:
+                stage.snapshots.append(argument)
         if not wanted.dates_lost:
             shutil.copystat(original, path)
-        given = backup.place == "given"
         stage.backups.append(PlacedBackup(path=path, original=original, given=given, damaged=bool(backup.damage)))
-        argument = path.parent if wanted.as_directory else path
-        if given and argument not in stage.snapshots:
-            stage.snapshots.append(argument)
 
 
 def _directory(stage: Stage, place: Place) -> Path:

@@ -112,6 +112,8 @@ def kill(
     replaced: bool = False,
     with_past: bool = False,
     restored: bool = False,
+    bump: int = 0,
+    idle: bool = False,
     lagging: bool = False,
     pause: float = 0.0,
     ports: Sequence[int] = (),
@@ -120,6 +122,8 @@ def kill(
 
     - ``with_past``: keep copies of the disks from halfway through the workload, and snapshots of several ages
     - ``restored``: begin with a restore that reuses the token, so that the WALs do not start at an empty store
+    - ``bump``: the revision bump of that restore
+    - ``idle``: save a snapshot after a long time without writes
     - ``replaced``: add a member and remove the first one
     - ``lagging``: ensure that every db lacks some acknowledged writes
     - ``pause``: the delay in seconds between a writer's requests
@@ -148,10 +152,15 @@ def kill(
     restore = None
     try:
         if restored:
-            restore = restores.run_and_restore(all_members[:members], etcd_dir, root / "before", seed, f"damage-{seed}")
+            restore = restores.run_and_restore(
+                all_members[:members], etcd_dir, root / "before", seed, f"damage-{seed}", bump
+            )
         running = cluster.start(all_members[:members], etcd_dir)
         if restore:
             load.operations += restores.update_restored_keys(restore, all_members[0])
+        if idle:
+            load.operations += restores.write_and_idle(all_members[0], seed)
+            saved.append(save_snapshot(all_members[0], etcd_dir, root / "idle.db"))
         load.start()
         if with_past:
             load.wait_for(writes // 6, LOAD_SECONDS)
@@ -171,7 +180,7 @@ def kill(
         for _ in range(wal_files - 1):
             # Slow the writers down, or they would add thousands of writes that every case has to read.
             before, load.pause = load.pause, 0.05
-            _fill_wal_file(all_members[0])
+            fill_wal_file(all_members[0])
             load.pause = before
             load.wait_for(load.acknowledged + writes // 2, LOAD_SECONDS)
         for _ in range(leaders):
@@ -197,7 +206,7 @@ def kill(
             cluster.kill_at_once(running)
         load.stop()
         if restore:
-            ahead = max(operation.revision for operation in load.operations) - restore.revision
+            ahead = max(operation.revision for operation in load.operations) - restore.revision - bump
             restore = restores.extend_abandoned(restore, all_members[:members], etcd_dir, seed, ahead)
     finally:
         load.stop()
@@ -253,7 +262,7 @@ def remove(via: Member, member: Member) -> None:
         gateway.close()
 
 
-def _fill_wal_file(member: Member) -> None:
+def fill_wal_file(member: Member) -> None:
     """Force a new WAL file by sending large transactions whose conditions fail, so that the db does not grow."""
     value = base64.b64encode(Random(1).randbytes(1000) * (PADDING_BYTES // 1000)).decode()
     key = base64.b64encode(b"/padding").decode()

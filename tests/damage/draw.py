@@ -6,7 +6,7 @@ from random import Random
 
 from lab import etcds
 from requorum.rehearsal import damage
-from tests.damage import backups, bits, cases, pasts, scattering
+from tests.damage import backups, bits, cases, pasts, restores, scattering
 from tests.damage.trial import CaseSpec, Mode
 
 WAL_HOLES = ("last WAL flipped", "4 KiB of the log zeroed", "length zeroed", "last WAL halved", "all WAL gone")
@@ -21,9 +21,10 @@ def random_cluster(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Ki
     # A case's cost grows with its WALs, so long loads and full 64 MB files are rare.
     wal_files = rng.choice([1] * 30 + [2, 3])
     writes = rng.randrange(300, 1200) if wal_files == 1 and rng.random() < 0.1 else rng.randrange(150, 300)
+    etcd_dir = etcds.directory_for(rng.choice(versions))
     return cases.kill(
         root,
-        etcds.directory_for(rng.choice(versions)),
+        etcd_dir,
         rng.randrange(1 << 30),
         members=members,
         writes=writes,
@@ -34,7 +35,9 @@ def random_cluster(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Ki
         cut_off=members > 1 and not replaced and rng.random() < 0.35,
         learner=learner,
         replaced=replaced,
-        restored=rng.random() < 0.5,
+        restored=(restored := rng.random() < 0.5),
+        bump=rng.choice([0, 0, 12345, 10**9]) if restored and restores.can_bump(etcd_dir) else 0,
+        idle=rng.random() < 0.1,
         with_past=True,
     )
 

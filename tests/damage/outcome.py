@@ -49,10 +49,10 @@ def dropped_writes(writes: frozenset[Operation], result: GroundTruth) -> frozens
 
 
 def count_dropped(stage: Stage, outcome: Outcome, held: Recoverable) -> None:
-    """Record the recoverable writes that requorum's worst choice dropped or, if it made none, its best offer."""
+    """Record the recoverable writes that requorum's worst choice dropped or, if it made none, its first offer."""
     nothing = f"no recovery ({outcome.refused})", GroundTruth(lost=(), wrong=(), revisions={}, down="no recovery")
-    source, result = (max if outcome.results else min)(
-        outcome.results or outcome.offers or [nothing], key=lambda pair: len(dropped_writes(held.writes, pair[1]))
+    source, result = max(
+        outcome.results or outcome.offers[:1] or [nothing], key=lambda pair: len(dropped_writes(held.writes, pair[1]))
     )
     dropped = dropped_writes(held.writes, result)
     excused = {reason: dropped_writes(writes, result) for reason, writes in held.excused.items()}

@@ -12,7 +12,7 @@ from requorum.rehearsal.load import PUT, Operation
 from tests.damage import judge, rawdisk
 from tests.damage.rawdisk import Entry
 
-NO_OVERLAP, OVERWRITTEN, FORKED, DIVERGED = "no overlap", "overwritten", "forked", "diverged"
+OVERWRITTEN, FORKED, DIVERGED = "overwritten", "forked", "diverged"
 """The reasons for which a dropped write is counted separately."""
 
 
@@ -26,16 +26,11 @@ class Timeline:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Base:
-    """A usable store that includes the entries up to ``index``.
-
-    ``in_place`` is true for an empty store and for a db next to its WAL, whose timeline needs no other evidence.
-    """
+    """A usable store that includes the entries up to ``index``."""
 
     name: str
     revision: int
     index: int
-    values: frozenset[str] = frozenset()
-    in_place: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,7 +78,6 @@ def _base(path: Path, timeline: Timeline, indexes: Mapping[Operation, int]) -> B
         return None
     if any(judge.compare([write for write in timeline.operations if write.revision <= contents.revision], [contents])):
         return None
-    values = rawdisk.db_values(path)
     # A restore resets the stored index, so trust it only if it falls between the last write and the next.
     last = max((index for write, index in indexes.items() if write.revision <= contents.revision), default=0)
     following = min((index for write, index in indexes.items() if write.revision > contents.revision), default=0)
@@ -91,8 +85,6 @@ def _base(path: Path, timeline: Timeline, indexes: Mapping[Operation, int]) -> B
         name=str(path),
         revision=contents.revision,
         index=stored if last <= stored < following and last else max(last, min(timeline.log) - 1),
-        values=values,
-        in_place=path.name == "db" and any(path.parent.parent.glob("wal/*.wal")),
     )
 
 
@@ -101,7 +93,7 @@ def find(timeline: Timeline, dbs: Iterable[Path], directories: Iterable[Path]) -
     indexes = write_indexes(timeline)
     acknowledged = [write for write in timeline.operations if write.acknowledged]
     bases = [base for path in dbs if (base := _base(path, timeline, indexes))]
-    bases.append(Base(name="an empty store", revision=1, index=0, in_place=True))
+    bases.append(Base(name="an empty store", revision=1, index=0))
     wals = [files for directory in directories for files in rawdisk.wals_under(directory)]
     current = {entry for files in wals for entry in rawdisk.wal_entries(files, past_holes=True).values()}
     written = {
@@ -118,17 +110,8 @@ def find(timeline: Timeline, dbs: Iterable[Path], directories: Iterable[Path]) -
         run = f" + entries {base.index + 1} to {end}" if end > base.index else ""
         return frozenset(w for w in acknowledged if w.revision < gap), f"{base.name} (revision {base.revision}){run}"
 
-    def best(entries: set[Entry], *, need_overlap: bool) -> tuple[frozenset[Operation], str]:
-        values = {value for entry in timeline.log.values() if entry in entries for value in entry.values}
-        results = (
-            reach(base, entries if base.in_place or base.values & values or not need_overlap else set())
-            for base in bases
-        )
-        return max(results, key=lambda result: len(result[0]))
+    def best(entries: set[Entry]) -> tuple[frozenset[Operation], str]:
+        return max((reach(base, entries) for base in bases), key=lambda result: len(result[0]))
 
-    writes, how = best(current, need_overlap=True)
-    unlinked, _ = best(current, need_overlap=False)
-    overwritten, _ = best(written, need_overlap=False)
-    return Recoverable(
-        writes=writes, how=how, excused={NO_OVERLAP: unlinked - writes, OVERWRITTEN: overwritten - unlinked}
-    )
+    writes, how = best(current)
+    return Recoverable(writes=writes, how=how, excused={OVERWRITTEN: best(written)[0] - writes})

@@ -14,6 +14,7 @@ from requorum.rehearsal.load import PUT, Load, Operation
 
 DAY_SECONDS = 86400
 LOAD_SECONDS = 120.0
+IDLE_ENTRIES = 5500
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,7 +63,14 @@ def _write(member: Member, count: int, seed: int, prefix: str) -> tuple[Operatio
     return tuple(load.operations)
 
 
-def run_and_restore(members: Sequence[Member], etcd_dir: Path, root: Path, seed: int, token: str) -> Restore:
+def can_bump(etcd_dir: Path) -> bool:
+    """Return whether this version's restore has ``--bump-revision``."""
+    return b"--bump-revision" in subprocess.check_output([etcd_dir / "etcdutl", "snapshot", "restore", "--help"])
+
+
+def run_and_restore(
+    members: Sequence[Member], etcd_dir: Path, root: Path, seed: int, token: str, bump: int = 0
+) -> Restore:
     """Run a new cluster, take three backups, and restore the second one on every member."""
     root.mkdir()
     first = members[0]
@@ -81,6 +89,7 @@ def run_and_restore(members: Sequence[Member], etcd_dir: Path, root: Path, seed:
         member.data_dir.rename(root / member.name / "data")
         flags = ["--name", member.name, "--initial-advertise-peer-urls", member.peer_url]
         flags += ["--initial-cluster", peers, "--initial-cluster-token", token]
+        flags += ["--bump-revision", str(bump), "--mark-compacted"] if bump else []
         argv = [etcd_dir / "etcdutl", "snapshot", "restore", origin, "--data-dir", member.data_dir, *flags]
         subprocess.run(argv, check=True, capture_output=True, timeout=60)
     return Restore(root=root, kept=kept, abandoned=abandoned)
@@ -101,6 +110,17 @@ def update_restored_keys(restore: Restore, member: Member) -> list[Operation]:
     finally:
         gateway.close()
     return updates
+
+
+def write_and_idle(member: Member, seed: int) -> tuple[Operation, ...]:
+    """Write a few keys, and then add as many entries without a write as five hours of health probes do."""
+    written, gateway = _write(member, 30, seed + 5, "idle-"), Gateway(member.client_url, timeout=30)
+    try:
+        for _ in range(IDLE_ENTRIES):
+            gateway.call("/v3/maintenance/alarm", {"action": "GET"})
+    finally:
+        gateway.close()
+    return written
 
 
 def extend_abandoned(restore: Restore, members: Sequence[Member], etcd_dir: Path, seed: int, writes: int) -> Restore:

@@ -29,6 +29,11 @@ class PlacedBackup:
     given: bool = True
     damaged: bool = False
 
+    @property
+    def name(self) -> str:
+        """The text that identifies this backup in a source's ID."""
+        return self.path.parent.name if self.path.name == "snapshot.db.zst" else self.path.name
+
 
 @dataclass
 class Stage:
@@ -56,6 +61,8 @@ class Stage:
     forked: list[Operation] = field(default_factory=list)
     snapshots: list[Path] = field(default_factory=list)
     """The arguments of ``--snapshot``."""
+    stores: list[Path] = field(default_factory=list)
+    """The arguments of ``--store``."""
     backups: list[PlacedBackup] = field(default_factory=list)
     damaged_dbs: set[Path] = field(default_factory=set)
     """The resolved paths of the dbs with injected damage."""

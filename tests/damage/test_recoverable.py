@@ -83,9 +83,9 @@ def test_bare_backup_drops_nothing_without_wals(stage: Stage) -> None:
     assert not counted(stage, held_with(stage, Backup(name="middle")), results=["middle"]).dropped
 
 
-def test_undecided_verdict_counts_its_best_offer(stage: Stage) -> None:
+def test_undecided_verdict_counts_its_first_offer(stage: Stage) -> None:
     held = held_with(stage, Backup(name="early"))
-    assert counted(stage, held, offers=["early", "middle"]).dropped == writes_after(stage, "middle")
+    assert counted(stage, held, offers=["early", "middle"]).dropped == writes_after(stage, "early")
     assert counted(stage, held, results=["early"], offers=["middle"]).dropped == writes_after(stage, "early")
     assert counted(stage, held).dropped == writes_after(stage)
 
@@ -122,7 +122,7 @@ def test_only_the_restored_backup_reaches_across_the_restore(stage: Stage) -> No
     outcome = counted(stage, held_with(stage, Backup(name="older")), results=["older"])
     assert (outcome.dropped, outcome.excused) == (0, {})
     outcome = counted(stage, held_with(stage, Backup(name="origin")), results=["origin"])
-    assert (outcome.dropped, outcome.excused) == (0, {recoverable.NO_OVERLAP: writes_after(stage, "origin")})
+    assert (outcome.dropped, outcome.excused) == (writes_after(stage, "origin"), {})
 
 
 def test_abandoned_backup_drops_every_write_since_the_restore(stage: Stage) -> None:
@@ -143,6 +143,7 @@ def test_cases_cover_every_kind_of_backup(stage: Stage) -> None:
     sets = [draw.random_case(["m1"], Random(n), saved=[*stage.killed.backups]).backups for n in range(500)]
     traits = {trait for drawn in sets for part in (drawn, *drawn.files) for trait in part.traits}
     assert traits >= {*stage.killed.backups, *backups.DAMAGE, "gzip", "as a directory", "dates lost"}
+    assert traits >= {*backups.STORE_FAULTS}
     backups.place_all(stage, BackupSet(files=(Backup(name="older", gzipped=True),), as_directory=True))
     (packed,), original = stage.snapshots[0].iterdir(), stage.killed.backups["older"]
     assert gzip.decompress(packed.read_bytes()) == original.read_bytes()

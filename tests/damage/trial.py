@@ -27,7 +27,7 @@ from tests.damage.backups import BackupSet
 from tests.damage.cases import Killed
 from tests.damage.cli_claims import Claim, CommandResult
 from tests.damage.judge import FalseClaim, GroundTruth
-from tests.damage.outcome import Outcome, count_dropped, dropped_writes
+from tests.damage.outcome import Outcome, count_dropped
 from tests.damage.recoverable import Recoverable
 from tests.damage.stage import Stage, has_leader, is_serving
 from tests.damage.truth import UP_SECONDS, find_recoverable, ground_truth, prior_divergence, read_truth
@@ -142,6 +142,8 @@ def _input_args(stage: Stage) -> list[str]:
     args = ["-i", str(stage.root / "inventory.yaml")]
     for path in stage.snapshots:
         args += ["--snapshot", str(path)]
+    for path in stage.stores:
+        args += ["--store", str(path)]
     return args
 
 
@@ -170,27 +172,19 @@ def _rebuild_members(stage: Stage) -> list[Member]:
 def _rebuild_sees_all(stage: Stage, held: Recoverable) -> bool:
     """Return whether ``rebuild``, which is given only the existing data dirs, can find every recoverable write."""
     members = _rebuild_members(stage)
+    if stage.stores:
+        return False
     return members == stage.members or (bool(members) and find_recoverable(stage, members).writes == held.writes)
 
 
-def _try_offers(
-    stage: Stage, outcome: Outcome, verdict: Mapping[str, Any], truth: Mapping[str, Any], held: Recoverable
-) -> None:
-    """Build a random source, as an operator might, and then others until one has every recoverable write."""
-    sources = verdict.get("sources", [])
-    if not sources:
+def _try_offers(stage: Stage, outcome: Outcome, verdict: Mapping[str, Any], truth: Mapping[str, Any]) -> None:
+    """Take the first source, as a hurried operator would. Then build a random one, only to check its claims."""
+    if not (sources := [source["id"] for source in verdict.get("sources", [])]):
         return
-    # The predicted revisions only order the search: each result is read.
-    needed = max((write.revision for write in held.writes), default=0)
-    ranked = sorted(sources, key=lambda source: (source["revision"] < needed, abs(source["revision"] - needed)))
-    unbuilt = []
-    for chosen in dict.fromkeys(source["id"] for source in (stage.rng.choice(sources), *ranked)):
-        if not _rebuild(stage, outcome, verdict, [], truth, chosen):
-            unbuilt.append(chosen)
-        elif not dropped_writes(held.writes, outcome.offers[-1][1]):
-            return
-    if chosen := next((source["id"] for source in ranked if source["id"] in unbuilt), ""):
-        _recover(stage, outcome, verdict, [], truth, chosen)  # some sources need the inventory
+    if not _rebuild(stage, outcome, verdict, [], truth, sources[0]):
+        _recover(stage, outcome, verdict, [], truth, sources[0])  # some sources need the inventory
+    elif (other := stage.rng.choice(sources)) != sources[0]:
+        _rebuild(stage, outcome, verdict, [], truth, other)
 
 
 # Stopped clusters
@@ -202,7 +196,7 @@ def _run_stopped_case(stage: Stage, outcome: Outcome, held: Recoverable, *, full
         if _follow_hint(stage, outcome.refused):
             continue
         if not outcome.results:
-            _try_offers(stage, outcome, verdict, truth, held)
+            _try_offers(stage, outcome, verdict, truth)
         if not _follow_hint(stage, outcome.refused):  # an undecided verdict gives its hint only with --source
             break
     count_dropped(stage, outcome, held)
@@ -400,7 +394,7 @@ def _rebuild(
     before = {member.name: wreck.fingerprint(member.data_dir) for member in stage.members}
     more = [word for path in stage.snapshots for word in ("--snapshot", str(path))]
     dirs = [member.data_dir for member in _rebuild_members(stage)]
-    found = [backup.path for backup in stage.backups if backup.path.name in chosen]
+    found = [backup.path for backup in stage.backups if backup.name in chosen]
     words: list[str | Path] = ["rebuild", *([*dirs, *more] if dirs else found), "-o", target]
     if chosen:
         words += ["--source", re.sub(r"^snapshot \w+:", "snapshot ", chosen)]  # rebuild knows no hosts

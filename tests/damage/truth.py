@@ -183,9 +183,7 @@ def ground_truth(
         _, wrong = judge.compare([*restore.kept, *restore.abandoned], served)
         hybrid = judge.find_hybrid(since, restore.abandoned, served)
     # A backup with a bad checksum is still a last resort. If sound data has the value, it counts as a recoverable write.
-    blind = _flip_is_undetectable(stage) or any(
-        backup.damaged and backup.path.name in source for backup in stage.backups
-    )
+    blind = _flip_is_undetectable(stage) or any(backup.damaged and backup.name in source for backup in stage.backups)
     changed = judge.altered_writes(lost, served) if blind else ()
     if prior_divergence(stage.killed) or stage.divergence:
         wrong = ()  # after a divergence, any result contradicts what some client saw
