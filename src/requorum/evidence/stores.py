@@ -30,10 +30,14 @@ def is_side_file(path: str) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreProblem:
-    """Why a store, or the backup at the path ``subject``, could not be read."""
+    """Why a store, or the backup at the path ``subject``, could not be read.
+
+    ``listed`` is set for a store whose backups are all known, because only a download failed.
+    """
 
     subject: str
     text: str
+    listed: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -47,7 +47,10 @@ class _Listing:
 
 @dataclass(slots=True)
 class _Client:
-    """One store. ``problem`` is its last failure, and ``abandoned`` is set if that failure took long."""
+    """One store. ``problem`` is its last failure, and ``abandoned`` is set if that failure took long.
+
+    ``listed`` stays set for as long as every request other than a download is answered.
+    """
 
     settings: StoreSettings
     connections: Connections | None = None
@@ -55,10 +58,12 @@ class _Client:
     problem: str = ""
     abandoned: bool = False
     stalled: bool = False
+    listed: bool = True
 
     def ask(self, request: Callable[[Store], T]) -> T | None:
         """Return the result of a request, or record the problem and return None."""
         if self.abandoned:
+            self.listed = False
             return None
         began, seconds = time.monotonic(), _wait_seconds()
         try:
@@ -66,6 +71,7 @@ class _Client:
                 return call_with_timeout(lambda: request(store), seconds)
         except (RequorumError, OSError) as err:
             self.fail(err, slow=time.monotonic() - began > _SLOW_SECONDS)
+            self.listed = False
             return None
 
     def fail(self, err: Exception, *, slow: bool) -> None:
@@ -125,7 +131,7 @@ class Stores:
             client = _CLIENTS.setdefault(store, _Client(store))
             client.connections = connections
             if refresh and not client.abandoned:
-                client.listings, client.problem = {}, ""
+                client.listings, client.problem, client.listed = {}, "", True
             self._clients.append(client)
 
     def copies(self, name: str) -> list[StoredBackup]:
@@ -148,7 +154,9 @@ class Stores:
     def failures(self) -> tuple[StoreProblem, ...]:
         """The stores that have failed so far."""
         return tuple(
-            StoreProblem(subject=item.settings.url, text=item.problem) for item in self._clients if item.problem
+            StoreProblem(subject=item.settings.url, text=item.problem, listed=item.listed)
+            for item in self._clients
+            if item.problem
         )
 
 

@@ -48,7 +48,9 @@ def _skipped(survey: Survey) -> list[StoreProblem]:
 def unread(survey: Survey) -> list[str]:
     """Describe each store, and each backup without a manifest, that was neither read nor found to be unusable."""
     tried = {snapshot.path for snapshot in survey.snapshots}
-    problems = (*survey.stores.failures, *(backup for backup in survey.stores.damaged if backup.subject not in tried))
+    not_downloaded = any(isinstance(item.db, Unknown) and item.db.code == "store-failed" for item in survey.snapshots)
+    problems = [store for store in survey.stores.failures if not_downloaded or not store.listed]
+    problems += [backup for backup in survey.stores.damaged if backup.subject not in tried]
     return [f"{problem.subject}: {problem.text}" for problem in problems]
 
 
