@@ -88,6 +88,7 @@ def test_damage_falls_back_to_another_copy_and_then_an_older_backup(sites, tmp_p
     alter(first / older)
     for store in (first, second):
         alter(store / newer)
+        alter(store / newest)
         (store / newest / "manifest.json").write_text("{")
     report = site.json(*command, *site.yes, code=3)
     assert site.served() == keys

@@ -123,9 +123,8 @@ def test_a_recorded_bump_is_neither_doubted_nor_counted(sites):
     seen = site.cluster.revision()
     lose_dbs(site)
     report = site.json("survey", "--verify", "--seen-revision", seen)
-    texts = {item["code"]: item["text"] for item in report["verdict"]["findings"]}
-    assert "--source" not in texts["snapshot-not-replayed"]
-    assert re.findall(r"\d{9,}", texts["revision-ahead"]) == [str(seen)]
+    assert report["verdict"]["sources"][0]["revision"] == seen
+    assert not {"snapshot-not-replayed", "revision-ahead"} & {item["code"] for item in report["verdict"]["findings"]}
 
 
 @slow
