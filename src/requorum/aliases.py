@@ -199,7 +199,7 @@ ALIASES = {
     "run.support.context:Context.work": "run.support.context:Context.work_dir",
     "survey.around_values": "evidence.leftovers",
     "survey.codec": "evidence.codec",
-    "survey.copies": "survey.member.copies",
+    "survey.copies": "datafiles.copies",
     "survey.endpoint": "survey.member.endpoint",
     "survey.evidence": "evidence.model",
     "survey.member.endpoint:Endpoint.tools": "survey.member.endpoint:Endpoint.binaries",

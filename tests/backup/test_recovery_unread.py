@@ -86,3 +86,18 @@ def test_deltas_that_cannot_be_applied_stop_an_unattended_recovery(sites, tmp_pa
     site.wipe()
     error = site.fails("backup-not-unpacked", "recover", "--snapshot", bucket, *WIPED)
     assert all(text in error for text in ("Incr-00000007", "etcdbrctl restore"))
+
+
+def test_unattended_restore_of_latest_stops_while_a_store_is_away(sites, tmp_path):
+    site, near, far = sites(), tmp_path / "near", tmp_path / "far"
+    site.configure(stores=[near])
+    older, keys = site.back_up()
+    site.configure(stores=[far])
+    site.back_up()
+    site.configure(stores=[near, far])
+    far.rename(tmp_path / "unmounted")
+    site.wipe()
+    backup_id = older.partition("/")[2]
+    assert f"restore {backup_id}" in " ".join(site.fails("store-not-read", "restore", "latest", *site.yes).split())
+    site.json("restore", backup_id, *site.yes)
+    assert site.served() == keys

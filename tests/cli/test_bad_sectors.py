@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from lab import rootfs
+from requorum.datafiles.files import files_of
 from requorum.etcdfiles import datadir, faults
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.mvcc import dbfile, verify
@@ -25,8 +26,7 @@ from requorum.etcdfiles.wal.scan import Record
 from requorum.hosts.connection import Connections
 from requorum.hosts.ssh.address import Address
 from requorum.operations.survey import survey_dirs
-from requorum.survey.salvaging import dbs
-from requorum.survey.unpacking import scope
+from requorum.survey import salvaging
 from tests.cli.slow_hosts import SlowHosts
 
 from .process import Requorum, finding_codes
@@ -282,7 +282,7 @@ def test_salvage_of_a_remote_db_with_a_bad_sector_names_a_way_out(on_bad_disk, t
     monkeypatch.setenv("PATH", SlowHosts(tmp_path / "bin", python=True).path)
     survey = survey_dirs([data], [str(copy)], in_full=True)
     survey = replace(survey, members=(replace(survey.members[0], host="node1"),))
-    with Connections({"node1": Address(host="node1")}) as connections, scope.keeping_backups():
-        original, rescued = dbs.salvage_all(survey, [*survey.members, *survey.snapshots], connections)
+    with Connections({"node1": Address(host="node1")}) as connections:
+        original, rescued = salvaging.salvage_all(survey, [*survey.members, *survey.snapshots], files_of(connections))
     assert "ddrescue" in original.failure
     assert rescued.fit, rescued

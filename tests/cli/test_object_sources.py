@@ -3,13 +3,13 @@
 import base64
 import json
 import threading
-from contextlib import closing
+from contextlib import ExitStack
 
 import pytest
 
+from requorum.datafiles.files import DataFiles
 from requorum.etcdfiles.mvcc import hot_pages
 from requorum.history import reading
-from requorum.history.fetching import Fetcher
 from requorum.hosts.connection import LocalConnection
 from requorum.rehearsal import cluster as members
 from requorum.rehearsal.gateway import b64
@@ -142,10 +142,10 @@ def test_copy_of_a_busy_db_is_one_commit(live, requorum, monkeypatch):
     for _ in range(400):
         write()
     writer = threading.Thread(target=keep_writing)
-    with closing(Fetcher()) as fetcher:
+    with ExitStack() as cleanup:
         writer.start()
         try:
-            copies = [fetcher.db(LocalConnection(), live.db) for _ in range(5)]
+            copies = [cleanup.enter_context(DataFiles()).local_path(LocalConnection(), str(live.db)) for _ in range(5)]
         finally:
             stop.set()
             writer.join()

@@ -12,17 +12,20 @@ from pathlib import Path
 import pytest
 
 from lab import packers
+from requorum.datafiles import workspace
+from requorum.datafiles.files import DataFiles
+from requorum.datafiles.unpacking import archives, repairs
 from requorum.evidence.codes import NOT_UNPACKED_CODES
 from requorum.hosts import transfer
 from requorum.hosts.connection import LocalConnection, SshConnection
+from requorum.hosts.location import Location
 from requorum.hosts.shell.connection import Shell
 from requorum.hosts.shell.root_shells import RootShells
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import files
 from requorum.survey import gather
 from requorum.survey.readers import data_dir, wal
-from requorum.survey.snapshots import access
-from requorum.survey.unpacking import archives, repairs, scope, workspace
+from requorum.survey.snapshots.candidates import BackupReader
 from requorum.verdict.checks import packing
 from tests.contract.test_hosts import open_local_session
 
@@ -102,13 +105,22 @@ def pack(one, tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def read(tmp_path):
-    with scope.keeping_backups([tmp_path / "key"]):
-        yield lambda path: access.read(HERE, str(path), "", in_full=True)
+def data(tmp_path):
+    with DataFiles([tmp_path / "key"]) as opened:
+        yield opened
 
 
-def unpacked(path: str) -> bytes:
-    with access.reader(HERE, path).read_from(path, 0) as file:
+@pytest.fixture
+def read(data):
+    return lambda path: read_backup(data, str(path))
+
+
+def read_backup(data, path, host=""):
+    return BackupReader(files=data, in_full=True).read_one(Location(host, path))
+
+
+def unpacked(data, path: str) -> bytes:
+    with data.reader(HERE, path).read_from(path, 0) as file:
         return file.read()
 
 
@@ -117,13 +129,13 @@ def finding_codes(report: dict) -> set[str]:
 
 
 @pytest.mark.parametrize("script", [*PACKED, *ALTERED])
-def test_backup_yields_the_original_snapshot(script, pack, read, one):
+def test_backup_yields_the_original_snapshot(data, script, pack, read, one):
     path = pack(script)
     before = Path(path).read_bytes()
     snapshot = read(path)
     assert snapshot.sound_db, snapshot
     assert (snapshot.db.path, snapshot.db.status.trailer) == (path, True)
-    assert unpacked(path) == one.saved.read_bytes()
+    assert unpacked(data, path) == one.saved.read_bytes()
     assert bool(snapshot.packing.repairs) == (script in ALTERED)
     assert script in ALTERED or snapshot.packing.layers == PACKED[script]
     assert Path(path).read_bytes() == before
@@ -136,7 +148,7 @@ def test_each_failure_has_its_own_code_and_leaves_nothing(script, pack, read):
 
 
 @pytest.mark.parametrize("has_python", [True, False])
-def test_backup_on_a_host_is_unpacked_here(has_python, pack, read, one, tmp_path, monkeypatch):
+def test_backup_on_a_host_is_unpacked_here(data, has_python, pack, read, one, tmp_path, monkeypatch):
     stand_ins = tmp_path / "bin"
     stand_ins.mkdir()
     (stand_ins / "ssh").write_text('#!/bin/sh\nfor command; do :; done\nexec sh -c "$command"\n')
@@ -151,17 +163,17 @@ def test_backup_on_a_host_is_unpacked_here(has_python, pack, read, one, tmp_path
         assert host.has_python == has_python
         for script in (f"tar cz s | {AGE}", "dd if=s bs=64k conv=sync" if has_python else "cat s; echo"):
             path = pack(script)
-            assert access.read(host, path, "m1", in_full=True).sound_db.status.trailer
+            assert read_backup(data.through({"m1": host}), path, "m1").sound_db.status.trailer
             digest, copy = files.compute_sha256(one.saved), tmp_path / "copy"
-            transfer.copy(access.reader(host, path), path, [(host, str(copy))], digest, lambda *_: None)
+            transfer.copy(data.reader(host, path), path, [(host, str(copy))], digest, lambda *_: None)
             assert copy.read_bytes() == one.saved.read_bytes()
 
 
-def test_plain_files_are_read_in_place(pack, read, tmp_path):
+def test_plain_files_are_read_in_place(data, pack, read, tmp_path):
     shutil.copy(tmp_path / "s", pack("gzip < s") + "#2")
     for path in (tmp_path / "s", tmp_path / "data/member/snap/db", tmp_path / "backup#2"):
         assert read(path).sound_db
-        assert access.reader(HERE, str(path)) is HERE
+        assert data.reader(HERE, str(path)) is HERE
     assert not workspace.directory().exists()
 
 
@@ -181,11 +193,11 @@ def test_checksum_is_verified_whatever_follows_it(suffix, pack, read, one, tmp_p
     "script",
     ["tar cSz data", "zip -qr1 - data", "tar cS -C data/member .", "mv data/member/wal logs; tar cS logs data"],
 )
-def test_data_dir_yields_its_db_and_wal(script, pack, read, tmp_path, requorum):
+def test_data_dir_yields_its_db_and_wal(data, script, pack, read, tmp_path, requorum):
     entries = wal.read_entries(str(tmp_path / "data/member/wal"), 1, 300, 1 << 24)
     plain = requorum.json("inspect", "--verify", tmp_path / "data")
     snapshot = read(pack(script))
-    assert access.reader(HERE, snapshot.wal_dir).call(wal.read_entries, snapshot.wal_dir, 1, 300, 1 << 24) == entries
+    assert data.reader(HERE, snapshot.wal_dir).call(wal.read_entries, snapshot.wal_dir, 1, 300, 1 << 24) == entries
     report = requorum.json("inspect", "--verify", snapshot.path)
     assert (report["tail"], report["snapshot"]) == (plain["tail"], plain["snapshot"])
     assert str(workspace.directory()) not in str(report)
@@ -207,12 +219,12 @@ def test_large_unrelated_entry_is_ignored(pack, read):
     assert not snapshot.packing.skipped
 
 
-def test_released_backup_is_freed_and_can_be_reopened(pack, read):
+def test_released_backup_is_freed_and_can_be_reopened(data, pack, read):
     path = read(pack("gzip < s")).path
-    unpacked = Path(access.local_path(path))
-    access.release(HERE, path)
+    unpacked = Path(data.local_path(HERE, path))
+    data.release(HERE, path)
     assert not unpacked.exists()
-    assert Path(access.local_path(path)).exists()
+    assert Path(data.local_path(HERE, path)).exists()
 
 
 def test_encrypted_entry_is_not_passed_over_silently(pack, one, requorum):
@@ -282,10 +294,10 @@ def test_full_disk_is_reported(pack, read, one, tmp_path, monkeypatch):
         packers.shell(tmp_path, "umount -l small")
 
 
-def test_backup_is_unpacked_once_unless_it_changes(pack, read):
+def test_backup_is_unpacked_once_unless_it_changes(data, pack, read):
     path = pack("gzip < s")
-    first, local = read(path), access.local_path(path)
-    assert (read(path), access.local_path(path)) == (first, local)
+    first, local = read(path), data.local_path(HERE, path)
+    assert (read(path), data.local_path(HERE, path)) == (first, local)
     assert read(pack("gzip < data/member/snap/db")).db.revision > first.db.revision
 
 
@@ -307,12 +319,12 @@ def test_mutated_backup_is_never_mistaken_for_a_verified_one(pack, one, tmp_path
             content[at : at + rng.choice([0, 1, 1, 1, 4, 512, len(content)])] = rng.randbytes(rng.choice([0, 1, 1, 4]))
             mutated = tmp_path / f"mutated-{rng.getrandbits(64)}"
             mutated.write_bytes(content)
-            with scope.keeping_backups([tmp_path / "key"]):
-                snapshot = access.read(HERE, str(mutated), "", in_full=True)
+            with DataFiles([tmp_path / "key"]) as data:
+                snapshot = read_backup(data, str(mutated))
                 if not (db := snapshot.readable_db):
                     assert snapshot.db.code in {*NOT_UNPACKED_CODES, "invalid", "empty"} - {"unpack-failed"}, script
                 elif (db.sound and db.status.trailer) or (snapshot.packing and snapshot.packing.repairs):
-                    assert unpacked(str(mutated)) == one.saved.read_bytes(), script
+                    assert unpacked(data, str(mutated)) == one.saved.read_bytes(), script
             mutated.unlink()
 
 

@@ -5,10 +5,10 @@ import dataclasses
 
 import pytest
 
+from requorum.datafiles.copies import Copies
 from requorum.errors import RequorumError
 from requorum.etcd import binaries
 from requorum.hosts.shell.connection import Shell
-from requorum.survey.member.copies import Copies
 from requorum.survey.readers import wal
 from requorum.workbench import build as workbench_build
 from requorum.workbench import remote

@@ -173,18 +173,28 @@ def _nonempty_args(*pairs: tuple[str, str]) -> list[str]:
 
 def cluster_selection(func: F) -> F:
     """Add the host, cluster and credential options. The command receives a HostSelection as ``where``."""
+    return _selection(func, with_credentials=True)
 
+
+def input_places(func: F) -> F:
+    """Add the options that reach ``HOST:/PATH`` and stored backups. The command receives them as ``where``."""
+    return _selection(stores(func), with_credentials=False)
+
+
+def _selection(func: F, *, with_credentials: bool) -> F:
     @functools.wraps(func)
     def wrapped(*args: Any, where: HostSelection, cluster: str, identities: tuple[Path, ...], **kwargs: Any) -> Any:
         from requorum.cli.terminal import host_options
-        from requorum.survey.unpacking import scope
+        from requorum.datafiles.files import require_file_names
 
-        where = replace(where, cluster=cluster, etcd_auth=auth_options.pop_credentials(kwargs), identities=identities)
+        require_file_names(identities)
+        where = replace(where, cluster=cluster, identities=identities)
+        if with_credentials:
+            where = replace(where, etcd_auth=auth_options.pop_credentials(kwargs))
         host_options.remember([*selection_args(where), *source_args(stores=kwargs.get("stores", ()))])
-        with scope.keeping_backups(identities):
-            return func(*args, where=where, **kwargs)
+        return func(*args, where=where, **kwargs)
 
-    command: Any = stack(*auth_options.OPTIONS, identities)(wrapped)
+    command: Any = stack(*(auth_options.OPTIONS if with_credentials else ()), identities)(wrapped)
     command = click.option(
         "--cluster",
         default="",
@@ -196,6 +206,15 @@ def cluster_selection(func: F) -> F:
     )(command)
     result: F = host_selection(command)
     return result
+
+
+def report_unused(where: HostSelection, reason: str, *names: str) -> None:
+    """Say why the parameters ``names`` have no effect, if they are on the command line."""
+    context = click.get_current_context()
+    for param in context.command.params:
+        if param.name in names and context.get_parameter_source(param.name) is ParameterSource.COMMANDLINE:
+            name = param.opts[-1] if isinstance(param, click.Option) else param.human_readable_name
+            where.tell(f"note: {name} is not used, because {reason}")
 
 
 def host_selection(func: F) -> F:
@@ -325,8 +344,8 @@ def snapshots(func: F) -> F:
         "snapshots",
         metavar="FILE",
         multiple=True,
-        help="A backup to consider as a recovery source: a file, a directory or a quoted glob on this machine, or "
-        "HOST:/PATH for a host in the inventory. Can be repeated.",
+        help="A backup, data dir or WAL directory to consider as a recovery source: a path or a quoted glob on this "
+        "machine, HOST:/PATH for a host in the inventory, `latest`, or a stored backup's ID. Can be repeated.",
     )(func)
 
 

@@ -5,8 +5,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from requorum.evidence.backup_dates import parse_time
-from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, SnapshotEvidence, Survey
+from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, SnapshotEvidence, Survey, Unknown
 from requorum.evidence.packing import Packing
+from requorum.reasons import Reason
 
 SINCE_RESTORE = " + WAL since restore"
 """The suffix of the source ID that replays a whole WAL onto the snapshot with whose restore that WAL begins."""
@@ -128,3 +129,9 @@ def salvaged_name(source_id: str) -> str:
 def is_salvage_id(source_id: str) -> bool:
     """Return whether a source ID names a salvaged db."""
     return bool(salvaged_name(source_id))
+
+
+def skipped_warning(snapshot: SnapshotEvidence) -> Reason:
+    """Return the warning for an unusable backup."""
+    why = snapshot.db.unknown if isinstance(snapshot.db, Unknown) else "its db is damaged"
+    return Reason(code="backup-skipped", subject=snapshot.path, text=f"{snapshot.path} was skipped: {why}")

@@ -594,6 +594,11 @@ class SnapshotEvidence:
         return db if db and db.sound else None
 
     @property
+    def only_wal(self) -> bool:
+        """Whether it is a WAL without a db. Its entries can still continue another db."""
+        return bool(self.wal_dir) and isinstance(self.db, Unknown) and self.db.code == "absent"
+
+    @property
     def name(self) -> str:
         """The ID that identifies this snapshot as a recovery source and in db comparisons."""
         prefix = f"{self.host}:" if self.host and (self.found or self.ambiguous) else ""

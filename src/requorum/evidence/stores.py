@@ -11,6 +11,8 @@ import re
 from dataclasses import dataclass
 
 BACKUP_ID = r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]{6}"
+BACKUP_NAME = re.compile(r"(?:(?!\.\.?/)([\w.-]+)/)?(latest|[0-9a-f][0-9a-fTZ-]*)")
+"""How an operator names a stored backup: ``[NAME/]latest``, or ``[NAME/]ID`` with any unique part of the ID."""
 
 
 def is_stored(path: str) -> bool:

@@ -390,8 +390,20 @@ def socket_directory() -> tempfile.TemporaryDirectory[str]:
     return tempfile.TemporaryDirectory(prefix="rq-", dir=parent if usable else "/tmp")  # noqa: S108 - mode 0700
 
 
+class Closable(Protocol):
+    """A resource that must be closed."""
+
+    def close(self) -> None:
+        """Free the resource."""
+
+
 class Connections:
-    """The connections to a cluster's hosts, by host name. Each connects on first use."""
+    """The connections to a cluster's hosts, by host name. Each connects on first use.
+
+    ``files`` holds the data files that were opened through them (see :mod:`requorum.datafiles.files`).
+    """
+
+    files: Closable | None = None
 
     def __init__(self, addresses: Mapping[str, Address], password: str = "", notify: Notify = str) -> None:
         if local := [name for name, address in addresses.items() if address.local]:
@@ -439,7 +451,9 @@ class Connections:
         return list(self._by_name)
 
     def close(self) -> None:
-        """Close all connections."""
+        """Close the data files and all connections."""
+        if self.files:
+            self.files.close()
         parallel_map(lambda connection: connection.close(), self._by_name.values())
         if self._socket_dir:
             self._socket_dir.cleanup()

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 
 from requorum.abridge import abridged
 from requorum.backups import file_names
+from requorum.datafiles.files import DataFiles, files_of
+from requorum.datafiles.unpacking.names import without_suffix
 from requorum.errors import RequorumError, Unreachable, UsageError
 from requorum.etcd import binaries
 from requorum.etcd.binaries import Binaries
@@ -26,8 +28,6 @@ from requorum.inventory.inventory import BACKUPS_ONLY, Inventory
 from requorum.operations import recovery_stores
 from requorum.operations.credentials import EtcdAuth, resolve
 from requorum.polling import attempts
-from requorum.survey.unpacking import scope
-from requorum.survey.unpacking.names import without_suffix
 
 if TYPE_CHECKING:  # deferred, so that connecting to the hosts can start sooner
     from requorum.procedures.model import Plan
@@ -177,10 +177,8 @@ def connect_to_plan_hosts(plan: "Plan", at: HostSelection, without: Sequence[str
         addresses.update({name: address for name, address in current.items() if name in addresses})
     with connect(addresses, at, without) as connections:
         if plan.stores:
-            from requorum.survey.snapshots import store_access
-
             configured = (*(at.inventory().backups.stores if at.given else ()), *plan.stores.stores)
-            store_access.Stores(recovery_stores.known(configured, at.stores), connections)
+            files_of(connections).stores(recovery_stores.known(configured, at.stores))
         yield connections
 
 
@@ -284,10 +282,9 @@ def connect(
 
     Wait up to ``where.wait`` seconds for the hosts to respond, except those in ``powered_off``.
     """
-    with (
-        scope.keeping_backups(where.identities),
-        Connections(dict(addresses), where.password(), where.tell) as connections,
-    ):
+    files = DataFiles(where.identities)
+    with Connections(dict(addresses), where.password(), where.tell) as connections:
+        files.attach(connections)
         try:
             credentials = resolve(where.etcd_auth, os.environ)
         except UsageError as err:

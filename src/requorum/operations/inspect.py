@@ -1,14 +1,14 @@
 """Inspect etcd's data files offline."""
 
 import itertools
-import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from requorum import shellwords
+from requorum.datafiles.copies import map_strings
+from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError
@@ -17,10 +17,9 @@ from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.waldir import Log
 from requorum.evidence.model import DbEvidence, Fault, LogEvidence, Unknown
 from requorum.hosts.connection import LocalConnection
-from requorum.survey.member.copies import map_strings
+from requorum.operations.hosts import HostSelection
+from requorum.operations.inputs import open_inputs
 from requorum.survey.readers import data_dir, wal
-from requorum.survey.snapshots import access
-from requorum.survey.unpacking import scope
 
 __all__ = ["MAX_LISTED", "inspect"]
 
@@ -28,21 +27,23 @@ MAX_LISTED = 10_000
 """Maximum number of unreadable WAL entries to list individually. The list of unreadable ranges is never truncated."""
 
 
-def inspect(path: Path, *, verify: bool, identities: Sequence[Path] = ()) -> dict[str, Any]:
+def inspect(
+    path: Path, *, verify: bool, identities: Sequence[Path] = (), where: HostSelection | None = None
+) -> dict[str, Any]:
     """Describe the contents of a data dir, db, WAL or .snap file, including any damage.
 
     If ``verify`` is true, read and check the whole db. A packed backup is unpacked first, and decrypted with the age
-    identity files in ``identities``. Raises RequorumError if ``path`` is unreadable or of another type.
+    identity files in ``identities``. ``where`` has the hosts and stores, if ``path`` is ``HOST:/PATH`` or names a
+    stored backup. Raises RequorumError if ``path`` is unreadable or of another type.
     """
-    try:
-        with scope.keeping_backups(identities):
-            facts = _inspect_packed(str(path), verify) or _inspect_plain(path, verify)
-    except EtcdFileError as err:
-        hint = ""
-        if err.cause == "absent" and re.match(r"[^/]+:/", str(path)):
-            command = shellwords.requorum("survey", "--snapshot", str(path))
-            hint = f"inspect reads only files on this machine; for a backup on a host, run `{command}`"
-        raise RequorumError(str(err), hint=hint) from err
+    with open_inputs(where, identities) as inputs:
+        (local,) = inputs.local_paths([path], stopped=False)
+        inputs.tell_caveats()
+        try:
+            facts = _inspect_packed(inputs.files, str(local), verify) or _inspect_plain(local, verify)
+        except EtcdFileError as err:
+            raise RequorumError(str(err)) from err
+        facts = map_strings(facts, inputs.files.as_given)
     damage = facts.pop("damage")
     return {"schema": "requorum/Inspection/v1", "path": str(path), **facts, "damage": damage}
 
@@ -52,21 +53,14 @@ def _inspect_plain(path: Path, verify: bool) -> dict[str, Any]:
     return {"kind": kind, **_INSPECTORS[kind](path, verify)}
 
 
-def _inspect_packed(path: str, verify: bool) -> dict[str, Any] | None:
+def _inspect_packed(files: DataFiles, path: str, verify: bool) -> dict[str, Any] | None:
     """Describe the db or data dir in a packed backup. Return None if ``path`` is not packed."""
-    content = access.contents_of(LocalConnection(), path, refresh=True).get(path)
+    content = files.contents(LocalConnection(), path, refresh=True).get(path)
     if content is None:
         return None
     layout = content.layout
-
-    def as_given(text: str) -> str:
-        return text.replace(layout.db, path).replace(f"{layout.data_dir}/", f"{path}#").replace(layout.data_dir, path)
-
     kind, local = ("data dir", layout.data_dir) if content.has_wal else ("db", layout.db)
-    try:
-        facts = map_strings(_INSPECTORS[kind](Path(local), verify), as_given)
-    except RequorumError as err:
-        raise RequorumError(as_given(err.message)) from err
+    facts = _INSPECTORS[kind](Path(local), verify)
     facts["damage"] += [
         Fault(path=path, offset=0, kind="unreadable", detail=f"archive entry {entry}")
         for entry in content.packing.skipped

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 
+from requorum.datafiles.files import files_of
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.evidence import codec
 from requorum.evidence.model import Peer, Survey
@@ -140,7 +141,7 @@ def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> Plan
     stored_backups.require_hosts_listed(judged.survey, judged.verdict, plan, listed)
     plan = origin.with_hooks(plan, world.inventory)
     space.require_space(plan, judged.survey)
-    plan = lost_writes.add_to(plan, judged.survey, world.connections)
+    plan = lost_writes.add_to(plan, judged.survey, files_of(world.connections))
     return PlanReport(survey=judged.survey, verdict=judged.verdict, plan=runbook.with_commands(plan))
 
 

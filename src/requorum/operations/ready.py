@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 
 from requorum import decoding
+from requorum.datafiles.copies import NO_SPACE_HINT
 from requorum.deployments import kubelet, name_resolution
 from requorum.errors import RequorumError
 from requorum.evidence.model import HostEvidence, MemberEvidence, Survey
@@ -36,7 +37,6 @@ from requorum.run.support import disk_probe, space
 from requorum.shellwords import quote
 from requorum.state import state_directory
 from requorum.survey import gather
-from requorum.survey.member.copies import NO_SPACE_HINT
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Finding
 

@@ -8,23 +8,24 @@ from dataclasses import replace
 from pathlib import Path
 
 from requorum import output_files
+from requorum.datafiles.files import DataFiles
 from requorum.distributions import copies
 from requorum.errors import Refused, RequorumError, UsageError
+from requorum.etcd.binaries import Binaries
 from requorum.evidence.model import Survey
 from requorum.hosts.connection import LocalConnection
 from requorum.operations import rebuild_for
 from requorum.operations import survey as surveys
-from requorum.operations.hosts import find_binaries
+from requorum.operations.hosts import HostSelection, find_binaries
+from requorum.operations.inputs import exists, open_inputs
 from requorum.procedures import gates
 from requorum.procedures.recover import seen_revision_warning, unproven_warning
 from requorum.reasons import Reason, with_warnings
 from requorum.reports.rebuild import Rebuild, RebuildResult
+from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.steps.common.resurvey import reference_members
 from requorum.shellwords import quote
 from requorum.survey.compare import merge
-from requorum.survey.salvaging import results as salvaged_dbs
-from requorum.survey.snapshots import access
-from requorum.survey.unpacking import scope
 from requorum.verdict import codes, model
 from requorum.verdict.checks import leftovers
 from requorum.verdict.decide import decide
@@ -38,7 +39,6 @@ from requorum.workbench.recipes import recipe_of
 __all__ = ["rebuild"]
 
 
-@scope.keeping_backups()
 def rebuild(
     dirs: Sequence[Path],
     target: Path,
@@ -51,6 +51,7 @@ def rebuild(
     distribution: str = "",
     distribution_dir: str = "",
     identities: Sequence[Path] = (),
+    where: HostSelection | None = None,
 ) -> RebuildResult:
     """Build the most complete snapshot possible from copied data dirs, using a temporary etcd to replay the WAL.
 
@@ -65,28 +66,42 @@ def rebuild(
       backup format with the revision bump built in
     - ``distribution_dir``: the distribution's top directory on the servers, if it was moved
     - ``identities``: the age identity files that decrypt the snapshots
+    - ``where``: the stores to search, and the hosts for any ``HOST:/PATH``
 
     Raises UsageError if ``target`` exists or is inside an input, and NoSource if no data is usable. Raises Refused if a
     safety check fails, for example if the result lacks data from other disks and ``source`` was not given.
     """
     target = target.absolute()
-    if not dirs and not snapshots:
+    if not dirs and not snapshots and not (where and where.stores):
         raise UsageError("no data dir or snapshot was specified", hint="run `requorum rebuild DIR... -o FILE`")
     _check_target(target, (*dirs, *wal_dirs))
     request = rebuild_for.check_request(distribution, distribution_dir, dirs, target)
     binaries = find_binaries(etcd_dir, None)
-    contents = copies.expand(dirs)
+    contents = copies.expand([path for path in dirs if exists(str(path))])
     if contents.fallback:
         backups = (file for file in (*contents.paths, *contents.backups) if not file.is_dir())
-        dirs = (*contents.fallback, *(file for file in backups if set(contents.fallback).isdisjoint(file.parents)))
-    assessment = surveys.assess(
-        surveys.survey_dirs(
-            dirs, snapshots, wal_dirs, in_full=True, programs=binaries, source=source, identities=identities
-        ),
-        seen_revision,
-    )
-    if contents.fallback:
-        assessment = replace(assessment, verdict=_decide_on_set_aside(assessment.survey, contents.fallback))
+        others = [path for path in dirs if not exists(str(path))]
+        dirs = (
+            *contents.fallback,
+            *(file for file in backups if set(contents.fallback).isdisjoint(file.parents)),
+            *others,
+        )
+    with open_inputs(where, identities) as named:
+        survey = surveys.survey_named(named, dirs, snapshots, wal_dirs, in_full=True, programs=binaries, source=source)
+        assessment = surveys.assess(survey, seen_revision)
+        if contents.fallback:
+            assessment = replace(assessment, verdict=_decide_on_set_aside(assessment.survey, contents.fallback))
+        return named.shown(_build(named.files, assessment, source, target, binaries, request))
+
+
+def _build(
+    files: DataFiles,
+    assessment: SurveyAndVerdict,
+    source: str,
+    target: Path,
+    binaries: Binaries,
+    request: rebuild_for.Request | None,
+) -> RebuildResult:
     survey, verdict = assessment.survey, assessment.verdict
     _require_stopped(survey)
     _require_rebuildable(survey, verdict, explicit_source=bool(source))
@@ -95,11 +110,11 @@ def rebuild(
         rebuild_for.require_same_version(survey, chosen, binaries)
     directory = Path(tempfile.mkdtemp(prefix=".requorum-", dir=target.parent))
     try:
-        recipe = recipe_of(chosen, _wal_parts(chosen, survey, directory))
+        recipe = recipe_of(chosen, _wal_parts(files, chosen, survey, directory))
         if chosen.salvage:
-            recipe = replace(recipe, db=salvaged_dbs.path_of(chosen.salvage))
+            recipe = replace(recipe, db=files.salvaged(chosen.salvage.sha256))
         elif chosen.from_snapshot:
-            recipe = replace(recipe, db=access.local_path(chosen.db))
+            recipe = replace(recipe, db=str(files.local_path(files.host(chosen.host), chosen.db)))
         built = build.build(recipe, directory / "snapshot.db", directory / "bench", binaries)
         audit_result = _audit_snapshot(survey, verdict, Path(built.path))
         if audit_result.differ and not source:
@@ -208,10 +223,10 @@ def _warnings(
     )
 
 
-def _wal_parts(source: Source, survey: Survey, directory: Path) -> tuple[WalPart, ...]:
+def _wal_parts(files: DataFiles, source: Source, survey: Survey, directory: Path) -> tuple[WalPart, ...]:
     """Return the entries to replay as files. Those of a WAL copy, which may be in an archive, go to ``directory``."""
     wal_dirs = {member.name: member.wal_dir for member in survey.members}
-    locate_copy = merge.locator(survey.wal_copies, lambda _, path: access.reader(LocalConnection(), path))
+    locate_copy = merge.locator(survey.wal_copies, files.open)
     parts: list[WalPart] = []
     for wal_slice in source.pieces:
         if wal_slice.from_copy:
@@ -226,6 +241,7 @@ def _wal_parts(source: Source, survey: Survey, directory: Path) -> tuple[WalPart
 def _choose_source(survey: Survey, verdict: Verdict, source_id: str) -> Source:
     """Return the recovery source to use. Raises Refused if the verdict is undecided and ``source_id`` is empty."""
     gates.require_backups_opened(survey, verdict, source_id)
+    gates.require_stores_read(survey, verdict, source_id)
     if gates.needs_choice(verdict) and not source_id:
         raise Refused(verdict.summary, code="undecided", hint=gates.undecided_hint(verdict))
     return gates.choose_source(survey, verdict, source_id)

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import msgspec
 
+from requorum.datafiles.files import files_of
 from requorum.deployments.run_names import is_power_run
 from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, UsageError
 from requorum.etcd.binaries import Binaries
@@ -40,7 +41,6 @@ from requorum.run.steps.restore import stage
 from requorum.run.support import live_guard, member_api, space
 from requorum.run.support.context import Context
 from requorum.state import state_directory
-from requorum.survey.snapshots import access as backups
 from requorum.verdict.checks import distributions
 
 __all__ = [
@@ -328,7 +328,7 @@ def _require_plan_current(plan: Plan, connections: Connections, binaries: Binari
     whether to continue. In unattended mode, raise Refused instead of asking.
     """
     if plan.source and is_stored(plan.source.db):
-        backups.contents_of(LocalConnection(), plan.source.db)  # its error names the missing key or store
+        files_of(connections).contents(LocalConnection(), plan.source.db)  # its error names the missing key or store
     survey = resurvey.survey_again(plan, connections, binaries)
     distributions.require_none(survey)
     verdict = resurvey.decide_again(plan, survey)

@@ -23,6 +23,12 @@ def search_for(inventory: Inventory, urls: Sequence[str]) -> StoreSearch:
     )
 
 
+def search_to_name(inventory: Inventory | None, urls: Sequence[str], cluster: str = "") -> StoreSearch:
+    """Return where to look for a backup that the operator names. With ``urls``, no other store is read."""
+    search = search_for(inventory, urls) if inventory else StoreSearch(name=cluster, stores=known((), urls))
+    return replace(search, stores=named(search.stores, urls) or search.stores, automatic=False)
+
+
 def note_skipped(survey: Survey, inventory: Inventory) -> Survey:
     """Record in a survey that it left out the stores, if there are any."""
     if survey.stores.searched or not (inventory.backups.problem or known(inventory.backups.stores, ())):

@@ -7,8 +7,10 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 from requorum.abridge import abridged
-from requorum.errors import Refused, UsageError
-from requorum.evidence.model import Survey
+from requorum.datafiles import layouts
+from requorum.datafiles.files import files_of, label
+from requorum.errors import NoSource, Refused, UsageError
+from requorum.evidence.model import Survey, known
 from requorum.evidence.stores import is_side_file
 from requorum.history.rewind import backups, refusal
 from requorum.history.rewind.finder import FIRST_WRITE
@@ -20,14 +22,16 @@ from requorum.operations import plan as plans
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
 from requorum.procedures import restore as procedure
+from requorum.procedures.model import Plan
 from requorum.proof import access
-from requorum.reasons import add_warnings
+from requorum.reasons import Reason, add_warnings
 from requorum.reports.plan import PlanReport
 from requorum.reports.runs import Recovery
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import resurvey
 from requorum.run.support import rewind
 from requorum.shellwords import quote
+from requorum.survey.readers import bases
 from requorum.verdict.checks import distributions
 
 __all__ = ["plan_restore", "restore"]
@@ -61,6 +65,8 @@ def restore(
         at=at,
         from_other_cluster=from_other_cluster,
     )
+    if operator.yes:
+        restore_backup.require_latest_known(snapshot, planned)
     if operator.yes or not operator.attended:  # no prompt will say this
         for line in procedure.statement(planned.plan).split("\n"):
             world.where.tell(line)
@@ -87,7 +93,7 @@ def plan_restore(
 ) -> PlanReport:
     """Verify a snapshot, survey the cluster, and return the plan of a restore, without changing anything.
 
-    - ``snapshot``: a local path, ``HOST:PATH``, or a stored backup as ``[NAME/]latest`` or ``[NAME/]ID``
+    - ``snapshot``: a file or data dir, here or as ``HOST:PATH``, or a stored backup as ``[NAME/]latest`` or ``[NAME/]ID``
     - ``powered_off``: hosts or members that are known to be powered off
     - ``without``: stopped members to leave unchanged
     - ``seen_revision``: a revision that the cluster is known to have served, or 0; the bump exceeds it
@@ -116,12 +122,11 @@ def plan_restore(
     plans.require_powered_off(world, survey, off)
     route = None
     if at:
-        finder = resurvey.finder_for(survey, verdict, at, world.connections)
+        finder = resurvey.finder_for(survey, verdict, at, files_of(world.connections))
         route = rewind.require_route(finder, verdict, location) if location else finder.from_members()
         if route is None:
-            search = recovery_stores.search_for(world.inventory, world.where.stores)
-            only = recovery_stores.named(search.stores, world.where.stores)
-            if not (backup := backups.choose(finder, places, replace(search, stores=only or search.stores))):
+            search = recovery_stores.search_to_name(world.inventory, world.where.stores)
+            if not (backup := backups.choose(finder, places, replace(search, automatic=True))):
                 raise refusal.out_of_reach(finder)
             return plan_restore(
                 world,
@@ -136,7 +141,7 @@ def plan_restore(
         survey,
         verdict,
         location,
-        route.lineage if route else resurvey.trace_snapshot(survey, verdict, location, world.connections),
+        route.lineage if route else resurvey.trace_snapshot(survey, verdict, location, files_of(world.connections)),
         run=plans.new_run_id(),
         tools=world.programs.folder if world.programs else "",
         powered_off=off,
@@ -145,6 +150,7 @@ def plan_restore(
         route=route,
         from_other_cluster=from_other_cluster or (stored is not None and snapshot == stored.path),
     )
+    plan = add_warnings(plan, *_unused_wal(world, snapshot, plan, survey)) if snapshot and not at else plan
     if stored:
         plan = add_warnings(replace(plan, stores=stored.search), *stored.caveats)
     return plans.complete(world, judged, access.check_for_recovery(plan, survey, world.connections))
@@ -158,7 +164,7 @@ def _single_file(world: ClusterAccess, text: str) -> str:
     if location.is_absolute or not location.host:
         host = world.connections[location.host] if location.host else LocalConnection()
         paths = _expand(host, Path(location.path).absolute())
-        while len(paths) == 1 and (entries := _entries(host, paths[0])):
+        while len(paths) == 1 and (entries := _db_in(host, paths[0]) or _entries(host, paths[0])):
             paths = entries
         if len(paths) > 1:
             raise UsageError(
@@ -170,6 +176,38 @@ def _single_file(world: ClusterAccess, text: str) -> str:
             )
         location = Location(location.host, str(paths[0])) if paths else location
     return hosts.absolute_snapshots([str(location)], world.connections.names())[0]
+
+
+def _db_in(host: Connection, directory: Path) -> list[Path]:
+    """Return the db of a data dir, or nothing for any other path. Raises NoSource for a WAL without a db."""
+    member = layouts.find(host, directory)
+    if member and not member.db:
+        name = label(host, directory)
+        raise NoSource(
+            f"{name} is a WAL without a db, so it cannot be restored alone",
+            changed=procedure.UNCHANGED,
+            hint=f"run `requorum rebuild {quote(name)} BACKUP -o FILE` to replay it onto a backup, and restore FILE",
+        )
+    return [member.db] if member and member.db else []
+
+
+def _unused_wal(world: ClusterAccess, named: str, plan: Plan, survey: Survey) -> list[Reason]:
+    """Return a warning if the operator named a data dir whose WAL has writes that the restored db lacks."""
+    source = plan.source
+    if source is None or source.slices or named.endswith("/db"):
+        return []
+    snapshot = next(item for item in survey.snapshots if (item.host, item.path) == (source.host, source.db))
+    reader = files_of(world.connections).open(source.host, source.db)
+    if not (snapshot.wal_dir and snapshot.sound_db and reader.has_python):
+        return []
+    wal = known(reader.call(bases.read_wal_copy, snapshot.wal_dir, b""))
+    if not wal or all(span.last <= snapshot.sound_db.applied_index for span in wal.possible_writes):
+        return []
+    text = (
+        f"the WAL in {named} is not used, although it has writes that the db lacks; to keep them, run "
+        f"`requorum rebuild {quote(named)} -o FILE` and restore FILE"
+    )
+    return [Reason(code="snapshot-wal-unused", subject=named, text=text)]
 
 
 def _expand(host: Connection, pattern: Path) -> list[Path]:

@@ -8,25 +8,22 @@ from dataclasses import dataclass, replace
 
 from requorum import shellwords
 from requorum.abridge import abridged
-from requorum.backups import selection
 from requorum.backups.selection import LATEST, Backup
+from requorum.datafiles.files import files_of
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
-from requorum.evidence import identity
-from requorum.evidence.model import SnapshotEvidence, Unknown
 from requorum.evidence.store_search import StoreSearch
-from requorum.hosts.connection import LocalConnection
+from requorum.evidence.stores import BACKUP_NAME, is_stored
 from requorum.operations import recovery_stores
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
-from requorum.procedures import stored_backups
 from requorum.procedures.restore import UNCHANGED
 from requorum.reasons import Reason
-from requorum.survey.snapshots import access, stored
+from requorum.reports.plan import PlanReport
+from requorum.survey.snapshots import naming, stored
 from requorum.survey.snapshots.disks import Disks
+from requorum.survey.snapshots.naming import Named
 from requorum.survey.snapshots.stored import StoredBackups
 
-_DAMAGE = ("archive-damaged", "archive-truncated", "invalid", "empty")
-_NAME = re.compile(r"(?:(?!\.\.?/)([\w.-]+)/)?(latest|[0-9a-f][0-9a-fTZ-]*)")
 _WORD = re.compile(r"(\w[\w.-]*/)?([A-Za-z]+)")
 
 
@@ -46,34 +43,42 @@ def choose(world: ClusterAccess, text: str, powered_off: Sequence[str]) -> Choic
     """
     if os.path.lexists(text):
         return None
-    if not (match := _NAME.fullmatch(text)):
+    if not (match := BACKUP_NAME.fullmatch(text)):
         if (typo := _WORD.fullmatch(text)) and difflib.get_close_matches(typo[2].lower(), [LATEST], cutoff=0.75):
             command = shellwords.requorum("restore", f"{typo[1] or ''}{LATEST}")
             hint = f"if you meant the newest stored backup, run `{command} --dry-run`"
             raise UsageError(f"{text}: no such file on this machine", changed=UNCHANGED, hint=hint)
         return None
-    search = recovery_stores.search_for(world.inventory, world.where.stores)
-    only = recovery_stores.named(search.stores, world.where.stores)
-    search = replace(search, name=match[1] or search.name, stores=only or search.stores, automatic=False)
-    listed = StoredBackups(search, world.connections, refresh=True)
-    disks = Disks.of(surveys.survey_hosts(world, (), powered_off, in_full=False).members)
+    search = recovery_stores.search_to_name(world.inventory, world.where.stores)
+    search, files = replace(search, name=match[1] or search.name), files_of(world.connections)
+    listed = StoredBackups(search, files, refresh=True)
     if match[2] == LATEST:
-        snapshot, warnings = _latest(listed, disks)
+        disks = Disks.of(surveys.survey_hosts(world, (), powered_off, in_full=False).members)
+        named = naming.latest(files, listed, _one_cluster(listed, disks))
+        if not named.path:
+            problems = [caveat.text for caveat in named.caveats[:3]]
+            raise _not_found(listed, f"found no usable backup of {search.name}", NoSource, problems)
     else:
-        snapshot, warnings = _read(_by_id(listed, match[2], anywhere=not match[1])), []
-    path = snapshot.path
-    return Choice(path=path, search=replace(search, name=path.partition("/")[0]), caveats=tuple(warnings))
+        named = Named(_by_id(listed, match[2], anywhere=not match[1]))
+    return Choice(path=named.path, search=replace(search, name=named.path.partition("/")[0]), caveats=named.caveats)
 
 
-def _read(path: str) -> SnapshotEvidence:
-    return access.read(LocalConnection(), path, "", in_full=True)
+def require_latest_known(text: str, planned: PlanReport) -> None:
+    """Raise Refused if ``text`` is ``latest``, and a store that could not be listed may have a newer backup."""
+    source, unread = planned.plan.source, [store for store in planned.survey.stores.failures if not store.listed]
+    if unread and source and is_stored(source.db) and text.rpartition("/")[2] == LATEST:
+        problems = "; ".join(f"cannot read the backup store {store.subject}: {store.text}" for store in unread)
+        raise Refused(
+            f"a backup that was not read may be newer than {source.db}: {problems}",
+            code="store-not-read",
+            changed=UNCHANGED,
+            hint="rerun the command once the store can be read, or go on without it by naming the backup: "
+            f"`{shellwords.requorum('restore', source.db.partition('/')[2])}`",
+        )
 
 
 def _by_id(listed: StoredBackups, name: str, *, anywhere: bool) -> str:
-    def matching(paths: set[str]) -> list[str]:
-        return sorted(path for path in paths if selection.matches(path.partition("/")[2], name))
-
-    paths = matching(listed.paths) or (matching(listed.stores.all_paths()) if anywhere else [])
+    paths = naming.by_id(listed, name, anywhere=anywhere)
     if len(paths) > 1:
         raise UsageError(f"{name} matches {len(paths)} backups ({abridged(paths)})", changed=UNCHANGED, hint="name one")
     if not paths:
@@ -84,44 +89,6 @@ def _by_id(listed: StoredBackups, name: str, *, anywhere: bool) -> str:
             )
         raise error
     return paths[0]
-
-
-def _latest(listed: StoredBackups, disks: Disks) -> tuple[SnapshotEvidence, list[Reason]]:
-    """Read the newest backup that is not damaged. One that only needs a key or a working store is never skipped."""
-    ours, warnings = _one_cluster(listed, disks), list[Reason]()
-    for path in listed.bare_snapshots(stored.path_of(ours[0]) if ours else ""):
-        snapshot = _read(path)
-        if _is_damaged(snapshot):
-            warnings.append(stored_backups.skipped(snapshot))
-        elif snapshot.sound_db and ours and ours[0].manifest.identity.differs_from(identity.of_db(snapshot.sound_db)):
-            warnings.append(Reason(code="latest-uncertain", text=f"{path} is newer, but is of another cluster"))
-        else:
-            text = f"{path} has no readable manifest, so only the checksums in its snapshot were verified"
-            return snapshot, [*warnings, Reason(code="backup-incomplete", subject=path, text=text)]
-        access.release(LocalConnection(), path)
-    for position, backup in enumerate(ours):
-        snapshot = _read(stored.path_of(backup))
-        if not _is_damaged(snapshot):
-            warnings += [
-                Reason(code="backup-skipped", subject=item.subject, text=f"{item.subject} was skipped: {item.text}")
-                for item in listed.without_manifest(snapshot.path)
-                if all(item.subject != warning.subject for warning in warnings)
-            ]
-            doubts = selection.doubts(ours[position:])
-            if listed.backups[0] not in ours:
-                doubts.append(f"{stored.path_of(listed.backups[0])} is newer, but is of another cluster")
-            return snapshot, warnings + [Reason(code="latest-uncertain", text=text) for text in doubts]
-        warnings.append(stored_backups.skipped(snapshot))
-        access.release(LocalConnection(), snapshot.path)
-    problems = [item.text for item in warnings] + [
-        f"{item.subject}: {item.text}" for item in listed.without_manifest("")
-    ]
-    raise _not_found(listed, f"found no usable backup of {listed.search.name}", NoSource, problems[:3])
-
-
-def _is_damaged(snapshot: SnapshotEvidence) -> bool:
-    """Return whether a backup is known to be unusable, rather than lacking a key or a working store."""
-    return snapshot.db.code in _DAMAGE if isinstance(snapshot.db, Unknown) else not snapshot.db.sound
 
 
 def _one_cluster(listed: StoredBackups, disks: Disks) -> list[Backup]:

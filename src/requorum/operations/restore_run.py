@@ -3,7 +3,7 @@
 from requorum.abridge import grouped_warnings
 from requorum.errors import Refused
 from requorum.evidence.stores import is_stored
-from requorum.hosts.connection import LocalConnection
+from requorum.hosts import location
 from requorum.operations.operator import Operator
 from requorum.procedures import outage, restore
 from requorum.procedures.model import Plan, Restore, stored_trees
@@ -15,7 +15,7 @@ from requorum.run.state.journal import Journal
 from requorum.run.steps.common import fence, set_aside
 from requorum.run.support import mirrors
 from requorum.run.support.context import Context
-from requorum.survey.snapshots import access
+from requorum.survey.snapshots.candidates import BackupReader
 
 
 def confirm(plan: Plan, operator: Operator) -> None:
@@ -41,10 +41,9 @@ def reconfirm(context: Context, operator: Operator) -> None:
 
 def _require_same_snapshot(context: Context, agreed: Restore) -> None:
     source, journal = context.source, context.journal
-    host = context.connections[source.host] if source.host else LocalConnection()
     if is_stored(source.db):
         mirrors.source_reader(context)  # its error names the missing key or store
-    db = access.read(host, source.db, source.host, in_full=True).sound_db
+    db = BackupReader(files=context.files, in_full=True).read_one(location.Location(source.host, source.db)).sound_db
     if db is None or db.status is None or db.status.hash != agreed.hash:
         raise Refused(
             f"{agreed.snapshot} is missing or has changed since it was verified",

@@ -11,6 +11,8 @@ from requorum import output_files
 from requorum.errors import NoSource, RequorumError, UsageError
 from requorum.hosts import activity
 from requorum.hosts.system import files
+from requorum.operations.hosts import HostSelection
+from requorum.operations.inputs import open_inputs
 from requorum.reports import salvage_summary
 from requorum.reports.salvage import Salvage
 from requorum.salvage import combine
@@ -18,7 +20,6 @@ from requorum.salvage.model import NothingToSalvage
 from requorum.salvage.tail import Mode
 from requorum.shellwords import quote
 from requorum.survey import salvage_paths
-from requorum.survey.unpacking import scope
 
 __all__ = ["salvage"]
 
@@ -32,12 +33,14 @@ def salvage(
     identities: Sequence[Path] = (),
     disable_auth: bool = False,
     apply_uncertain: bool = False,
+    where: HostSelection | None = None,
 ) -> Salvage:
     """Write what survives in ``paths`` to the new snapshot ``target``, and report what is missing.
 
     ``paths`` are dbs, data dirs, WAL directories and backups, which are only read. ``identities`` are the age identity
     files that decrypt the backups. ``disable_auth`` turns authentication off in the snapshot. ``apply_uncertain``
-    also applies the WAL entries whose outcome depends on lost keys.
+    also applies the WAL entries whose outcome depends on lost keys. ``where`` has the hosts and stores, for a path
+    that is ``HOST:/PATH`` or names a stored backup.
 
     Raises UsageError if ``target`` exists or is inside an input, Refused if etcd is using an input, and NoSource if no
     db has any of etcd's records.
@@ -45,8 +48,10 @@ def salvage(
     target = target.absolute()
     output_files.require_new_file(target)
     _require_outside(target, paths)
-    with scope.keeping_backups(identities):
-        inputs = salvage_paths.find(paths)
+    with open_inputs(where, identities) as named:
+        local = named.local_paths(paths, stopped=True)
+        named.tell_caveats()
+        inputs = salvage_paths.find(named.files, local)
         # A part of a data dir may be a link to another disk, and a db may be named without its data dir.
         dbs = [db for path in inputs.dbs for db in (path, Path(os.path.realpath(path))) if db.match("snap/db")]
         members = [db.parents[1] for db in dbs if db.match("member/snap/db")]
@@ -54,16 +59,17 @@ def salvage(
         skipped = [f"{name}: {problem}" for name, problem in inputs.skipped.items()]
         if skipped and not inputs.dbs:
             raise RequorumError("; ".join(skipped), code="backup-not-unpacked", changed=_UNCHANGED)
-        rebuild = _rebuild_command(paths, inputs, target, identities)
+        rebuild = _rebuild_command(local, inputs, target, named.where.identities)
         try:
             mode = Mode.GUESS if apply_uncertain else Mode.CERTAIN
-            return _write(inputs, target, mode, rebuild, disable_auth=disable_auth)
+            report = _write(inputs, target, mode, rebuild, disable_auth=disable_auth)
         except NothingToSalvage as err:
             raise NoSource(
                 "; ".join([f"no etcd db can be salvaged from {', '.join(map(str, paths))}: {err}", *skipped]),
                 changed=_UNCHANGED,
                 hint=_alternatives(inputs, rebuild),
             ) from err
+        return named.shown(report)
 
 
 def _alternatives(inputs: salvage_paths.Inputs, rebuild: str) -> str:

@@ -4,24 +4,26 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.datafiles import layouts, workspace
+from requorum.datafiles.files import DataFiles, files_of
 from requorum.distributions import copies
 from requorum.errors import Refused, Unreachable, UsageError
 from requorum.etcd.binaries import Binaries
 from requorum.evidence import codec
 from requorum.evidence.model import OffHost, Survey, Unknown
 from requorum.evidence.store_search import StoreSearch
+from requorum.evidence.stores import is_stored
 from requorum.hosts.location import Location
 from requorum.hosts.ssh import client
-from requorum.operations import hosts, recovery_stores
-from requorum.operations.hosts import ClusterAccess
+from requorum.operations import hosts, inputs, recovery_stores
+from requorum.operations.hosts import ClusterAccess, HostSelection
+from requorum.operations.inputs import NamedInputs
 from requorum.procedures import names
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import own_restores
 from requorum.survey import gather
 from requorum.survey.readers import backups
-from requorum.survey.salvaging import results as salvaged_dbs
 from requorum.survey.snapshots import selection
-from requorum.survey.unpacking import scope
 from requorum.verdict.checks import leftovers
 from requorum.verdict.decide import decide
 from requorum.workbench.salvaged import with_salvaged_dbs
@@ -106,6 +108,7 @@ def survey_dirs(
     programs: Binaries | None = None,
     source: str = "",
     identities: Sequence[Path] = (),
+    where: HostSelection | None = None,
 ) -> Survey:
     """Survey local data dirs or a distribution's directories. Raises UsageError if a snapshot file is missing.
 
@@ -115,22 +118,76 @@ def survey_dirs(
     - ``programs``: the etcd binaries on this machine, if any
     - ``source``: a source ID; if it names a backup, that file is always read
     - ``identities``: the age identity files that decrypt the snapshots
+    - ``where``: the stores to search, and the hosts for any ``HOST:/PATH``
     """
-    paths = [Path(path) for path in hosts.absolute_snapshots(snapshots, ())]
+    with inputs.open_inputs(where, identities) as named:
+        survey = survey_named(named, dirs, snapshots, wal_dirs, in_full=in_full, programs=programs, source=source)
+        return named.shown(survey)
+
+
+def survey_named(
+    named: NamedInputs,
+    dirs: Sequence[Path],
+    snapshots: Sequence[str],
+    wal_dirs: Sequence[Path],
+    *,
+    in_full: bool,
+    programs: Binaries | None,
+    source: str,
+) -> Survey:
+    """Like :func:`survey_dirs`, but the files stay open, and the survey has the paths of their local copies."""
+    local_dirs, located = locate_inputs(named, dirs, snapshots)
+    local_wals = named.local_paths(wal_dirs, stopped=True)
+    stores = named.store_search() if named.where.stores or is_stored(selection.file_of(source)) else None
+    return survey_files(
+        named.files, local_dirs, located, local_wals, in_full=in_full, programs=programs, source=source, stores=stores
+    )
+
+
+def locate_inputs(named: NamedInputs, dirs: Sequence[Path], snapshots: Sequence[str]) -> tuple[list[Path], list[str]]:
+    """Return the paths to survey on this machine, and the snapshots. Only a host's data dirs are copied here."""
+    local, located = [], [str(named.locate(name)) for name in snapshots]
+    for location in map(named.locate, map(str, dirs)):
+        member = None
+        if location.host:
+            with inputs.reading(str(location)):
+                member = layouts.find(named.files.host(location.host), Path(location.path))
+        if is_stored(location.path) or (location.host and not (member and member.snap_dir)):
+            located.append(str(location))
+        else:
+            local.append(named.local(location, stopped=True))
+    named.tell_caveats()
+    return local, located
+
+
+def survey_files(
+    files: DataFiles,
+    dirs: Sequence[Path],
+    snapshots: Sequence[str],
+    wal_dirs: Sequence[Path] = (),
+    *,
+    in_full: bool,
+    programs: Binaries | None = None,
+    source: str = "",
+    stores: StoreSearch | None = None,
+) -> Survey:
+    """Survey inputs that have been located. See :func:`survey_dirs`."""
+    paths = hosts.absolute_snapshots(snapshots, files.hosts)
     contents = copies.expand(dirs)
-    found = [path for path in contents.backups if path not in paths]
-    with scope.keeping_backups(identities):
-        survey = gather.survey_dirs(
-            dirs if wal_dirs else contents.paths,  # WAL directories are matched by position
-            in_full=in_full,
-            snapshots=[*paths, *found],
-            wal_dirs=wal_dirs,
-            binaries=programs,
-            source=source,
-        )
-        _require_matches(survey, [str(path) for path in paths])
-        survey = with_salvaged_dbs(survey, None, resolve_source(survey, source))
-    marked = (replace(item, found=True) if Path(item.path) in found else item for item in survey.snapshots)
+    found = [str(path) for path in contents.backups if str(path) not in paths]
+    survey = gather.survey_dirs(
+        dirs if wal_dirs else contents.paths,  # WAL directories are matched by position
+        in_full=in_full,
+        snapshots=[*paths, *found],
+        wal_dirs=wal_dirs,
+        binaries=programs,
+        source=source,
+        files=files,
+        stores=stores,
+    )
+    _require_matches(survey, paths)
+    survey = with_salvaged_dbs(survey, files, resolve_source(survey, source))
+    marked = (replace(item, found=True) if item.path in found else item for item in survey.snapshots)
     return replace(survey, snapshots=tuple(marked))
 
 
@@ -153,6 +210,8 @@ def survey_hosts(
     - ``stores``: whether to search the backup stores, or which ones; by default, only a full survey does
     - ``salvage``: whether a full survey salvages damaged dbs on this machine if the intact sources lose writes
     """
+    files = files_of(world.connections)
+    snapshots = [_resolve_backup(world, name) if inputs.is_backup_name(name) else name for name in snapshots]
     if not isinstance(stores, StoreSearch):
         wanted = in_full if stores is None else stores
         stores = recovery_stores.search_for(world.inventory, world.where.stores) if wanted else None
@@ -178,10 +237,23 @@ def survey_hosts(
     _require_matches(survey, paths)
     survey = without_powered_off(world, recovery_stores.note_skipped(survey, world.inventory), powered_off)
     if salvage:
-        survey = with_salvaged_dbs(survey, world.connections, resolve_source(survey, source))
+        survey = with_salvaged_dbs(survey, files, resolve_source(survey, source))
     if any(item.host and not world.connections[item.host].local for item in survey.salvaged):
-        world.where.tell(salvaged_dbs.copies_note())
+        world.where.tell(workspace.copies_note(workspace.TO_SALVAGE))
     return survey
+
+
+def _resolve_backup(access: ClusterAccess, name: str) -> str:
+    """Return the ``NAME/ID`` of a stored backup. A full one is kept, so that a survey can report why it is missing."""
+    from requorum.survey.snapshots import naming  # imported late, because few surveys name a stored backup
+
+    if is_stored(name):
+        return name
+    search = recovery_stores.search_to_name(access.inventory, access.where.stores)
+    named = naming.resolve(files_of(access.connections), search, name)
+    for caveat in named.caveats:
+        access.where.tell(f"warning: {caveat.text}")
+    return named.path
 
 
 def without_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> Survey:

@@ -1,12 +1,16 @@
-"""Point out the snapshots that the operator named but that a command does not use."""
+"""Point out the backups and WALs that the operator named but that a command does not use, with the reason."""
 
 import os
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
 
 from requorum import shellwords
+from requorum.backups.selection import LATEST, matches
+from requorum.datafiles.unpacking.names import without_suffix
 from requorum.evidence.model import Survey, Unknown
+from requorum.evidence.stores import is_stored
 from requorum.hosts.location import Location, parse_location
+from requorum.operations.inputs import is_backup_name, is_remote
 from requorum.procedures import gates
 from requorum.verdict import model
 from requorum.verdict.model import Source, Verdict
@@ -18,14 +22,32 @@ def recommended_source(verdict: Verdict) -> Source | None:
 
 
 def notes(named: Sequence[str], survey: Survey, verdict: Verdict, source: Source | None) -> tuple[str, ...]:
-    """Return a note for each file, directory or pattern in ``named`` that does not supply the base of ``source``."""
+    """Return a note for each name in ``named`` that is not a surveyed member, and supplies no part of ``source``."""
     hosts = [*(host.name for host in survey.hosts), *(host.name for host in survey.powered_off)]
-    locations = [parse_location(text, hosts) for text in dict.fromkeys(named)]
-    return tuple(
-        f"note: {location} is not used{_advice(location, survey, verdict)}"
-        for location in locations
-        if not (source and not source.member and _covers(location, source.host, source.db))
-    )
+    hosts += [snapshot.host for snapshot in survey.snapshots]
+    members = [path for member in survey.members if not survey.hosts for path in (member.data_dir, member.wal_dir)]
+    used = [(source.host, source.db)] if source and not source.member else []
+    used += [(part.host, part.wal_dir) for part in source.slices if part.from_copy] if source else []
+    result = []
+    for text in dict.fromkeys(named):
+        location = _locate(text, survey, hosts)
+        is_member = any(_covers(Location("", name), "", path) for name in (text, location.path) for path in members)
+        if not is_member and not any(_covers(location, host, path) for host, path in used):
+            result.append(f"note: {location} is not used{_advice(location, survey, verdict, source)}")
+    return tuple(result)
+
+
+def _locate(text: str, survey: Survey, hosts: Sequence[str]) -> Location:
+    """Return the location that the survey gave to a name. It drops the name of a host that is this machine."""
+    if is_backup_name(text):
+        wanted = text.rpartition("/")[2]
+        stored = sorted(
+            (item.path for item in survey.snapshots if is_stored(item.path) and not item.found), reverse=True
+        )
+        matching = (path for path in stored if wanted == LATEST or matches(path.partition("/")[2], wanted))
+        return Location("", next(matching, text))
+    location = parse_location(text, [*filter(None, hosts)])
+    return Location("", text.partition(":")[2]) if is_remote(text) and not location.host else location
 
 
 def _covers(location: Location, host: str, path: str) -> bool:
@@ -44,12 +66,14 @@ def _starts_with(parts: Sequence[str], patterns: Sequence[str]) -> bool:
 
 
 def _matches(name: str, pattern: str) -> bool:
-    file = name.rpartition("#")[0] or name  # FILE#2 is an entry of an archive
+    file = without_suffix(name)  # FILE#2 is an entry of an archive
     return any(text == pattern or fnmatchcase(text, pattern) for text in (name, file))
 
 
-def _advice(location: Location, survey: Survey, verdict: Verdict) -> str:
+def _advice(location: Location, survey: Survey, verdict: Verdict, source: Source | None) -> str:
     snapshots = [snapshot for snapshot in survey.snapshots if _covers(location, snapshot.host, snapshot.path)]
+    if snapshots and all(snapshot.only_wal for snapshot in snapshots):
+        return f", because {_why_wal_is_unused(location, survey, verdict)}"
     if len(snapshots) == 1:
         if isinstance(db := snapshots[0].db, Unknown) and db.code == "absent":
             return ", because no snapshot was found there; check the path"
@@ -59,5 +83,25 @@ def _advice(location: Location, survey: Survey, verdict: Verdict) -> str:
             return f", because it is {problem}; to go back to another snapshot, run `requorum restore FILE`"
     is_set = any(snapshot.path != os.path.abspath(os.path.expanduser(location.path)) for snapshot in snapshots)
     target, argument = ("one of its snapshots", "FILE") if is_set else ("it", str(location))
-    advice = f"; to go back to {target} and discard later writes, run `{shellwords.requorum('restore', argument)}`"
+    advice = f", because {_why_passed_over(survey, verdict, source)}"
+    advice += f"; to go back to {target} and discard later writes, run `{shellwords.requorum('restore', argument)}`"
     return advice if gates.members_with_leader(survey) else f"{advice}, or choose it with `--source ID`"
+
+
+def _why_passed_over(survey: Survey, verdict: Verdict, source: Source | None) -> str:
+    if source:
+        return f"{source.id} {'ranks higher' if source == verdict.source else 'was chosen'}"
+    if gates.members_with_leader(survey):
+        return "the cluster is serving"
+    return "the members can start with their own data" if verdict.start else "no source was chosen"
+
+
+def _why_wal_is_unused(location: Location, survey: Survey, verdict: Verdict) -> str:
+    for source in verdict.sources:
+        if any(part.from_copy and _covers(location, part.host, part.wal_dir) for part in source.slices):
+            return f"only the source `--source {shellwords.quote(source.id)}` replays this WAL"
+    if gates.members_with_leader(survey):
+        return "the cluster is serving"
+    if not any(_covers(location, copy.host, copy.path) for copy in survey.wal_copies):
+        return "no entry of this WAL could be read"
+    return "no entry of this WAL is known to continue a usable db any further"

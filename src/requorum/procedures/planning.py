@@ -44,7 +44,8 @@ def new_plan(
         snapshots=tuple(
             f"{snapshot.host}:{snapshot.path}" if snapshot.host else snapshot.path
             for snapshot in survey.snapshots
-            if not snapshot.found and not (isinstance(snapshot.db, Unknown) and snapshot.db.code == "absent")
+            if not snapshot.found
+            if snapshot.only_wal or not (isinstance(snapshot.db, Unknown) and snapshot.db.code == "absent")
         ),
         token="",
         bump=0,

@@ -4,7 +4,8 @@ from collections.abc import Iterator
 
 from requorum.abridge import abridged
 from requorum.errors import Refused
-from requorum.evidence.model import SnapshotEvidence, Survey, Unknown
+from requorum.evidence.bases import skipped_warning
+from requorum.evidence.model import Survey
 from requorum.evidence.stores import is_stored
 from requorum.procedures import gates
 from requorum.procedures.model import Plan
@@ -47,10 +48,4 @@ def warnings(survey: Survey, source: Source) -> Iterator[Reason]:
         yield Reason(code=code, subject=subject, text=text if subject == "cluster" else f"{subject}: {text}")
     for snapshot in survey.snapshots:
         if is_stored(snapshot.path) and not snapshot.sound_db:
-            yield skipped(snapshot)
-
-
-def skipped(snapshot: SnapshotEvidence) -> Reason:
-    """Return the warning for an unusable backup."""
-    why = snapshot.db.unknown if isinstance(snapshot.db, Unknown) else "its db is damaged"
-    return Reason(code="backup-skipped", subject=snapshot.path, text=f"{snapshot.path} was skipped: {why}")
+            yield skipped_warning(snapshot)

@@ -4,6 +4,7 @@ import dataclasses
 import secrets
 from collections.abc import Callable, Sequence
 
+from requorum.datafiles.files import DataFiles
 from requorum.evidence.bases import SINCE_RESTORE, KnownRestore
 from requorum.evidence.model import (
     Comparison,
@@ -12,7 +13,7 @@ from requorum.evidence.model import (
     SnapshotEvidence,
     SnapshotTimeline,
 )
-from requorum.hosts.connection import Connection, Connections, LocalConnection
+from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
 from requorum.survey.compare import (
     db_ahead_of_wal,
@@ -24,7 +25,6 @@ from requorum.survey.compare import (
     wals,
 )
 from requorum.survey.compare.combine import Combinations, combine
-from requorum.survey.snapshots import access
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.selection import Selection
 
@@ -48,7 +48,7 @@ def compare_with_backups(
     members: Sequence[MemberEvidence],
     selection: Selection,
     source: str,
-    connections: Connections | None,
+    files: DataFiles,
     *,
     in_full: bool,
     find_restores: Callable[[], Sequence[KnownRestore]] = tuple,
@@ -58,7 +58,7 @@ def compare_with_backups(
     The file that ``source`` names is added last, so that naming a source never hides another backup.
     """
     snapshots = selection.snapshots
-    results = _compare_members(members, snapshots, connections, in_full=in_full)
+    results = _compare_members(members, snapshots, files, in_full=in_full)
     disks, known = Disks.of(results.members), []
     if not disks.suffice(results.combinations.trusted, results.compared):
         selection.add_fallbacks()
@@ -71,14 +71,14 @@ def compare_with_backups(
     if selection.snapshots == snapshots and not (restored_from or known):
         return results
     return _compare_members(
-        members, selection.snapshots, connections, in_full=in_full, known_restores=known, restored_from=restored_from
+        members, selection.snapshots, files, in_full=in_full, known_restores=known, restored_from=restored_from
     )
 
 
 def _compare_members(
     members: Sequence[MemberEvidence],
     snapshots: Sequence[SnapshotEvidence],
-    connections: Connections | None,
+    files: DataFiles,
     *,
     in_full: bool,
     known_restores: Sequence[KnownRestore] = (),
@@ -92,12 +92,11 @@ def _compare_members(
     """
 
     def connection_of(evidence: MemberEvidence | SnapshotEvidence) -> Connection:
-        host = connections[evidence.host] if evidence.host and connections is not None else LocalConnection()
-        return access.reader(host, evidence.path) if isinstance(evidence, SnapshotEvidence) else host
+        if isinstance(evidence, SnapshotEvidence):
+            return files.open(evidence.host, evidence.path)
+        return files.host(evidence.host)
 
-    def open_path(host: str, path: str) -> Connection:
-        return access.reader(connections[host] if host and connections is not None else LocalConnection(), path)
-
+    open_path = files.open
     members = restores.add_writes_since_restore(members, connection_of)
     forks = wals.find_forks(members, connection_of)
     members = inflated_dbs.verify_outliers(members, connection_of)

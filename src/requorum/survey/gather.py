@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
+from requorum.datafiles.files import DataFiles, files_of
 from requorum.deployments import controlplane, kinds, kubelet, name_resolution
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.values import Deployment
@@ -67,7 +68,7 @@ def survey_hosts(
     in_full: bool,
     snapshots: Sequence[str | Path] = (),
     powered_off: Sequence[str] = (),
-    readers: Connections | None = None,
+    files: DataFiles | None = None,
     source: str = "",
     own_run: str = "",
     stores: StoreSearch | None = None,
@@ -75,21 +76,21 @@ def survey_hosts(
 ) -> Survey:
     """Survey an inventory's hosts, members and snapshots, plus the extra ``snapshots``.
 
-    Hosts in ``powered_off`` are skipped. ``binaries`` are used for members that run as plain processes. If ``readers``
-    is given, it replaces ``connections`` for reading etcd's files (see :mod:`requorum.survey.member.copies`).
+    Hosts in ``powered_off`` are skipped. ``binaries`` are used for members that run as plain processes. etcd's files
+    are read through ``files``, which defaults to the files of ``connections``.
     The backup that the source ID ``source`` names is always read. The backups that ``own_run`` wrote are ignored.
     The ``stores`` are listed while the members are read. ``find_restores`` is called only if a backup is needed.
     """
-    readers = readers or connections
+    files = files or files_of(connections)
     hosts = [host for host in inventory.hosts if host.name not in powered_off]
     member_jobs = [
-        partial(survey_member, host, connections[host.name], binaries, in_full=in_full, reader=readers[host.name])
+        partial(survey_member, host, connections[host.name], binaries, in_full=in_full, reader=files.host(host.name))
         for host in hosts
         if "etcd" in host.roles
     ]
     host_jobs = [partial(survey_host, host, connections[host.name]) for host in hosts]
-    backups = BackupReader(connections=readers, in_full=in_full)
-    listing = Task(partial(_list_stores, stores, connections, refresh=not own_run), daemon=True)
+    backups = BackupReader(files=files, in_full=in_full)
+    listing = Task(partial(_list_stores, stores, files, refresh=not own_run), daemon=True)
 
     def snapshot_job() -> Supplied:
         names = (*inventory.snapshots, *snapshots)
@@ -105,18 +106,18 @@ def survey_hosts(
     members = leftovers.drop_member_dirs(members)
     members = status.with_hashes(members, lambda member: connections[member.host])
     selection = Selection(members, given, backups, own_run, listing.result())
-    results = compare_with_backups(members, selection, source, readers, in_full=in_full, find_restores=find_restores)
+    results = compare_with_backups(members, selection, source, files, in_full=in_full, find_restores=find_restores)
     return _assemble_survey(
         inventory.cluster, results, selection, in_full=in_full, binaries=binaries, hosts=host_evidence
     )
 
 
-def _list_stores(search: StoreSearch | None, connections: Connections, *, refresh: bool) -> "StoredBackups | None":
+def _list_stores(search: StoreSearch | None, files: DataFiles, *, refresh: bool) -> "StoredBackups | None":
     if search is None or not (search.stores or search.problem):
         return None
     from requorum.survey.snapshots.stored import StoredBackups  # imported late, because many surveys have no store
 
-    return StoredBackups(search, connections, refresh=refresh and search.automatic)
+    return StoredBackups(search, files, refresh=refresh and search.automatic)
 
 
 def _has_api_server(host: HostEvidence) -> bool:
@@ -135,13 +136,19 @@ def survey_dirs(
     dirs: Sequence[Path],
     *,
     in_full: bool,
-    snapshots: Sequence[Path] = (),
+    snapshots: Sequence[str | Path] = (),
     wal_dirs: Sequence[Path] = (),
     binaries: Binaries | None = None,
     source: str = "",
+    files: DataFiles | None = None,
+    stores: StoreSearch | None = None,
 ) -> Survey:
-    """Survey local data dirs, such as copies from the hosts, and snapshots, including one that ``source`` names."""
-    data_dirs, snapshot_paths = [], [path.absolute() for path in snapshots]
+    """Survey local data dirs, such as copies from the hosts, and snapshots, including one that ``source`` names.
+
+    A snapshot may be on a host of ``files``, or in a store. The survey chooses backups from ``stores`` by itself.
+    """
+    files = files or DataFiles()
+    data_dirs, snapshot_paths = [], [*snapshots]
     inner: dict[Path, str] = {}
     for path in (path.absolute() for path in dirs):
         if _looks_like_an_inventory(path):
@@ -158,11 +165,12 @@ def survey_dirs(
         if kind in ("data dir", "member dir"):
             data_dirs.append(path)
             inner[path] = datadir.member_dir_name(str(path))
-        elif kind == "db":
+        elif kind in ("db", "wal dir"):
             snapshot_paths.append(path)
         else:
-            raise UsageError(f"{path} is a {kind}; expected a data dir or a snapshot file")
+            raise UsageError(f"{path} is a {kind}; expected a data dir, a WAL directory or a snapshot file")
     names = _short_names(data_dirs)
+    snapshot_paths += wal_dirs[len(data_dirs) :]  # a WAL without a data dir can still continue a db
     member_jobs = [
         partial(
             read_dir,
@@ -176,10 +184,12 @@ def survey_dirs(
         )
         for number, path in enumerate(data_dirs)
     ]
-    backups = BackupReader(connections=None, in_full=in_full)
+    backups = BackupReader(files=files, in_full=in_full)
     members, _, given = _run_together(member_jobs, [], partial(supplied.expand, snapshot_paths, backups))
-    selection = Selection(members, given, backups, "")
-    results = compare_with_backups(members, selection, source, None, in_full=in_full)
+    # These members are read on this machine, even if a host of the inventory has its name.
+    members = [dataclasses.replace(member, host="") if member.host in files.hosts else member for member in members]
+    selection = Selection(members, given, backups, "", _list_stores(stores, files, refresh=True))
+    results = compare_with_backups(members, selection, source, files, in_full=in_full)
     return _assemble_survey("", results, selection, in_full=in_full, binaries=binaries)
 
 

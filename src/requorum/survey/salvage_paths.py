@@ -5,14 +5,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from requorum.datafiles.failures import NotUnpacked
+from requorum.datafiles.files import DataFiles
 from requorum.distributions import copies
 from requorum.errors import Refused, UsageError
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError
+from requorum.evidence.stores import is_stored
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import processes
 from requorum.survey.readers import backups
-from requorum.survey.snapshots import access
 
 
 @dataclass
@@ -24,16 +26,21 @@ class Inputs:
     skipped: dict[str, str] = field(default_factory=dict)
 
 
-def find(paths: Sequence[Path]) -> Inputs:
+def find(files: DataFiles, paths: Sequence[Path]) -> Inputs:
     """Locate and unpack the inputs. Raises UsageError if a path is unreadable, and Refused if etcd is using one."""
-    for path in paths:
+    inputs, plain = Inputs(), [path for path in paths if not is_stored(str(path))]
+    for path in plain:
         _require_readable(path)
-    inputs, contents = Inputs(), copies.expand(paths)
-    for path in dict.fromkeys((*contents.paths, *contents.fallback, *contents.backups)):
+    contents = copies.expand(plain)
+    found = [*contents.paths, *contents.fallback, *contents.backups]
+    for position, path in enumerate(paths):
+        if path not in plain:
+            found.insert(position, path)  # the order breaks ties between dbs
+    for path in dict.fromkeys(found):
         if path.is_dir():
-            _add_directory(inputs, path)
+            _add_directory(files, inputs, path)
         else:
-            _add_file(inputs, path)
+            _add_file(files, inputs, path)
     return inputs
 
 
@@ -43,7 +50,7 @@ def _require_readable(path: Path) -> None:
     except OSError as err:
         raise UsageError(
             f"{path}: {err.strerror}",
-            hint="pass a db, data dir or backup that this user can read; copy remote files to this machine first",
+            hint="pass a db, data dir or backup that this user can read, or HOST:/PATH for one on a host",
         ) from err
 
 
@@ -57,15 +64,15 @@ def _require_stopped(path: Path) -> None:
         )
 
 
-def _add_directory(inputs: Inputs, path: Path) -> None:
+def _add_directory(files: DataFiles, inputs: Inputs, path: Path) -> None:
     try:
         kind, inner = datadir.kind_of(str(path)), datadir.member_dir_name(str(path))
     except EtcdFileError as err:
-        files = [Path(file.path) for listing in backups.list_backups([str(path)]) for file in listing.files]
-        if not files or any(file.match("snap/db") and file.parent != path for file in files):
+        listed = [Path(file.path) for listing in backups.list_backups([str(path)]) for file in listing.files]
+        if not listed or any(file.match("snap/db") and file.parent != path for file in listed):
             raise UsageError(str(err), hint="pass each db, data dir or backup by its own path") from err
-        for file in files:
-            _add_file(inputs, file)
+        for file in listed:
+            _add_file(files, inputs, file)
         return
     _require_stopped(path)
     if kind == "wal dir":
@@ -81,15 +88,15 @@ def _add_directory(inputs: Inputs, path: Path) -> None:
             _require_readable(Path(part))
 
 
-def _add_file(inputs: Inputs, path: Path) -> None:
-    if not path.is_file():
+def _add_file(files: DataFiles, inputs: Inputs, path: Path) -> None:
+    if not path.is_file() and not is_stored(str(path)):
         raise UsageError(f"{path} is not a regular file", hint="copy its contents to a file, and pass that")
     if path.resolve().match("snap/db"):
         _require_stopped(path.resolve().parent)
     try:
-        contents = access.contents_of(LocalConnection(), str(path))
-    except access.NotUnpacked as err:
-        inputs.skipped[str(path)] = err.reason.unknown
+        contents = files.contents(LocalConnection(), str(path))
+    except NotUnpacked as err:
+        inputs.skipped[str(path)] = str(err.cause)
         return
     if not contents:
         inputs.dbs[path] = str(path)

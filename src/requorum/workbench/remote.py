@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from requorum import shell_scripts
+from requorum.datafiles.copies import Mirror
 from requorum.errors import RequorumError
 from requorum.etcd import output
 from requorum.etcd.binaries import Binaries
@@ -19,7 +20,6 @@ from requorum.etcdfiles.wal import writing
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files
 from requorum.hosts.timeouts import timeout_for_size
-from requorum.survey.member.copies import Mirror
 from requorum.workbench import build as workbench_build
 from requorum.workbench import rewind
 from requorum.workbench.build import BuiltSnapshot, Recipe

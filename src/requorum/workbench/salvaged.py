@@ -2,19 +2,19 @@
 
 from dataclasses import replace
 
+from requorum.datafiles.files import DataFiles
 from requorum.evidence.bases import is_salvage_id, list_damaged
 from requorum.evidence.model import Survey
-from requorum.hosts.connection import Connections
 from requorum.verdict.decide import decide
 from requorum.verdict.recovery import salvages
 
 
-def with_salvaged_dbs(survey: Survey, connections: Connections | None, source: str) -> Survey:
+def with_salvaged_dbs(survey: Survey, files: DataFiles, source: str) -> Survey:
     """Return a full survey with the salvages that may help, and with the one that the source ID ``source`` names."""
     if not survey.verified or not (list_damaged(survey) or is_salvage_id(source)):
         return survey
     if not (holders := salvages.worth_salvaging(survey, decide(survey), source)):
         return survey
-    from requorum.survey.salvaging import dbs  # imported late, because few surveys need it
+    from requorum.survey import salvaging  # imported late, because few surveys need it
 
-    return replace(survey, salvaged=dbs.salvage_all(survey, holders, connections))
+    return replace(survey, salvaged=salvaging.salvage_all(survey, holders, files))

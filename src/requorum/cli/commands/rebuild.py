@@ -12,6 +12,7 @@ from requorum.cli import options
 from requorum.distributions.values import TITLES
 
 if TYPE_CHECKING:
+    from requorum.operations.hosts import HostSelection
     from requorum.reports.rebuild import DistributionRestore, RebuildResult
 
 
@@ -42,9 +43,8 @@ if TYPE_CHECKING:
 )
 @options.source
 @options.snapshots
-@options.identities
+@options.input_places
 @options.seen_revision
-@options.etcd_dir
 @options.report_format
 def rebuild(
     dirs: tuple[Path, ...],
@@ -54,9 +54,8 @@ def rebuild(
     wal_dirs: tuple[Path, ...],
     source: str,
     snapshots: tuple[str, ...],
-    identities: tuple[Path, ...],
+    where: HostSelection,
     seen_revision: int,
-    etcd_dir: Path | None,
     how: str,
 ) -> int:
     """Build the most complete snapshot possible from copies of the members' data dirs.
@@ -64,7 +63,8 @@ def rebuild(
     A temporary etcd replays the WAL onto a copy of the db; DIRS are not modified. Restore the result with `etcdutl
     snapshot restore`, adding any flags that the report shows. The snapshot passes etcdutl's hash check.
 
-    DIRS can also be backups, or copies of the top directory of k3s, RKE2 or k0s.
+    DIRS can also be backups, WAL directories, HOST:/PATH, `latest`, a stored backup's ID, or copies of the top
+    directory of k3s, RKE2 or k0s. With --store, the best stored backups are considered too.
 
     Exits with 3 if more writes may be lost than the report states, or if you chose a recovery source other than the
     best one. Without --source, exits with 4 and writes nothing if the snapshot would lack key-value records that are in
@@ -78,20 +78,20 @@ def rebuild(
     rebuilt = operation.rebuild(
         dirs,
         target,
-        etcd_dir,
+        where.etcd_dir,
         wal_dirs=wal_dirs,
         source=source,
         snapshots=snapshots,
         seen_revision=seen_revision,
         distribution=distribution or "",
         distribution_dir=distribution_dir,
-        identities=identities,
+        where=where,
     )
     if how != "table":
         render.print_data(rebuilt.report, how)
     else:
         _print_report(rebuilt)
-    named = [*snapshots, *(str(path) for path in dirs if path.is_file())]
+    named = [*snapshots, *map(str, (*dirs, *wal_dirs))]
     for note in unused_snapshots.notes(named, rebuilt.judged.survey, rebuilt.judged.verdict, rebuilt.report.source):
         console.print_lines(note, err=True)
     return errors.DONE_WITH_WARNINGS if rebuilt.report.warnings else errors.DONE

@@ -13,6 +13,7 @@ from requorum.cli import options
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from requorum.operations.hosts import HostSelection
     from requorum.reports.salvage import AffectedKey, Salvage
 
 _MAX_LISTED = 20
@@ -40,7 +41,7 @@ _HEADINGS = {
 @click.command()
 @click.argument("paths", nargs=-1, required=True, type=click.Path(path_type=Path))
 @options.snapshot_target()
-@options.identities
+@options.input_places
 @click.option(
     "--disable-auth", is_flag=True, help="Turn authentication off in the snapshot, for when the root user is lost."
 )
@@ -53,7 +54,7 @@ _HEADINGS = {
 def salvage(
     paths: tuple[Path, ...],
     target: Path,
-    identities: tuple[Path, ...],
+    where: HostSelection,
     disable_auth: bool,
     apply_uncertain: bool,
     how: str,
@@ -61,7 +62,8 @@ def salvage(
     """Build a working snapshot from damaged dbs, and list what is missing.
 
     PATHS are data dirs, dbs, WAL directories and backups; they are not modified. Name the damaged one first. The others
-    fill its gaps where they provably have the same history. No etcd binary is needed.
+    fill its gaps where they provably have the same history. No etcd binary is needed. A path can be HOST:/PATH, `latest`
+    or a stored backup's ID.
 
     Exits with 3 if anything may be missing, out of date or altered.
     """
@@ -70,9 +72,7 @@ def salvage(
 
     if str(target) in options.REPORT_FORMATS:
         raise errors.UsageError("`-o` names the snapshot to write", hint=f"pass `-o FILE --format {target}`")
-    report = operation.salvage(
-        paths, target, identities=identities, disable_auth=disable_auth, apply_uncertain=apply_uncertain
-    )
+    report = operation.salvage(paths, target, where=where, disable_auth=disable_auth, apply_uncertain=apply_uncertain)
     if how != "table":
         from requorum.cli.render import common as render
 

@@ -48,7 +48,8 @@ def survey(
 ) -> None:
     """Show the state of each member's disk, the recovery options, and the writes that each option would lose.
 
-    Pass an inventory, or data dirs copied from the hosts (DIRS). This command changes nothing and takes no lock.
+    Pass an inventory, or data dirs copied from the hosts (DIRS). DIRS can also be backups, WAL directories,
+    HOST:/PATH, `latest` or a stored backup's ID. This command changes nothing and takes no lock.
     """
     from requorum.cli import next_command
     from requorum.cli.render import common as render
@@ -56,22 +57,31 @@ def survey(
     from requorum.cli.render.verdict import print_verdict
     from requorum.cli.terminal import console
     from requorum.distributions import copies
-    from requorum.operations import hosts, unused_snapshots
+    from requorum.operations import hosts, inputs, unused_snapshots
     from requorum.operations import survey as operation
     from requorum.operations.blockers import Blockers
 
     command = obstacle = ""
     unfinished: list[Item] = []
     source_options = options.source_args(snapshots=snapshots, seen_revision=seen_revision)
-    if where.stores and (saved or dirs):
-        raise UsageError("--store needs an inventory or hosts", hint="pass a copy of the store with `--snapshot DIR`")
     if saved:
         report = operation.assess(operation.load(saved), seen_revision)
+        reads = ("dirs", "snapshots", "wal_dirs", "stores", "verify", "powered_off", "inventory_path", "hosts")
+        options.report_unused(where, "--from reads only the saved survey", *reads)
+        dirs = snapshots = wal_dirs = ()
     elif dirs:
-        if where.hosts or (where.inventory_path and where.typed):
+        names = [*map(str, (*dirs, *wal_dirs)), *snapshots]
+        needs_hosts = where.stores or any(inputs.is_remote(name) or inputs.is_backup_name(name) for name in names)
+        if (where.hosts or (where.inventory_path and where.typed)) and not needs_hosts:
             hint = "if the shell expanded a pattern, quote it: `--snapshot 'DIR/*'`" if snapshots else ""
             raise UsageError("pass either data dirs or an inventory, not both", hint=hint)
-        report = operation.assess(operation.survey_dirs(dirs, snapshots, wal_dirs, in_full=verify), seen_revision)
+        binaries = hosts.find_binaries(where.etcd_dir, None) if where.etcd_dir else None
+        report = operation.assess(
+            operation.survey_dirs(dirs, snapshots, wal_dirs, in_full=verify, programs=binaries, where=where),
+            seen_revision,
+        )
+        options.report_unused(where, "no host is surveyed", "powered_off")
+        source_options += options.source_args(stores=where.stores)
         distribution = copies.identify(dirs)
         if report.verdict.kind == "rebuild" or (distribution and report.verdict.start):
             source_options += ["--for", distribution] if distribution else []
@@ -82,6 +92,8 @@ def survey(
         elif report.verdict.start:
             command = "requorum recover --hosts A,B,C   # replace A,B,C with the hosts that these data dirs came from"
     else:
+        snapshots, wal_dirs = (*snapshots, *map(str, wal_dirs)), ()  # each member's configuration names its own WAL
+        source_options = options.source_args(snapshots=snapshots, seen_revision=seen_revision)
         with hosts.open_cluster(where, powered_off) as access:
             report = operation.assess(
                 operation.survey_hosts(access, snapshots, powered_off, in_full=verify, stores=True), seen_revision
@@ -118,7 +130,7 @@ def survey(
             unfinished=unfinished,
             one_screen=True,
         )
-    named = [*snapshots, *(str(path) for path in dirs if path.is_file())]
+    named = [*snapshots, *map(str, (*dirs, *wal_dirs))]
     source = unused_snapshots.recommended_source(report.verdict)
     for note in unused_snapshots.notes(named, report.survey, report.verdict, source):
         where.tell(note)

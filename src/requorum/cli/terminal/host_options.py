@@ -4,11 +4,13 @@ For example, after ``-i prod.yaml --cluster events``, a bare ``requorum fence --
 cluster.
 """
 
-from collections.abc import Sequence
+import re
+from collections.abc import Iterator, Sequence
 
 from requorum import shellwords
 from requorum.cli import auth_options
 from requorum.cli.terminal import suggestions, wrapping
+from requorum.evidence.stores import BACKUP_ID
 
 _NEED_HOSTS = {
     *("backup", "check", "fence", "harden", "maintain", "member", "on-call"),
@@ -17,6 +19,7 @@ _NEED_HOSTS = {
 """The commands that need host options. Commands with a RUN argument read the hosts from that run's plan instead."""
 _NEED_CREDENTIALS = {*_NEED_HOSTS, "cleanup", "resume", "rollback"}
 _READ_STORES = {"on-call", "plan", "recover", "restore", "resume", "survey"}
+_REMOTE_INPUT = re.compile(rf"[^/ ]+:/|([\w.-]+/)?(latest|{BACKUP_ID})$")
 _current_args: list[str] = []
 
 
@@ -39,7 +42,21 @@ def add_to_commands(message: str) -> str:
     return message
 
 
+def _without_credentials(words: Sequence[str]) -> list[str]:
+    """Return the options that reach a file on a host or in a store, unless ``words`` has them."""
+    unwanted = {*auth_options.NAMES, *words}
+    return [word for given in _current_options() if given[0] not in unwanted for word in given]
+
+
+def _current_options() -> Iterator[list[str]]:
+    rest = iter(_current_args)
+    for option in rest:
+        yield [option] if option in ("-K", auth_options.PROMPT_FLAG) else [option, next(rest)]
+
+
 def _missing_args(words: Sequence[str]) -> list[str]:
+    if words[0] in ("inspect", "rebuild", "salvage") and any(map(_REMOTE_INPUT.match, words)):
+        return [] if {"-i", "--hosts", "--store"} & {*words} else _without_credentials(words)
     reads_files = words[0] == "survey" and any(word == "--from" or "/" in word or "DIR" in word for word in words[1:3])
     if words[0] not in _NEED_CREDENTIALS or reads_files or "--help" in words:
         return []
@@ -48,9 +65,8 @@ def _missing_args(words: Sequence[str]) -> list[str]:
     reads_backups = words[0] not in ("cleanup", "rollback") or "--undo" in words
     needs = {"--identity": reads_backups, **dict.fromkeys(auth_options.NAMES, needs_credentials)}
     needs["--store"] = words[0] in _READ_STORES or (words[0] == "backup" and "schedule" not in words[:2])
-    missing, rest = [], iter(_current_args)
-    for option in rest:
-        given = [option] if option in ("-K", auth_options.PROMPT_FLAG) else [option, next(rest)]
-        if needs.get(option, needs_hosts) and option not in words and given != ["--cluster", "all"]:
+    missing = []
+    for given in _current_options():
+        if needs.get(given[0], needs_hosts) and given[0] not in words and given != ["--cluster", "all"]:
             missing += given
     return missing

@@ -17,11 +17,11 @@ MAX_READS = 3
 def choose(finder: Finder, places: Sequence[str], search: StoreSearch) -> str:
     """Return the location of a suitable backup in ``places``, on the hosts or in the stores, or an empty string."""
     members, revision = finder.survey.members, finder.revision
-    disks, reader = Disks.of(members), BackupReader(connections=finder.connections, in_full=True)
+    disks, reader = Disks.of(members), BackupReader(files=finder.files, in_full=True)
     listed = found.search(members, disks, reader, "")[0]
     for pattern, listing in reader.search([supplied.locate(place, reader) for place in places]).items():
         listed += [candidates.from_file(pattern.host, file) for file in listing.files]
-    stored = StoredBackups(search, finder.connections, refresh=True)
+    stored = StoredBackups(search, reader.files, refresh=True)
     finder.obstacles += [f"cannot read the backup store {item.subject}: {item.text}" for item in stored.failures]
     for candidate in _shortlist([*listed, *stored.candidates(disks)], disks, finder):
         (snapshot,), location = reader.read([candidate]), str(candidate.location)

@@ -5,6 +5,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from functools import cached_property
 
+from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError
 from requorum.evidence import ranges
 from requorum.evidence.bases import Base, list_bases
@@ -23,11 +24,10 @@ from requorum.evidence.model import (
 )
 from requorum.evidence.wal_timeline import Disk, Timeline, list_timelines
 from requorum.history.rewind.route import Rewind, Route, Users
-from requorum.hosts.connection import Connection, Connections, LocalConnection
+from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.survey.compare import base_fit, merge, shared_history
 from requorum.survey.readers import bases as base_reader
-from requorum.survey.snapshots import access
 from requorum.verdict.model import Loss, Verdict
 from requorum.verdict.recovery.candidates import Candidate, to_source
 
@@ -44,13 +44,13 @@ class Finder:
         self,
         survey: Survey,
         verdict: Verdict,
-        connections: Connections,
+        files: DataFiles,
         revision: int,
         trusted: Collection[str],
         *,
         clear: bool,
     ) -> None:
-        self.survey, self.connections, self.revision, self.clear = survey, connections, revision, clear
+        self.survey, self.files, self.revision, self.clear = survey, files, revision, clear
         self._verdict, self._trusted = verdict, trusted
         self.reachable: list[IndexRange] = []
         self.obstacles: list[str] = []
@@ -97,7 +97,7 @@ class Finder:
         fits = bool(fit and fit.confirmed)
         lineage = Lineage(shared=db.revision, unbroken=True)
         if not fits:
-            lineage = shared_history.trace(self.survey, snapshot, self._trusted, self.connections)
+            lineage = shared_history.trace(self.survey, snapshot, self._trusted, self.files)
         lineage = replace(lineage, diverged=lineage.diverged and lineage.shared < self.revision)
         last = db.revision if named else min(lineage.shared, db.revision)
         lineage = replace(lineage, shared=min(lineage.shared, self.revision))
@@ -131,10 +131,10 @@ class Finder:
         return first <= self.revision <= last
 
     def _open(self, host: str, path: str) -> Connection:
-        return access.reader(self.connections[host] if host else LocalConnection(), path)
+        return self.files.open(host, path)
 
     def _with_whole_wal(self, member: MemberEvidence) -> MemberEvidence:
-        host = self.connections[member.host]
+        host = self.files.host(member.host)
         with contextlib.suppress(RequorumError, OSError):
             if member.wal and not host.has_python:
                 self.obstacles.append(f"{member.host} needs python3 to plan a replay of its WAL")

@@ -3,23 +3,16 @@
 import base64
 import datetime
 import os
-import re
 from collections.abc import Sequence
 
 from requorum.backups import catalog
 from requorum.backups.manifest import BackupMember, Manifest, format_time
 from requorum.errors import RequorumError
-from requorum.etcdfiles import messages
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.protowire import WireError, fields
 from requorum.evidence.model import Peer
+from requorum.kubernetes.storage import cluster_uid
 from requorum.operations.backup.members import Member, asking
 from requorum.survey.member import status
-
-_NAMESPACE_KEY = "/registry/namespaces/kube-system"
-_PROTOBUF = b"k8s\0"
-_UID_FIELDS = (2, 1, 5)
-"""The field numbers of Unknown.raw, Namespace.metadata and ObjectMeta.uid."""
 
 
 def list_peers(source: Member) -> tuple[Peer, ...]:
@@ -47,26 +40,14 @@ def catch_up(member: Member) -> tuple[int, str]:
     Return its revision, and the UID of the kube-system namespace or an empty string.
     """
     with asking(member.client, "confirm that it has every committed write"):
-        response = member.client.json(["get", _NAMESPACE_KEY])
+        response = member.client.json(["get", cluster_uid.KEY])
         value = b"".join(base64.b64decode(pair.get("value", "")) for pair in response.get("kvs", ()))
         return int(response["header"]["revision"]), parse_uid(value)
 
 
 def parse_uid(value: bytes) -> str:
     """Return the UID of a stored Kubernetes object, or an empty string if it is encrypted or malformed."""
-    uid: object
-    try:
-        if value.startswith(_PROTOBUF):
-            value = value.removeprefix(_PROTOBUF)
-            for wanted in _UID_FIELDS:
-                value = next((v for number, _, v in fields(value) if number == wanted and isinstance(v, bytes)), b"")
-            uid = value.decode()
-        else:
-            document = messages.decode_json(value)
-            uid = document["metadata"]["uid"] if isinstance(document, dict) else ""
-    except (WireError, LookupError, TypeError, ValueError):
-        return ""
-    return uid if isinstance(uid, str) and re.fullmatch(r"[\w-]{1,64}", uid, re.ASCII) else ""
+    return cluster_uid.parse(value)
 
 
 def draft(

@@ -12,14 +12,14 @@ from requorum.backups import download, spool
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import BackupFile, Manifest, Verification, format_time
 from requorum.backups.stores.base import Missing
+from requorum.datafiles.failures import CannotUnpack
+from requorum.datafiles.unpacking import age
+from requorum.datafiles.unpacking.compression import Decompression
+from requorum.datafiles.workspace import Workspace
 from requorum.errors import RequorumError
 from requorum.operations.backup import encryption_keys
 from requorum.operations.backup.trial_restore import trial_restore
 from requorum.operations.hosts import ClusterAccess, HostSelection
-from requorum.survey.unpacking import age
-from requorum.survey.unpacking.compression import Decompression
-from requorum.survey.unpacking.failures import CannotUnpack
-from requorum.survey.unpacking.workspace import Workspace
 
 
 class _Bad(Exception):

@@ -2,18 +2,20 @@
 
 from pathlib import Path
 
+from requorum.datafiles import copies
+from requorum.datafiles.files import DataFiles
 from requorum.deployments import kinds
 from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
-from requorum.history.fetching import Fetcher, Files
+from requorum.history import sources
+from requorum.history.sources import Files
 from requorum.hosts import activity
 from requorum.hosts.system.commands import ProgramError
 from requorum.operations.backup import capture, members
 from requorum.operations.hosts import ClusterAccess
-from requorum.survey.member import copies
 
 
-def live(cluster: ClusterAccess, fetcher: Fetcher, *, with_wal: bool) -> Files:
+def live(cluster: ClusterAccess, fetcher: DataFiles, *, with_wal: bool) -> Files:
     """Take a snapshot from the member that is furthest ahead, and copy that member's WAL."""
     work = fetcher.workspace()
     try:
@@ -31,11 +33,11 @@ def live(cluster: ClusterAccess, fetcher: Fetcher, *, with_wal: bool) -> Files:
         err.hint = "; ".join([*advice, "to read a member's files instead, use its name in place of `live`"])
         raise
     snapshot.path.unlink()  # unlike this file, the copy does not outlive a killed process
-    wal_dir = fetcher.wal(chosen.client.host, Path(chosen.client.config.wal_dir)) if with_wal else None
+    wal_dir = sources.fetch_wal(fetcher, chosen.client.host, Path(chosen.client.config.wal_dir)) if with_wal else None
     return Files(f"live ({chosen.name})", Path(copies.path_of(file)), wal_dir, needs_wal=with_wal)
 
 
-def member(cluster: ClusterAccess, name: str, fetcher: Fetcher) -> tuple[Files | None, list[str]]:
+def member(cluster: ClusterAccess, name: str, fetcher: DataFiles) -> tuple[Files | None, list[str]]:
     """Fetch the files of the member or host ``name``. If there is none, return None and the names that exist."""
     hosts = [host for host in cluster.inventory.hosts if "etcd" in host.roles]
     named = [host for host in hosts if name in (host.name, host.member)]
@@ -53,7 +55,7 @@ def member(cluster: ClusterAccess, name: str, fetcher: Fetcher) -> tuple[Files |
             continue
         if named or config.name == name:
             db = Path(datadir.layout_of(config.data_dir).db)
-            return fetcher.member(connection, db, Path(config.wal_dir), f"member {config.name}"), []
+            return sources.from_member(fetcher, connection, db, Path(config.wal_dir), f"member {config.name}"), []
         names.append(config.name)
     if failures:
         failures[0].message = f"cannot find a file or member named {name}: {failures[0].message}"

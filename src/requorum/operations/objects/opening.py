@@ -6,33 +6,28 @@ import os
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from functools import cached_property
 from pathlib import Path
 
+from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError, UsageError
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.grammar import format_count
-from requorum.history import reading
-from requorum.history.fetching import Fetcher, Files
+from requorum.history import reading, sources
 from requorum.history.model import History
+from requorum.history.sources import Files
 from requorum.hosts import activity
-from requorum.hosts.connection import Connection, LocalConnection
-from requorum.hosts.location import parse_location
-from requorum.hosts.system.commands import ProgramError
-from requorum.inventory.find import DEFAULT_FILES
-from requorum.operations import hosts
-from requorum.operations.hosts import ClusterAccess, HostSelection
+from requorum.hosts.connection import Connection
+from requorum.hosts.location import Location
+from requorum.operations.hosts import HostSelection
+from requorum.operations.inputs import NamedInputs, exists, is_remote
+from requorum.operations.inputs import reading as input_errors
 from requorum.operations.objects import cluster_sources, stored_sources
 from requorum.reasons import Reason
-from requorum.survey.unpacking import scope
-from requorum.survey.unpacking.failures import CannotUnpack
-from requorum.survey.unpacking.names import without_suffix
 
 __all__ = ["LIVE", "Inputs", "Opened", "Opener", "opener"]
 
 LIVE = "live"
 _SOURCE_ID = re.compile(r"snapshot |merged log |.*: ")
-_REMOTE = re.compile(r"[^/ ]+:/")
 _FORMS = "a data dir, db, snapshot, HOST:/PATH, backup ID, `latest`, member name, survey source ID, or `live`"
 
 
@@ -65,36 +60,40 @@ class Opened:
 @contextlib.contextmanager
 def opener(inputs: Inputs) -> Iterator["Opener"]:
     """Yield an opener, and remove its copies afterward. File errors in the block become RequorumErrors."""
-    with scope.keeping_backups(inputs.where.identities), contextlib.ExitStack() as cleanup:
-        fetcher = cleanup.enter_context(contextlib.closing(Fetcher()))
-        sources = Opener(inputs, fetcher, cleanup)
+    with DataFiles(inputs.where.identities) as files, contextlib.ExitStack() as cleanup:
+        result = Opener(inputs, files, cleanup)
         try:
-            yield sources
+            yield result
         except UsageError as err:  # damage may be the reason that nothing matches
-            err.message = "; ".join([err.message, *(warning.text for warning in sources.warnings)])
+            err.message = "; ".join([err.message, *(warning.text for warning in result.warnings)])
             raise
         except EtcdFileError as err:
-            raise RequorumError(fetcher.as_given(str(err))) from err
+            raise RequorumError(files.as_given(str(err))) from err
+        result.report_unused()
 
 
 class Opener:
     """A reader of sources. It loads the inventory only if a source needs it."""
 
-    def __init__(self, inputs: Inputs, fetcher: Fetcher, cleanup: contextlib.ExitStack) -> None:
-        self._inputs, self._fetcher, self._cleanup = inputs, fetcher, cleanup
+    def __init__(self, inputs: Inputs, fetcher: DataFiles, cleanup: contextlib.ExitStack) -> None:
+        self._inputs, self._files = inputs, fetcher
+        self._names = NamedInputs(inputs.where, fetcher, cleanup)
+        self._used_snapshots = self._used_dirs = False
         self.warnings: list[Reason] = []
 
     def open(self, source: str, *, past: bool = True) -> Opened:
         """Read a source. Without ``past``, only its newest state is needed."""
         surveyed = _SOURCE_ID.match(source) and not os.path.lexists(source)
+        self._used_snapshots |= bool(past or surveyed)
         backups = []
         for name in self._inputs.snapshots if past and not surveyed else ():
-            with _fetching(name):
+            with input_errors(name, _FORMS):
                 backups.append(self._locate(name, past=False))
-        with _fetching(source):
+        with input_errors(source, _FORMS):
             found, expected = self._surveyed(source) if surveyed else (self._locate(source, past=past), 0)
             if self._inputs.wal_dir:
-                found = replace(found, wal_dir=self._fetcher.wal(*self._place(self._inputs.wal_dir)), committed=0)
+                wal_dir = sources.fetch_wal(self._files, *self._place(self._inputs.wal_dir))
+                found = replace(found, wal_dir=wal_dir, committed=0)
                 if not found.wal_dir:
                     raise UsageError(f"--wal-dir: {self._inputs.wal_dir} has no WAL files")
         history = _read(found, backups, past=past)
@@ -109,52 +108,50 @@ class Opener:
         if expected and expected != history.revision:
             problems.append(f"the data ends at revision {history.revision}, but the survey expects {expected}")
         self.warnings += (
-            Reason(code="history-incomplete", subject=source, text=f"{found.label}: {self._fetcher.as_given(problem)}")
+            Reason(code="history-incomplete", subject=source, text=f"{found.label}: {self._files.as_given(problem)}")
             for problem in problems
         )
         return Opened(found.label, history, source == LIVE, bool(found.wal_dir))
 
-    @cached_property
-    def _cluster(self) -> ClusterAccess | None:
-        where = self._inputs.where
-        if not where.given and not any(map(os.path.isfile, DEFAULT_FILES)):
-            return None
-        return self._cleanup.enter_context(hosts.open_cluster(where))
-
-    def _require_cluster(self, source: str, alternative: str = "") -> ClusterAccess:
-        if not self._cluster:
-            hint = f"add `-i INVENTORY` or `--hosts A,B,C`{alternative}"
-            raise UsageError(f"{source!r} needs the cluster's hosts", hint=hint)
-        return self._cluster
+    def report_unused(self) -> None:
+        """Name the options that no source needed."""
+        self._names.report_unused_options()
+        tell = self._inputs.where.tell
+        if self._inputs.snapshots and not self._used_snapshots:
+            tell("note: --snapshot is not used, because only the newest state of each source is needed")
+        if self._inputs.survey_dirs and not self._used_dirs:
+            tell("note: --survey-dir is not used, because no source is the ID of a survey's source")
 
     def _surveyed(self, source: str) -> tuple[Files, int]:
-        from requorum.operations.objects import survey_sources  # slow to import
+        from requorum.operations import survey  # these are slow to import
+        from requorum.operations.objects import survey_sources
 
-        dirs = self._inputs.survey_dirs
-        cluster = None if dirs else self._require_cluster(source, ", or `--survey-dir DIR` for each copied data dir")
-        return survey_sources.fetch(source, cluster, dirs, self._inputs.snapshots, self._fetcher)
+        dirs, snapshots, cluster = list(self._inputs.survey_dirs), list(self._inputs.snapshots), None
+        if dirs:
+            dirs, snapshots = survey.locate_inputs(self._names, dirs, snapshots)
+            self._used_dirs = True
+        else:
+            cluster = self._names.require_cluster(source, ", or `--survey-dir DIR` for each copied data dir")
+            self._names.used_stores = True
+        return survey_sources.fetch(source, cluster, dirs, snapshots, self._files)
 
     def _place(self, text: str) -> tuple[Connection, Path]:
-        if os.path.lexists(text) or not _REMOTE.match(text):
-            return LocalConnection(), Path(text).absolute()
-        connections = self._require_cluster(text).connections
-        location = parse_location(text, connections.names())
-        if not location.host:
-            raise UsageError(f"{text}: unknown host", hint=f"known hosts: {', '.join(connections.names())}")
-        return connections[location.host], Path(location.path)
+        location = self._names.locate(text) if is_remote(text) else Location("", text)
+        return self._files.host(location.host), Path(location.path).absolute()
 
     def _locate(self, source: str, *, past: bool) -> Files:
         if source == LIVE:
-            return cluster_sources.live(self._require_cluster(source), self._fetcher, with_wal=past)
-        if _REMOTE.match(source) or _exists(source) or _exists(without_suffix(source)):
-            return self._fetcher.path(*self._place(source))
+            return cluster_sources.live(self._names.require_cluster(source), self._files, with_wal=past)
+        if is_remote(source) or exists(source):
+            return sources.from_path(self._files, *self._place(source))
         names: list[str] = []
-        if "/" not in source and not stored_sources.UNMISTAKABLE.fullmatch(source) and self._cluster:
-            found, names = cluster_sources.member(self._cluster, source, self._fetcher)
+        if "/" not in source and not stored_sources.UNMISTAKABLE.fullmatch(source) and self._names.cluster:
+            found, names = cluster_sources.member(self._names.cluster, source, self._files)
             if found:
                 return found
         if stored_sources.NAME.fullmatch(source):
-            return stored_sources.fetch(source, self._inputs.where, self._cluster, self._fetcher)
+            self._names.used_stores = True
+            return stored_sources.fetch(source, self._inputs.where, self._names.cluster, self._files)
         close = difflib.get_close_matches(source, [LIVE, "latest", *names], n=3)
         hint = (
             f"did you mean {' or '.join(close)}?"
@@ -162,27 +159,6 @@ class Opener:
             else f"the source comes first: {_FORMS}; a member needs `-i INVENTORY`"
         )
         raise UsageError(f"{source}: no such file on this machine, and no such source", hint=hint)
-
-
-def _exists(path: str) -> bool:
-    """Return whether a path exists. Raises OSError if permissions hide the answer."""
-    try:
-        os.lstat(path)
-    except (FileNotFoundError, NotADirectoryError):
-        return False
-    return True
-
-
-@contextlib.contextmanager
-def _fetching(source: str) -> Iterator[None]:
-    try:
-        yield
-    except CannotUnpack as err:
-        raise RequorumError(f"cannot copy {source}: {err.problem}", hint=err.advice) from err
-    except FileNotFoundError as err:
-        raise UsageError(f"cannot read {source}: {err.filename or 'it'} does not exist", hint=f"name {_FORMS}") from err
-    except (OSError, ProgramError) as err:
-        raise RequorumError(f"cannot read {source}: {err}") from err
 
 
 def _read(found: Files, backups: list[Files], *, past: bool) -> History:

@@ -4,55 +4,55 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.datafiles import copies
+from requorum.datafiles.files import DataFiles
 from requorum.errors import UsageError
 from requorum.etcdfiles.messages import Entry, HardState
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import writing
-from requorum.history.fetching import Fetcher, Files
-from requorum.hosts.connection import Connection, LocalConnection
+from requorum.history import sources
+from requorum.history.sources import Files
+from requorum.hosts.connection import Connection
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.procedures import gates
 from requorum.survey.compare import merge
-from requorum.survey.member import copies
-from requorum.survey.salvaging import results
-from requorum.survey.snapshots import access
 from requorum.verdict import model
 from requorum.verdict.explain import salvage
 from requorum.workbench import build
 
 
 def fetch(
-    source_id: str, cluster: ClusterAccess | None, dirs: Sequence[Path], snapshots: Sequence[str], fetcher: Fetcher
+    source_id: str, cluster: ClusterAccess | None, dirs: Sequence[Path], snapshots: Sequence[str], fetcher: DataFiles
 ) -> tuple[Files, int]:
     """Survey the cluster or ``dirs``. Return a source's files, and its revision or 0 if that is uncertain."""
     if cluster:
         survey = surveys.survey_hosts(cluster, snapshots, in_full=True, source=source_id)
     else:
-        survey = surveys.survey_dirs(dirs, snapshots, in_full=True, source=source_id)
+        survey = surveys.survey_files(fetcher, dirs, snapshots, in_full=True, source=source_id)
     verdict = surveys.assess(survey).verdict
     if not verdict.sources:
         raise UsageError(f"the survey lists no source: {verdict.summary}", hint="name a member, a backup or `live`")
     source = gates.choose_source(survey, verdict, surveys.resolve_source(survey, source_id))
     members = {member.name: member for member in survey.members}
 
-    def connect(host: str) -> Connection:
-        return cluster.connections[host] if cluster and host else LocalConnection()
-
     def locate(name: str) -> tuple[Connection, str]:
         if name in members:
-            return connect(members[name].host), members[name].wal_dir
-        return merge.locator(survey.wal_copies, lambda host, path: access.reader(connect(host), path))(name)
+            return fetcher.host(members[name].host), members[name].wal_dir
+        return merge.locator(survey.wal_copies, fetcher.open)(name)
 
     db = wal_dir = None
     if source.salvage:
-        db = Path(results.path_of(source.salvage))
+        db = Path(fetcher.salvaged(source.salvage.sha256))
     elif source.db:
-        db = fetcher.backup(connect(source.host), source.db).db
+        db = sources.from_backup(fetcher, fetcher.host(source.host), source.db).db
     own = members[source.member].wal if source.kind == model.OWN_LOG else None
     committed = 0
     if own and own.last_index == source.to_index:  # the whole WAL also shows the compacted past
-        wal_dir, committed = fetcher.wal(connect(source.host), Path(source.wal_dir)), source.to_index
+        wal_dir, committed = (
+            sources.fetch_wal(fetcher, fetcher.host(source.host), Path(source.wal_dir)),
+            source.to_index,
+        )
     elif source.slices:
         # After a restore, the WAL's indexes do not continue those of the backup.
         shift = (dbfile.read_facts(str(db)).consistent_index if db else 0) - source.from_index
@@ -63,7 +63,7 @@ def fetch(
     return Files(source.id, db, wal_dir, committed, problems=problems), source.revision if source.revision_exact else 0
 
 
-def _write_wal(entries: Iterable[Entry], state: HardState, fetcher: Fetcher) -> Path:
+def _write_wal(entries: Iterable[Entry], state: HardState, fetcher: DataFiles) -> Path:
     work = fetcher.workspace()
     file = work.new_file()
     writing.write_segment(file, member_id=0, cluster_id=0, marks=(), entries=entries, state=state)

@@ -5,6 +5,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from requorum.datafiles.copies import Copies
+from requorum.datafiles.files import DataFiles, files_of
 from requorum.deployments import kinds
 from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
@@ -19,7 +21,6 @@ from requorum.proof.prove import HEALTH_SECONDS
 from requorum.run.state.journal import Journal
 from requorum.run.support import stuck_process
 from requorum.survey.member import binaries
-from requorum.survey.member.copies import Copies
 from requorum.survey.member.endpoint import Endpoint
 from requorum.verdict.model import Source
 from requorum.workbench.audit import PrecomputedDigests
@@ -71,6 +72,11 @@ class Context:
     def plan(self) -> Plan:
         """The effective plan, including any changes from the re-survey after fencing."""
         return self.journal.plan
+
+    @property
+    def files(self) -> DataFiles:
+        """The dbs, WALs and backups that the run opens."""
+        return files_of(self.connections)
 
     @property
     def source(self) -> Source:

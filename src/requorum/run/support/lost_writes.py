@@ -5,13 +5,13 @@ import secrets
 from collections.abc import Iterator
 from dataclasses import replace
 
+from requorum.datafiles.files import DataFiles
 from requorum.evidence import timelines
 from requorum.evidence.model import MemberEvidence, Survey
 from requorum.history.losses import reading
-from requorum.hosts.connection import Connection, Connections, LocalConnection
+from requorum.hosts.connection import Connection
 from requorum.procedures.model import Plan
 from requorum.survey.readers.lost_keys import Kept, Query, read_kept
-from requorum.survey.snapshots import access
 from requorum.verdict.model import SNAPSHOT
 
 BUDGET = 100_000
@@ -19,7 +19,7 @@ OUTAGE_BUDGET = 20_000
 """The number of records to read while the run keeps etcd stopped."""
 
 
-def add_to(plan: Plan, survey: Survey, connections: Connections, agreed: Plan | None = None) -> Plan:
+def add_to(plan: Plan, survey: Survey, files: DataFiles, agreed: Plan | None = None) -> Plan:
     """Return ``plan`` with ``lost_writes`` set, if they can be read. After fencing, pass the ``agreed`` plan."""
     at_most, exact, _ = _extent(plan)
     if not at_most:
@@ -29,8 +29,8 @@ def add_to(plan: Plan, survey: Survey, connections: Connections, agreed: Plan | 
     ours: list[tuple[Connection, Query]] = []
     forked: list[tuple[Connection, Query]] = []
     budget = OUTAGE_BUDGET if agreed else BUDGET
-    for host, query in _queries(plan, survey, _kept_records(plan, connections, budget), budget):
-        (forked if query.revision < 0 else ours).append((connections[host], query))
+    for host, query in _queries(plan, survey, _kept_records(plan, files, budget), budget):
+        (forked if query.revision < 0 else ours).append((files.host(host), query))
     return replace(plan, lost_writes=reading.describe(ours, at_most, exact=exact, forked=forked))
 
 
@@ -43,14 +43,14 @@ def _extent(plan: Plan) -> tuple[int, bool, int]:
     return loss.at_most, loss.exact, restore.lineage.shared if restore and restore.lineage.diverged else source.revision
 
 
-def _kept_records(plan: Plan, connections: Connections, budget: int) -> Kept | None:
+def _kept_records(plan: Plan, files: DataFiles, budget: int) -> Kept | None:
     """Return a diverged snapshot's records after the last revision known to be shared. The cluster may share more."""
     source, shared = plan.source, _extent(plan)[2]
     if source is None or shared >= source.revision:
         return None
     with contextlib.suppress(Exception):  # a description must never stop a restore
         if not source.slices:
-            host = access.reader(connections[source.host] if source.host else LocalConnection(), source.db)
+            host = files.open(source.host, source.db)
             wanted = Kept(after=shared, last=source.revision, salt=secrets.token_bytes(32))
             return host.call(read_kept, source.db, wanted, budget)
     return Kept(after=source.revision, last=source.revision)

@@ -8,21 +8,22 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from requorum.abridge import abridged
+from requorum.datafiles import workspace
+from requorum.datafiles.copies import Mirror, Unreadable
+from requorum.datafiles.failures import NotUnpacked
+from requorum.datafiles.files import DataFiles
+from requorum.datafiles.unpacking.connection import UnpackedConnection
 from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
 from requorum.evidence.stores import is_stored
-from requorum.hosts.connection import Connection, Connections, LocalConnection
+from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.location import Location, parse_location
 from requorum.hosts.parallel import parallel_map
+from requorum.hosts.system.files import list_dir
 from requorum.procedures.model import Plan
 from requorum.run.support.context import Context
 from requorum.shellwords import quote
 from requorum.state import state_directory
-from requorum.survey.member.copies import Mirror, MirroredConnections, Unreadable
-from requorum.survey.salvaging import results as salvaged_dbs
-from requorum.survey.snapshots import access
-from requorum.survey.unpacking import workspace
-from requorum.survey.unpacking.connection import UnpackedConnection
 from requorum.verdict.model import Verdict
 
 
@@ -51,7 +52,7 @@ def note(plan: Plan) -> str:
 
 
 def _salvage_note(plan: Plan) -> str:
-    return salvaged_dbs.copies_note() if plan.salvages else ""
+    return workspace.copies_note(workspace.TO_SALVAGE) if plan.salvages else ""
 
 
 def _unpacking_note(plan: Plan) -> str:
@@ -141,27 +142,27 @@ def source_reader(context: Context) -> Connection:
     """Return a connection from which the recovery source's db can be read or copied, unpacking it if necessary."""
     source = context.source
     if source.salvage:
-        return UnpackedConnection(LocalConnection(), {source.db: salvaged_dbs.path_of(source.salvage)})
+        return UnpackedConnection(LocalConnection(), {source.db: context.files.salvaged(source.salvage.sha256)})
     if source.member or not source.db:
-        return _connection(context, source.host)
+        return context.files.host(source.host)
     _unpack(context, Location(source.host, source.db))
-    return access.reader(_connection(context, source.host), source.db)
-
-
-def _connection(context: Context, host: str) -> Connection:
-    return context.connections[host] if host else LocalConnection()
+    return context.files.open(source.host, source.db)
 
 
 def _unpack(context: Context, backup: Location) -> None:
     """Unpack a backup unless it is plain. Raises RequorumError, with the advice in its message, on failure."""
     try:
-        access.contents_of(_connection(context, backup.host), backup.path)
-    except access.NotUnpacked as err:
-        raise RequorumError(f"{backup}: {err.reason.unknown}", code=err.code) from err
+        context.files.contents(context.files.host(backup.host), backup.path)
+    except NotUnpacked as err:
+        raise RequorumError(f"{backup}: {err.cause}", code=err.code) from err
 
 
-def survey_readers(context: Context) -> Connections:
-    """Return connections that can read every member and snapshot of the plan in full.
+def _is_directory(context: Context, location: Location) -> bool:
+    return bool(context.files.host(location.host).call(list_dir, Path(location.path)))
+
+
+def survey_files(context: Context) -> DataFiles:
+    """Return the files through which every member and snapshot of the plan can be read in full.
 
     Raises RequorumError if a backup that was unpacked for the plan cannot be unpacked now, as in a resume without
     `--identity`. The survey would take it for lost.
@@ -179,11 +180,9 @@ def survey_readers(context: Context) -> Connections:
         return reader(
             context,
             host,
-            files=[snapshot.path for snapshot in snapshots if snapshot.host == host],
+            files=[item.path for item in snapshots if item.host == host and not _is_directory(context, item)],
             dirs=[path for layout in layouts for path in (layout.snap_dir, layout.wal_dir)],
         )
 
     readers = parallel_map(copy, [host for host in plan.without_python if host not in context.journal.left_out])
-    return MirroredConnections(
-        context.connections, {mirror.name: mirror for mirror in readers if isinstance(mirror, Mirror)}
-    )
+    return context.files.through({mirror.name: mirror for mirror in readers if isinstance(mirror, Mirror)})

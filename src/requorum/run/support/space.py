@@ -1,12 +1,12 @@
 """Refuse a recovery at planning time if a later step would run out of disk space."""
 
+from requorum.datafiles.copies import NO_SPACE_HINT
 from requorum.errors import RequorumError
 from requorum.evidence.model import Survey
 from requorum.hosts.system import files
 from requorum.procedures.model import Plan
 from requorum.run.support import disk_probe, mirrors
 from requorum.shellwords import quote
-from requorum.survey.member.copies import NO_SPACE_HINT
 
 
 def require_space(plan: Plan, survey: Survey) -> None:

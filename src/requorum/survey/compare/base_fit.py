@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from requorum.datafiles.copies import Mirror
 from requorum.errors import RequorumError
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.replay import simulate
@@ -22,7 +23,6 @@ from requorum.hosts.system import commands, files, net
 from requorum.survey.compare import merge, pairwise
 from requorum.survey.compare.merge import OpenPath
 from requorum.survey.compare.pairwise import DbFile
-from requorum.survey.member.copies import Mirror
 from requorum.survey.readers import bases, data_dir, originals
 
 WINDOWS = (5000, 200, 16)

@@ -1,7 +1,7 @@
 """Survey a member whose host has no Python.
 
 The WAL is fetched to this machine and read locally. From the db, only the metadata pages are fetched. Its records are
-not compared until a recovery copies the whole file (see :mod:`requorum.survey.member.copies`).
+not compared until a recovery copies the whole file (see :mod:`requorum.datafiles.copies`).
 
 Fetched files go into a directory with mode 0700 and are removed as soon as they are read. Once etcd has stopped,
 ``etcdutl snapshot status`` reads the whole db on the host.

@@ -6,20 +6,23 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
+from requorum.datafiles.copies import Mirror, Unreadable
+from requorum.datafiles.failures import NotUnpacked
+from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError
 from requorum.evidence import backup_dates
-from requorum.evidence.model import DbEvidence, SnapshotEvidence
-from requorum.hosts.connection import Connection, Connections, LocalConnection
+from requorum.evidence.model import DbEvidence, SnapshotEvidence, Unknown
+from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
 from requorum.hosts.parallel import parallel_map
-from requorum.hosts.system import files
-from requorum.survey.member.copies import Mirror, Unreadable
-from requorum.survey.readers import backups, causes
+from requorum.hosts.system.files import check_exists
+from requorum.survey.readers import backups, causes, data_dir
 from requorum.survey.readers.backups import ListedFile, Listing
-from requorum.survey.snapshots import access, shell_listing
+from requorum.survey.snapshots import shell_listing
 from requorum.survey.snapshots.places import Role
 
 MAX_PARALLEL_READS = 40
+ONLY_WAL = Unknown(code="absent", unknown="it is a WAL without a db")
 _MAX_TIME = 1e11
 
 shell_listing.register()
@@ -70,23 +73,14 @@ def location_of(snapshot: SnapshotEvidence) -> Location:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupReader:
-    """Access to the backups on this machine and on the hosts. ``connections`` is None in a survey of local data dirs."""
+    """A reader of the backups on this machine, on the hosts and in the stores."""
 
-    connections: Connections | None
+    files: DataFiles
     in_full: bool
-
-    @property
-    def hosts(self) -> list[str]:
-        """The names of the hosts."""
-        return [] if self.connections is None else self.connections.names()
-
-    def connection(self, host: str) -> Connection:
-        """Return the connection to a host, or to this machine if ``host`` is empty."""
-        return self.connections[host] if host and self.connections is not None else LocalConnection()
 
     def canonical(self, location: Location) -> Location:
         """Return a location without its host if that host is this machine."""
-        return Location("", location.path) if self.connection(location.host).local else location
+        return Location("", location.path) if self.files.host(location.host).local else location
 
     def search(self, patterns: Sequence[Location]) -> dict[Location, Listing]:
         """List the backups that each path or glob stands for. A failure is reported in the listing."""
@@ -94,7 +88,7 @@ class BackupReader:
         def on_host(host: str) -> dict[Location, Listing]:
             wanted = [pattern for pattern in dict.fromkeys(patterns) if pattern.host == host]
             try:
-                listings = self.connection(host).call(backups.list_backups, [pattern.path for pattern in wanted])
+                listings = self.files.host(host).call(backups.list_backups, [pattern.path for pattern in wanted])
                 if len(listings) != len(wanted):
                     raise RequorumError(f"{host}: the list of backups is incomplete")
             except (RequorumError, OSError) as err:
@@ -109,21 +103,56 @@ class BackupReader:
         """Read candidates in parallel. An unreadable file is reported in its result."""
         return parallel_map(self._read, candidates, limit=MAX_PARALLEL_READS, abandon=True)
 
+    def read_one(self, location: Location) -> SnapshotEvidence:
+        """Read one backup, without any WAL next to it. A failure is reported in the result."""
+        return self._read_file(self.files.host(location.host), location, in_full=self.in_full)
+
+    def with_other_entries(self, snapshots: Sequence[SnapshotEvidence]) -> list[SnapshotEvidence]:
+        """Return ``snapshots`` and every further db or WAL in their archives."""
+        result, known = list(snapshots), set(map(location_of, snapshots))
+        for snapshot in snapshots:
+            for path, _ in snapshot.packing.others if snapshot.packing else ():
+                if (location := Location(snapshot.host, path)) not in known:
+                    known.add(location)
+                    other = self.read_one(location)
+                    result.append(
+                        replace(snapshot, path=path, db=other.db, wal_dir=other.wal_dir, packing=other.packing)
+                    )
+        return result
+
     def release(self, location: Location) -> None:
         """Free the disk space of a backup that was unpacked but is not needed."""
-        access.release(self.connection(location.host), location.path)
+        self.files.release(self.files.host(location.host), location.path)
 
     def _read(self, candidate: Candidate) -> SnapshotEvidence:
         host, path = candidate.location.host, candidate.location.path
-        connection = self.connection(host)
+        connection = self.files.host(host)
         wal_dir = _existing_wal_dir(connection, candidate)
         if isinstance(connection, Mirror):
             connection = _with_copies(connection, path, wal_dir)
-        snapshot = access.read(connection, path, host, in_full=self.in_full and not candidate.in_use)
+        snapshot = self._read_file(connection, candidate.location, in_full=self.in_full and not candidate.in_use)
         if snapshot.readable_db and candidate.modified and not snapshot.packing and not connection.has_python:
             # The header was read from a partial local copy, which has the current time.
             snapshot = replace(snapshot, db=replace(snapshot.readable_db, modified=candidate.modified))
         return replace(snapshot, host=host, found=candidate.found, wal_dir=snapshot.wal_dir or wal_dir)
+
+    def _read_file(self, connection: Connection, location: Location, *, in_full: bool) -> SnapshotEvidence:
+        path, host = location.path, location.host
+        try:
+            contents = self.files.contents(connection, path, refresh=True)
+            snapshot = self.files.reader(connection, path).call(data_dir.read_snapshot, path, host, in_full=in_full)
+        except NotUnpacked as err:
+            return SnapshotEvidence(path=path, host=host, db=Unknown(code=err.cause.code, unknown=str(err.cause)))
+        except (RequorumError, OSError) as err:
+            return SnapshotEvidence(path=path, host=host, db=causes.unknown_of(err))
+        if not (content := contents.get(path)):
+            return snapshot
+        return replace(
+            snapshot,
+            db=snapshot.db if content.has_db else ONLY_WAL,
+            wal_dir=f"{path}#wal" if content.has_wal else "",
+            packing=content.packing,
+        )
 
 
 def _existing_wal_dir(connection: Connection, candidate: Candidate) -> str:
@@ -131,7 +160,7 @@ def _existing_wal_dir(connection: Connection, candidate: Candidate) -> str:
     if path.endswith("/snap/db"):
         for wal_dir in filter(None, (candidate.wal_dir, f"{path.removesuffix('/snap/db')}/wal")):
             with contextlib.suppress(RequorumError, OSError):  # reading the db reports the failure
-                if connection.call(files.check_exists, Path(wal_dir)):
+                if connection.call(check_exists, Path(wal_dir)):
                     return wal_dir
     return ""
 

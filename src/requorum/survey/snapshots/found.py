@@ -17,7 +17,7 @@ MAX_NEARBY = 8
 
 def locate(member: MemberEvidence, path: str, reader: BackupReader) -> Location:
     """Return the location of a path on a member's host."""
-    return Location(member.host if reader.hosts else "", path)
+    return Location(member.host if member.host in reader.files.hosts else "", path)
 
 
 def nearby(members: Sequence[MemberEvidence], disks: Disks, reader: BackupReader) -> list[Candidate]:

@@ -11,7 +11,7 @@ from requorum.evidence.bases import salvaged_name
 from requorum.evidence.model import MemberEvidence, SnapshotEvidence
 from requorum.evidence.stores import StoreEvidence, is_stored
 from requorum.hosts.location import Location
-from requorum.survey.snapshots import access, candidates, found, shortlist, supplied
+from requorum.survey.snapshots import candidates, found, shortlist, supplied
 from requorum.survey.snapshots.candidates import BackupReader, Candidate
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.supplied import Supplied
@@ -68,7 +68,7 @@ class Selection:
             self._add(stored.without_needless(ahead, disks))
 
     def _add(self, snapshots: Iterable[SnapshotEvidence]) -> None:
-        for snapshot in access.with_other_entries([*snapshots], self._reader.connection, in_full=self._reader.in_full):
+        for snapshot in self._reader.with_other_entries([*snapshots]):
             self._read.setdefault(candidates.location_of(snapshot), snapshot)
 
     def _without(self, listed: Sequence[Candidate], locations: Iterable[Location]) -> list[Candidate]:

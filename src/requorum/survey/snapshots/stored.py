@@ -7,13 +7,14 @@ from dataclasses import replace
 from requorum.backups import catalog, selection
 from requorum.backups.identity import parse_id
 from requorum.backups.selection import Backup
+from requorum.datafiles import stores
+from requorum.datafiles.files import DataFiles
 from requorum.evidence import backup_dates
 from requorum.evidence.model import DbEvidence, Peer, SnapshotEvidence, Unknown
 from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import BackupSummary, MissedBackup, StoreEvidence, StoreProblem
-from requorum.hosts.connection import Connections
 from requorum.survey.readers.backups import ListedFile
-from requorum.survey.snapshots import candidates, store_access
+from requorum.survey.snapshots import candidates
 from requorum.survey.snapshots.candidates import Candidate
 from requorum.survey.snapshots.disks import Disks
 
@@ -24,10 +25,10 @@ _MAX_REVISION = 1 << 52
 class StoredBackups:
     """The backups under one name in the stores, newest first. Creating this lists the stores."""
 
-    def __init__(self, search: StoreSearch, connections: Connections | None, *, refresh: bool = False) -> None:
+    def __init__(self, search: StoreSearch, files: DataFiles, *, refresh: bool = False) -> None:
         self.search = search
         self._began = time.time()
-        self.stores = store_access.Stores(search.stores, connections, refresh=refresh)
+        self.stores = files.stores(search.stores, refresh=refresh)
         self._copies = self.stores.copies(search.name)
         self.backups = selection.newest_first(self._copies)
         self.paths = self.stores.paths(search.name)
@@ -46,7 +47,7 @@ class StoredBackups:
 
     def bare_snapshots(self, after: str) -> list[str]:
         """Return the backups after the path ``after`` that have a snapshot but no readable manifest, newest first."""
-        paths = {store_access.path_of(copy.entry) for copy in self._copies if copy.entry.snapshot_name}
+        paths = {stores.path_of(copy.entry) for copy in self._copies if copy.entry.snapshot_name}
         return sorted((path for path in paths - set(map(path_of, self.backups)) if path > after), reverse=True)
 
     def ahead(self, disks: Disks) -> list[Candidate]:
@@ -68,7 +69,7 @@ class StoredBackups:
     def without_manifest(self, after: str) -> tuple[StoreProblem, ...]:
         """Return the backups after the path ``after`` whose manifests are unreadable in every store."""
         known = set(map(path_of, self.backups))
-        problems = {store_access.path_of(copy.entry): copy.problem for copy in self._copies if copy.entry.complete}
+        problems = {stores.path_of(copy.entry): copy.problem for copy in self._copies if copy.entry.complete}
         unknown = sorted((path for path in problems if path > after and path not in known), reverse=True)
         return tuple(StoreProblem(subject=path, text=problems[path]) for path in unknown)
 
@@ -131,7 +132,7 @@ def rivals(backups: Sequence[Backup]) -> list[Backup]:
 
 def path_of(backup: Backup) -> str:
     """Return a backup's ``NAME/ID``."""
-    return store_access.path_of(backup.copies[0].entry)
+    return stores.path_of(backup.copies[0].entry)
 
 
 def candidate_of(backup: Backup) -> Candidate:

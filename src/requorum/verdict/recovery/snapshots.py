@@ -194,6 +194,8 @@ def _usable_db(
     Problems are appended to ``findings``. The db is still returned if its only fault is a wrong checksum.
     """
     db = snapshot.db
+    if snapshot.only_wal:
+        return None
     if not isinstance(db, DbEvidence):
         findings.append(
             Finding(

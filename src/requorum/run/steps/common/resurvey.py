@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.datafiles.files import DataFiles, files_of
 from requorum.errors import Refused, RequorumError, Unreachable
 from requorum.etcd.binaries import Binaries
 from requorum.evidence.lineage import Lineage
@@ -54,8 +55,8 @@ def do(context: Context, _: None) -> ResurveyResult:
     than the approved one, because the operator cannot be asked.
     """
     agreed = skip_hosts(context.journal.agreed, context.journal.left_out)
-    readers = mirrors.survey_readers(context)
-    survey = survey_again(agreed, context.connections, context.local_binaries, readers)
+    files = mirrors.survey_files(context)
+    survey = survey_again(agreed, context.connections, context.local_binaries, files)
     require_reachable(survey)
     verdict = decide_again(agreed, survey)
     changed = f"etcd is fenced on {', '.join(member.name for member in context.members)}; no member's data was changed"
@@ -76,7 +77,7 @@ def do(context: Context, _: None) -> ResurveyResult:
     elif agreed.without_python:
         hint = mirrors.replan_hint(agreed, verdict)
     try:
-        current = replan(agreed, survey, verdict, *_retrace(agreed, survey, verdict, readers))
+        current = replan(agreed, survey, verdict, *_retrace(agreed, survey, verdict, files))
         _require_same_salvage(context, current)
         if context.check_resurvey:
             context.check_resurvey(survey, current)
@@ -87,7 +88,7 @@ def do(context: Context, _: None) -> ResurveyResult:
             changed=changed,
             hint=hint,
         ) from err
-    current = lost_writes.add_to(current, survey, readers, agreed)
+    current = lost_writes.add_to(current, survey, files, agreed)
     regressions = find_regressions(agreed, current)
     decision = effective_plan.make_decision(agreed, current, regressions, reference_members(verdict))
     if missing_binaries := effective_plan.members_without_binaries(
@@ -134,29 +135,27 @@ def require_reachable(survey: Survey) -> None:
         )
 
 
-def trace_snapshot(survey: Survey, verdict: Verdict, location: str, connections: Connections) -> Lineage:
+def trace_snapshot(survey: Survey, verdict: Verdict, location: str, files: DataFiles) -> Lineage:
     """Compare the snapshot of a restore with the cluster's data. Raises RequorumError if it cannot be restored."""
     snapshot = restore.usable_snapshot(survey, verdict, location)
-    return shared_history.trace(survey, snapshot, reference_members(verdict), connections)
+    return shared_history.trace(survey, snapshot, reference_members(verdict), files)
 
 
-def finder_for(survey: Survey, verdict: Verdict, revision: int, connections: Connections) -> Finder:
+def finder_for(survey: Survey, verdict: Verdict, revision: int, files: DataFiles) -> Finder:
     """Start a search for a way back to ``revision``."""
     clear = discarded.is_clear(survey, verdict)
-    return Finder(survey, verdict, connections, revision, reference_members(verdict), clear=clear)
+    return Finder(survey, verdict, files, revision, reference_members(verdict), clear=clear)
 
 
-def _retrace(
-    agreed: Plan, survey: Survey, verdict: Verdict, readers: Connections
-) -> tuple[Lineage | None, Route | None]:
+def _retrace(agreed: Plan, survey: Survey, verdict: Verdict, files: DataFiles) -> tuple[Lineage | None, Route | None]:
     """Return the lineage and the route of a restore, now that the disks no longer change."""
     if (before := agreed.restore) is None:
         return None, None
     if before.at is None:
-        return trace_snapshot(survey, verdict, before.snapshot, readers), None
+        return trace_snapshot(survey, verdict, before.snapshot, files), None
     # The disks of a cluster that was serving are its latest data, even if a backup is ahead of them.
     judged = discarded.judge_disks(survey) if before.counted_to and before.discarded.known else verdict
-    route = rewind.require_route(finder_for(survey, judged, before.at.revision, readers), verdict, before.snapshot)
+    route = rewind.require_route(finder_for(survey, judged, before.at.revision, files), verdict, before.snapshot)
     return route.lineage, route
 
 
@@ -253,10 +252,10 @@ def reference_members(verdict: Verdict) -> tuple[str, ...]:
 
 
 def survey_again(
-    plan: Plan, connections: Connections, binaries: Binaries | None, readers: Connections | None = None
+    plan: Plan, connections: Connections, binaries: Binaries | None, files: DataFiles | None = None
 ) -> Survey:
     """Survey the plan's members again, reading every disk in full and listing the hosts in their original order."""
-    order = [host.name for host in plan.hosts]
+    files, order = files or files_of(connections), [host.name for host in plan.hosts]
     included = [*(member for member in plan.members if member.role != "left out"), *plan.only_read]
     hosts = tuple(
         Host(name=member.host, roles=("etcd",), etcd=member.deployment.named, address=plan.host(member.host).address)
@@ -273,7 +272,7 @@ def survey_again(
         local_binaries,
         in_full=True,
         snapshots=plan.snapshots,
-        readers=readers,
+        files=files,
         source=plan.source.id if plan.source else "",
         own_run=plan.run,
         stores=plan.stores,
@@ -284,7 +283,7 @@ def survey_again(
     stores = replace(survey.stores, missed=survey.stores.missed or plan.missed_backup)
     survey = replace(survey, members=members, stores=stores)
     if not (plan.restore or plan.switches or (plan.named and plan.source and not plan.source.salvage)):
-        survey = with_salvaged_dbs(survey, readers or connections, plan.source.id if plan.source else "")
+        survey = with_salvaged_dbs(survey, files, plan.source.id if plan.source else "")
     survey = replace(survey, seen_revision=plan.seen_revision)
     return mark_read_only(survey, [member.name for member in plan.only_read])
 

@@ -13,7 +13,6 @@ from requorum.evidence.identity import TEMPORARY_MEMBER_NAME
 from requorum.evidence.model import WalSlice
 from requorum.evidence.stores import is_stored
 from requorum.hosts import transfer
-from requorum.hosts.connection import LocalConnection
 from requorum.hosts.parallel import in_background
 from requorum.hosts.system import files
 from requorum.procedures.model import Plan, PlanMember, work_dir_of
@@ -23,7 +22,6 @@ from requorum.run.support.disk_probe import min_free_space
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment, line
 from requorum.survey.compare import merge
-from requorum.survey.snapshots import access
 from requorum.workbench import audit, build, remote
 from requorum.workbench.build import BuiltSnapshot, Recipe, WalPart
 from requorum.workbench.recipes import recipe_of
@@ -217,8 +215,8 @@ def _fetch(context: Context, wal_slice: WalSlice) -> Iterator[tuple[bytes, ...]]
     """Yield the encoded entries of a WAL slice, a few megabytes at a time."""
     if wal_slice.from_copy:
         name, wal_dir = wal_slice.host, wal_slice.wal_dir
-        connection = context.connections[name] if name else LocalConnection()
-        reader = access.reader(connection, wal_dir)
+        connection = context.files.host(name)
+        reader = context.files.reader(connection, wal_dir)
         if not name or reader is not connection:  # local or packed
             return merge.fetch_batches([wal_slice], lambda _: (reader, wal_dir))
     else:

@@ -12,13 +12,14 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import IO
 
+from requorum.datafiles import failures, formats
+from requorum.datafiles.failures import CannotUnpack
+from requorum.datafiles.formats import Format
+from requorum.datafiles.unpacking import age, archives, repairs
+from requorum.datafiles.unpacking.compression import Decompression
+from requorum.datafiles.workspace import Workspace, blocks_of, head_of, size_of
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.grammar import format_count
-from requorum.survey.unpacking import age, archives, failures, formats, repairs
-from requorum.survey.unpacking.compression import Decompression
-from requorum.survey.unpacking.failures import CannotUnpack
-from requorum.survey.unpacking.formats import Format
-from requorum.survey.unpacking.workspace import Workspace, blocks_of, head_of, size_of
 
 MAX_DEPTH = 8
 _MAX_NAME = 300

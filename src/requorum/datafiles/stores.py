@@ -1,7 +1,7 @@
 """List and download stored backups, without letting a store hold up a recovery.
 
 Every request runs in a daemon thread with a deadline, because even a directory can hang. A store that fails slowly is
-not asked again. Like the unpacked backups, this state lasts until the outermost ``keeping_backups`` block ends.
+not asked again by the same :class:`requorum.datafiles.files.DataFiles`.
 """
 
 import contextlib
@@ -10,13 +10,16 @@ import time
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import IO, TypeVar
+from typing import IO, TYPE_CHECKING, TypeVar
 
 from requorum.backups import catalog, download
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import timestamp
 from requorum.backups.stores.base import Missing, Store
 from requorum.backups.stores.opening import open_stores
+from requorum.datafiles.failures import CannotUnpack
+from requorum.datafiles.unpacking import age
+from requorum.datafiles.workspace import Workspace
 from requorum.errors import RequorumError, UsageError
 from requorum.evidence.packing import Packing
 from requorum.evidence.stores import StoreProblem
@@ -24,9 +27,9 @@ from requorum.hosts import activity
 from requorum.hosts.connection import Connections
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.inventory.backups import StoreSettings
-from requorum.survey.unpacking import age, scope
-from requorum.survey.unpacking.failures import CannotUnpack
-from requorum.survey.unpacking.workspace import Workspace
+
+if TYPE_CHECKING:
+    from requorum.datafiles.unpacking.backup import Content
 
 T = TypeVar("T")
 
@@ -46,7 +49,7 @@ class _Listing:
 
 
 @dataclass(slots=True)
-class _Client:
+class Client:
     """One store. ``problem`` is its last failure, and ``abandoned`` is set if that failure took long.
 
     ``listed`` stays set for as long as every request other than a download is answered.
@@ -73,6 +76,11 @@ class _Client:
             self.fail(err, slow=time.monotonic() - began > _SLOW_SECONDS)
             self.listed = False
             return None
+
+    def forget(self) -> None:
+        """List the store again at the next request, unless it failed slowly."""
+        if not self.abandoned:
+            self.listings, self.problem, self.listed = {}, "", True
 
     def fail(self, err: Exception, *, slow: bool) -> None:
         """Record a failure."""
@@ -113,26 +121,26 @@ class _Client:
         return listing.loaded.get(backup_id)
 
 
-_CLIENTS: dict[StoreSettings, _Client] = {}
-
-
 class Stores:
-    """Some stores, from which :func:`fetch` can download from now on.
+    """Some stores, which are asked in parallel."""
 
-    With ``refresh``, they are listed again.
-    """
+    def __init__(self, clients: Sequence[Client]) -> None:
+        self._clients = clients
 
-    def __init__(
-        self, settings: Sequence[StoreSettings], connections: Connections | None, *, refresh: bool = False
-    ) -> None:
-        scope.at_end(_CLIENTS.clear)
-        self._clients = []
-        for store in settings:
-            client = _CLIENTS.setdefault(store, _Client(store))
-            client.connections = connections
-            if refresh and not client.abandoned:
-                client.listings, client.problem, client.listed = {}, "", True
-            self._clients.append(client)
+    def download(self, path: str, identities: Sequence[Path], workspace: Workspace) -> "Content":
+        """Download and unpack the backup ``NAME/ID``. Raises CannotUnpack."""
+        from requorum.datafiles.unpacking import backup, layers  # imported late, because few surveys download
+
+        file, written, origin = _fetch(self._clients, path, identities, workspace)
+        content = backup.arrange(layers.Unpacker(workspace, identities).unpack(file), written, workspace)[0]
+        packing = replace(
+            content.packing,
+            url=origin.url,
+            cluster_id=origin.cluster_id,
+            request_id=origin.request_id,
+            taken=origin.taken,
+        )
+        return replace(content, packing=packing)
 
     def copies(self, name: str) -> list[StoredBackup]:
         """Return the copies of a cluster's backups whose manifests were read."""
@@ -165,13 +173,15 @@ def path_of(entry: Entry) -> str:
     return f"{entry.cluster}/{entry.id}"
 
 
-def fetch(path: str, identities: Sequence[Path], workspace: Workspace) -> tuple[IO[bytes], float, Packing]:
+def _fetch(
+    clients: Sequence[Client], path: str, identities: Sequence[Path], workspace: Workspace
+) -> tuple[IO[bytes], float, Packing]:
     """Download the first intact copy of a snapshot, and return it with its Unix time and origin. Raises CannotUnpack.
 
     Nothing is downloaded if the manifest shows that ``identities`` cannot decrypt the backup. A copy without a manifest
     is tried last; the checksums inside the file still reveal any damage.
     """
-    clients = sorted(_CLIENTS.values(), key=lambda client: (bool(client.problem), client.settings.url[0] != "/"))
+    clients = sorted(clients, key=lambda client: (bool(client.problem), client.settings.url[0] != "/"))
     found = parallel_map(lambda client: client.copy_of(path), clients)
     copies = [(client, copy) for client, copy in zip(clients, found, strict=True) if copy]
     damage = [f"{client.settings.url}: {copy.snapshot_problem}" for client, copy in copies if copy.snapshot_problem]
@@ -212,7 +222,7 @@ def fetch(path: str, identities: Sequence[Path], workspace: Workspace) -> tuple[
     raise CannotUnpack("absent", "no known store has this backup", advice)
 
 
-def _chunks(client: _Client, copy: StoredBackup, seconds: float) -> Generator[bytes, None, None]:
+def _chunks(client: Client, copy: StoredBackup, seconds: float) -> Generator[bytes, None, None]:
     entry, manifest = copy.entry, copy.manifest
     name = manifest.snapshot.name if manifest else entry.snapshot_name
     with (

@@ -7,6 +7,12 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO
 
+from requorum.datafiles import copies, formats
+from requorum.datafiles.failures import CannotUnpack
+from requorum.datafiles.unpacking import age
+from requorum.datafiles.unpacking.layers import Item, Unpacker
+from requorum.datafiles.unpacking.probe import Probe
+from requorum.datafiles.workspace import BLOCK_BYTES, Workspace, size_of
 from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError, open_regular
@@ -14,12 +20,6 @@ from requorum.etcdfiles.mvcc import dbfile
 from requorum.evidence import backup_dates
 from requorum.evidence.packing import Packing
 from requorum.hosts.connection import Connection
-from requorum.survey.member import copies
-from requorum.survey.unpacking import age, formats
-from requorum.survey.unpacking.failures import CannotUnpack
-from requorum.survey.unpacking.layers import Item, Unpacker
-from requorum.survey.unpacking.probe import Probe
-from requorum.survey.unpacking.workspace import BLOCK_BYTES, Workspace, size_of
 
 _PLAUSIBLE_TIMES = (1.4e9, 4.1e9)
 """The Unix times of 2014 and 2099. Reproducible archives date their entries to 1970 or 1980."""

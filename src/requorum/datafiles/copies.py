@@ -1,4 +1,4 @@
-"""Copy the dbs and WALs of hosts without Python to this machine, so that they can be read in full.
+"""Copy the dbs and WALs of hosts to this machine, for a command that needs them here or a host without Python.
 
 Each copy is an unlinked file in a directory with mode 0700. The kernel frees it when this process exits, even on
 SIGKILL. The readers need paths, so the directory mirrors the host's paths with symlinks into ``/proc``. Copied files
@@ -15,18 +15,20 @@ import shutil
 import tempfile
 import threading
 import weakref
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any, ParamSpec, TypeVar
 
 from requorum import shell_scripts
 from requorum.errors import RequorumError
+from requorum.etcdfiles.mvcc import hot_pages
 from requorum.hosts import timeouts
-from requorum.hosts.connection import Connection, Connections
+from requorum.hosts.connection import Connection
 from requorum.hosts.rpc import codec
 from requorum.hosts.system import capabilities, commands, files
 from requorum.hosts.transfer import BLOCK_BYTES, ProgressCallback
+from requorum.polling import attempts
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -46,6 +48,10 @@ _READERS = (
 _ETCD_FILE = re.compile(r"db|[0-9a-f-]+\.(snap|snap\.db|wal|wal\.broken[\w.]*)")
 _ROW = re.compile(r"(\d{1,15}) (-?\d{1,12}(?:\.\d+)?) (.+)")
 _LIST_SECONDS = 60.0
+_RETRY_SECONDS = 30
+_META_BYTES = (64 << 10) + 128
+"""Enough to include both meta pages, whatever the page size."""
+_MAX_GROWTH_BYTES = 1 << 30
 
 
 class Unreadable(RequorumError):
@@ -59,27 +65,36 @@ class _Stamp:
 
 
 class Copies:
-    """The local copies of host files for one run. They are kept across steps until :meth:`close` is called."""
+    """The local copies of some hosts' files, in ``directory``. They are kept until :meth:`close` is called."""
 
     def __init__(self) -> None:
+        self.directory: Path | None = None
         self._mirrors: dict[str, Mirror] = {}
         self._cleanup = contextlib.ExitStack()
         self._lock = threading.Lock()
         weakref.finalize(self, self._cleanup.close)
 
-    def mirror(self, host: Connection, directory: Path, on_progress: ProgressCallback) -> "Mirror":
-        """Return a host's :class:`Mirror`, creating it under ``directory`` if needed. The first call empties
-        ``directory``.
-        """
+    def get(self, host: Connection) -> "Mirror | None":
+        """Return a host's :class:`Mirror`, if it has one."""
+        return self._mirrors.get(host.name)
+
+    def mirror(self, host: Connection, directory: Path, on_progress: ProgressCallback = lambda *_: None) -> "Mirror":
+        """Return a host's :class:`Mirror`, and create it if needed. The first call empties ``directory``."""
         with self._lock:
             if not self._mirrors:
                 files.remove_created(directory)
                 files.make_dir(directory)
+                self.directory = directory
                 self._cleanup.callback(shutil.rmtree, directory, ignore_errors=True)
             if host.name not in self._mirrors:
-                mirror = Mirror(host, directory / f"host-{len(self._mirrors)}", on_progress)
+                mirror = Mirror(host, directory / self._name_for(host), on_progress)
                 self._mirrors[host.name] = self._cleanup.enter_context(contextlib.closing(mirror))
             return self._mirrors[host.name]
+
+    def _name_for(self, host: Connection) -> str:
+        """Return a host's directory name. A survey of the copies names each member after it."""
+        plain = re.fullmatch(r"\w[\w.-]{0,99}", host.name, re.ASCII)
+        return host.name if plain else f"@{len(self._mirrors)}"
 
     def close(self) -> None:
         """Remove all copies and their directory."""
@@ -109,16 +124,23 @@ class Mirror:
         """Map a path on the host to the path of its local copy. The result cannot escape the directory of copies."""
         return self._root / os.path.normpath(f"/{on_host}").lstrip("/")
 
-    def copy_directory(self, directory: str) -> None:
+    def copy_directory(self, directory: str, *, in_use: bool = False, skip: str = "") -> None:
         """Copy the dbs, .snap files and WAL segments in one of the host's directories to this machine.
 
-        Raises Unreadable if the host cannot read them, and RequorumError or OSError if copying fails.
+        With ``in_use``, etcd may be changing them. The file ``skip`` is left out. Raises Unreadable if the host
+        cannot read the files, and RequorumError or OSError if copying fails.
         """
-        for name, stamp in self._list(directory).items():
-            if _ETCD_FILE.fullmatch(name):
-                self._copy(os.path.join(directory, name), stamp)
+        stamps = {name: stamp for name, stamp in self._list(directory).items() if _ETCD_FILE.fullmatch(name)}
+        for name in sorted(stamps.keys() - {skip}):
+            path = os.path.join(directory, name)
+            try:
+                self._copy(path, stamps[name], in_use=in_use)
+            except (RequorumError, OSError):
+                purged = in_use and name != max(stamps) and not self.host.call(files.check_exists, Path(path))
+                if not purged:
+                    raise
 
-    def copy_file(self, path: str | Path) -> Path:
+    def copy_file(self, path: str | Path, *, in_use: bool = False) -> Path:
         """Copy a file from the host to this machine, and return the local path.
 
         Raises Unreadable if the host cannot read the file, and RequorumError or OSError if copying fails.
@@ -127,8 +149,26 @@ class Mirror:
         stamp = self._list(directory).get(name)
         if stamp is None:
             raise Unreadable(f"{self.name}: {path}: no such file")
-        self._copy(str(path), stamp)
+        self._copy(str(path), stamp, in_use=in_use)
         return self.path(path)
+
+    def copy_db_in_use(self, path: str) -> None:
+        """Copy a db as it was at one commit, although etcd is writing to it. Raises RequorumError or OSError."""
+        host = self.host
+        for _ in attempts(_RETRY_SECONDS, 0.2):
+            head = host.call(files.read_head, Path(path), _META_BYTES)
+            hot = host.call(hot_pages.read, path) if host.has_python else None
+            link = self.copy_file(path, in_use=True)
+            if host.call(files.read_head, Path(path), _META_BYTES) == head:
+                return
+            if hot and host.call(hot_pages.generation, path) == hot[0]:
+                for offset, page in hot[1]:
+                    os.pwrite(self._files[link][1].fileno(), page, offset)
+                return
+        raise RequorumError(
+            f"{self.name}: etcd changes {path} faster than it can be copied",
+            hint="use the source `live`, which takes a snapshot",
+        )
 
     @contextlib.contextmanager
     def unnamed_file(self) -> Iterator[tuple[IO[bytes], str]]:
@@ -137,7 +177,7 @@ class Mirror:
             yield file, path_of(file)
 
     def _list(self, directory: str) -> dict[str, _Stamp]:
-        script = shell_scripts.load("survey/member/scripts/list_files.sh")
+        script = shell_scripts.load("datafiles/scripts/list_files.sh")
         try:
             listing = self.host.call(commands.run, ["sh", "-c", script, "sh", directory], seconds=_LIST_SECONDS).out
         except commands.ProgramError as err:
@@ -147,12 +187,12 @@ class Mirror:
         rows = filter(None, map(_ROW.fullmatch, listing.splitlines()))
         return {row[3]: _Stamp(size=int(row[1]), modified=float(row[2])) for row in rows}
 
-    def _copy(self, path: str, stamp: _Stamp) -> None:
-        """Download a file, unless the local copy already has the same size and modification time."""
+    def _copy(self, path: str, stamp: _Stamp, *, in_use: bool) -> None:
+        """Download a file, unless it is idle and the local copy already has the same size and modification time."""
         link = self.path(path)
         with self._lock:
             if link in self._files:
-                if self._files[link][0] == stamp:
+                if self._files[link][0] == stamp and not in_use:
                     return
                 self._files.pop(link)[1].close()
                 link.unlink()
@@ -165,29 +205,31 @@ class Mirror:
                 )
             with contextlib.ExitStack() as on_error:
                 file = on_error.enter_context(private_file(self._root))
-                self._download(path, stamp.size, file)
+                self._download(path, stamp.size, file, in_use=in_use)
                 os.utime(file.fileno(), (stamp.modified, stamp.modified))
                 link.symlink_to(path_of(file))
                 on_error.pop_all()
             self._files[link] = stamp, file
 
-    def _download(self, path: str, size: int, file: IO[bytes]) -> None:
+    def _download(self, path: str, size: int, file: IO[bytes], *, in_use: bool) -> None:
+        """Write a file of ``size`` bytes. If it is in use, etcd may extend it, or cut off its preallocated end."""
+        least, most = (0, size + _MAX_GROWTH_BYTES) if in_use else (size, size)
         try:
             with self.host.read_from(path, 0) as stream:
                 while block := stream.read(BLOCK_BYTES):
-                    if file.tell() + len(block) > size:
+                    if file.tell() + len(block) > most:
                         raise RequorumError(f"{self.name}: {path} grew while it was being copied")
                     if block == bytes(len(block)):
                         file.seek(len(block), os.SEEK_CUR)  # most of a WAL's last segment is preallocated
                     else:
                         file.write(block)
                     self._on_progress(self.name, file.tell(), size)
-            if file.tell() < size:
+            if file.tell() < least:
                 raise RequorumError(f"{self.name}: the transfer of {path} stopped after {file.tell()} of {size} bytes")
         except RequorumError:
             self._require_readable(path, size)
             raise
-        file.truncate(size)
+        file.truncate(file.tell())
         file.flush()
 
     def _require_readable(self, path: str, size: int) -> None:
@@ -238,22 +280,6 @@ class Mirror:
         """Delete the local copies of the host's files. The connection to the host stays open."""
         while self._files:
             self._files.popitem()[1][1].close()
-
-
-class MirroredConnections(Connections):
-    """A set of connections that reads some hosts' etcd files from local copies (see :class:`Mirror`)."""
-
-    def __init__(self, connections: Connections, mirrors: Mapping[str, Mirror]) -> None:
-        super().__init__({})
-        self._connections = connections
-        self._mirrors = mirrors
-
-    def __getitem__(self, name: str) -> Connection:
-        return self._mirrors.get(name) or self._connections[name]
-
-    def names(self) -> list[str]:
-        """Return the names of all hosts."""
-        return self._connections.names()
 
 
 def private_file(directory: Path) -> IO[bytes]:

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import IO, Any
 
-from requorum.survey.unpacking import failures
-from requorum.survey.unpacking.failures import CannotUnpack
-from requorum.survey.unpacking.workspace import Workspace, head_of
+from requorum.datafiles import failures
+from requorum.datafiles.failures import CannotUnpack
+from requorum.datafiles.workspace import Workspace, head_of
 
 MAX_IDENTITY_BYTES = 1 << 20
 _COMMAND = "age -d -i KEY -o backup FILE"

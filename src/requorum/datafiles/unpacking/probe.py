@@ -3,11 +3,11 @@
 from dataclasses import dataclass
 from pathlib import Path
 
+from requorum.datafiles import formats
 from requorum.errors import RequorumError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files
-from requorum.survey.unpacking import formats
 
 _STAT_SECONDS = 60.0
 

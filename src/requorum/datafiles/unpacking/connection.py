@@ -5,10 +5,10 @@ import os
 from collections.abc import Callable, Mapping
 from typing import IO, ParamSpec, TypeVar
 
+from requorum.datafiles.copies import map_strings
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.rpc import codec
-from requorum.survey.member.copies import map_strings
 
 P = ParamSpec("P")
 T = TypeVar("T")

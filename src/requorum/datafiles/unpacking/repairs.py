@@ -5,8 +5,8 @@ import hashlib
 from collections.abc import Iterable, Iterator
 from typing import IO
 
+from requorum.datafiles import formats
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.survey.unpacking import formats
 
 _SMALLEST_PAGE = 4096
 

@@ -1,6 +1,6 @@
 """Store the unpacked files of one backup privately, within limits.
 
-The files are unlinked, as in :mod:`requorum.survey.member.copies`, so a killed process leaves only dangling symlinks.
+The files are unlinked, as in :mod:`requorum.datafiles.copies`, so a killed process leaves only dangling symlinks.
 The next workspace removes those.
 """
 
@@ -13,11 +13,10 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO
 
+from requorum.datafiles import copies, failures, formats
 from requorum.errors import UsageError
 from requorum.hosts.system import files
 from requorum.state import state_directory
-from requorum.survey.member import copies
-from requorum.survey.unpacking import failures, formats
 
 BLOCK_BYTES = 1 << 20
 LIMIT_VARIABLE = "REQUORUM_UNPACK_LIMIT_MIB"
@@ -27,6 +26,7 @@ MAX_OPEN_FILES = 200
 MAX_UNRECOGNIZED_BYTES = 64 << 20
 MAX_DB_SLACK_BYTES = 1 << 30
 """How far a db file may exceed twice its declared size. bbolt preallocates only 16 MiB."""
+TO_SALVAGE = "To salvage a damaged db"
 RESERVE_BYTES = 256 << 20
 """The space to leave free, because a run's journal or an etcd member may use the same disk."""
 
@@ -34,6 +34,14 @@ RESERVE_BYTES = 256 << 20
 def directory() -> Path:
     """Return the directory on this machine that contains every workspace."""
     return state_directory().absolute() / "unpacked"
+
+
+def copies_note(purpose: str) -> str:
+    """Return the notice that says where the cluster's data is copied to. ``purpose`` starts the sentence."""
+    return (
+        f"{purpose}, requorum copies the dbs and WALs to {directory()} (mode 0700) on this machine. The copies "
+        "contain every Secret, and are deleted when the command ends."
+    )
 
 
 def head_of(file: IO[bytes], offset: int = 0) -> bytes:

@@ -1,5 +1,6 @@
 """The reasons why a backup cannot be unpacked."""
 
+from requorum.errors import RequorumError
 from requorum.evidence.codes import UnknownCode
 
 SUPPLY_RESULT = "and supply the result instead"
@@ -18,6 +19,14 @@ class CannotUnpack(Exception):
     def fatal(self) -> bool:
         """Whether a resource ran out, so that no other entry or repair is worth trying."""
         return self.code in ("unpack-limit", "no-space")
+
+
+class NotUnpacked(RequorumError):
+    """The backup at a path cannot be unpacked, because of ``cause``."""
+
+    def __init__(self, path: str, cause: CannotUnpack) -> None:
+        super().__init__(f"{path}: {cause.problem}", hint=cause.advice, code="backup-not-unpacked")
+        self.cause = cause
 
 
 class Unrecognized(CannotUnpack):

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import IO, cast
 
-from requorum.survey.unpacking import failures, formats
-from requorum.survey.unpacking.compression import skip_zeros
-from requorum.survey.unpacking.workspace import BLOCK_BYTES, head_of, size_of
+from requorum.datafiles import failures, formats
+from requorum.datafiles.unpacking.compression import skip_zeros
+from requorum.datafiles.workspace import BLOCK_BYTES, head_of, size_of
 
 MAX_HEADER_BYTES = 32 << 20
 _MAX_GLOBAL_HEADERS = 100

@@ -5,43 +5,41 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.datafiles import workspace
+from requorum.datafiles.copies import NO_SPACE_HINT, Unreadable
+from requorum.datafiles.failures import CannotUnpack, NotUnpacked
+from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError, Unreachable
 from requorum.etcdfiles import datadir, messages
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.evidence.bases import Base, Holder, is_damaged
 from requorum.evidence.codes import NO_DATA_CODES
-from requorum.evidence.model import BaseFit, MemberEvidence, MergedWal, SalvagedDb, SnapshotEvidence, Survey, Unknown
+from requorum.evidence.model import BaseFit, MergedWal, SalvagedDb, SnapshotEvidence, Survey, Unknown
 from requorum.evidence.salvage import KeySample, SalvageSummary
 from requorum.evidence.wal_timeline import Disk, list_timelines
 from requorum.hosts import activity
-from requorum.hosts.connection import Connection, Connections, LocalConnection
-from requorum.hosts.system import files
+from requorum.hosts.connection import Connection, LocalConnection
+from requorum.hosts.system.files import measure_free_space
 from requorum.kubernetes.storage import keys
 from requorum.salvage import combine
 from requorum.salvage.model import NothingToSalvage, SalvageResult
 from requorum.salvage.tail import Mode, count_for_etcd
 from requorum.survey.compare import base_fit, merge
-from requorum.survey.member.copies import NO_SPACE_HINT, Unreadable
 from requorum.survey.readers import data_dir
-from requorum.survey.salvaging import results
-from requorum.survey.salvaging.inputs import Inputs
-from requorum.survey.snapshots.access import NotUnpacked
-from requorum.survey.unpacking import workspace
-from requorum.survey.unpacking.failures import CannotUnpack
 
 _MAX_NAMES = 500
 
 
-def salvage_all(survey: Survey, holders: Sequence[Holder], connections: Connections | None) -> tuple[SalvagedDb, ...]:
+def salvage_all(survey: Survey, holders: Sequence[Holder], files: DataFiles) -> tuple[SalvagedDb, ...]:
     """Salvage the db of each holder. Raises Unreachable; any other failure is reported in the result."""
-    salvaged, inputs = [], None
+    salvaged = []
     with contextlib.ExitStack() as cleanup:
+        cleanup.callback(files.release_copies)
         for holder in holders:
             try:
-                inputs = inputs or Inputs(connections, cleanup)
-                salvaged.append(_salvage(holder, survey, inputs))
+                salvaged.append(_salvage(holder, survey, files))
                 if (summary := salvaged[-1].summary) and summary.root_user_lost:
-                    salvaged.append(_salvage(holder, survey, inputs, disable_auth=True))
+                    salvaged.append(_salvage(holder, survey, files, disable_auth=True))
             except Unreachable:
                 raise
             except (NothingToSalvage, NotUnpacked) as err:
@@ -70,15 +68,19 @@ def _db_path(holder: Holder) -> str:
     return f"{holder.layout.snap_dir}/db" if holder.layout else datadir.layout_of(holder.data_dir).db
 
 
-def _salvage(holder: Holder, survey: Survey, inputs: Inputs, *, disable_auth: bool = False) -> SalvagedDb:
-    if not inputs.fetch(holder.host, _db_path(holder), backup=isinstance(holder, SnapshotEvidence)).is_file():
+def _local_db(holder: Holder, files: DataFiles) -> Path:
+    return files.local_path(files.host(holder.host), _db_path(holder))
+
+
+def _salvage(holder: Holder, survey: Survey, files: DataFiles, *, disable_auth: bool = False) -> SalvagedDb:
+    if not _local_db(holder, files).is_file():
         return _failed(holder, Unknown(code="empty", unknown="it is not a regular file"))
-    combined, local = _write(holder, survey, inputs, disable_auth=disable_auth)
+    combined, local = _write(holder, survey, files, disable_auth=disable_auth)
     db = data_dir.read_snapshot(local, "", in_full=True).sound_db
     if db is None:
         raise RequorumError("the result fails verification", hint="try `requorum salvage DIR -o FILE` on a copy")
     base = Base(name=holder.name, member="", host=holder.host, db=db, wal_dir=holder.wal_dir)
-    fit, merged, omitted = _plan_replay(base, combined.result, survey, inputs)
+    fit, merged, omitted = _plan_replay(base, combined.result, survey, files)
     if disable_auth and merged:  # without authentication, etcd would apply the writes that it denied
         omitted += merged.tail.to_index - merged.tail.from_index
         merged = None
@@ -98,24 +100,19 @@ def _salvage(holder: Holder, survey: Survey, inputs: Inputs, *, disable_auth: bo
     )
 
 
-def _write(holder: Holder, survey: Survey, inputs: Inputs, *, disable_auth: bool) -> tuple[combine.Combined, str]:
+def _write(holder: Holder, survey: Survey, files: DataFiles, *, disable_auth: bool) -> tuple[combine.Combined, str]:
     """Salvage a db with the help of every other file. Return the outcome and the path of the result."""
-
-    def fetch(other: Holder) -> Path:
-        return inputs.fetch(other.host, _db_path(other), backup=isinstance(other, SnapshotEvidence))
-
-    primary, dbs, wals = fetch(holder), [], []
+    primary, dbs, wals = _local_db(holder, files), [], []
     others: list[Holder] = [*survey.members, *survey.snapshots]
     for other in others:
         with contextlib.suppress(Unreadable, NotUnpacked):
-            dbs += [fetch(other)] if other.readable_db or is_damaged(other) else []
+            dbs += [_local_db(other, files)] if other.readable_db or is_damaged(other) else []
     disks: list[Disk] = [*survey.members, *survey.wal_copies]
     for disk in disks:
         with contextlib.suppress(Unreadable, NotUnpacked):
-            backup = not isinstance(disk, MemberEvidence)
-            wals += [inputs.fetch(disk.host, disk.wal.wal_dir, backup=backup, wal=True)] if disk.wal else []
-    size, target = primary.stat().st_size, inputs.root / "salvaged.db"
-    if files.measure_free_space(inputs.root) < (needed := 2 * size + workspace.RESERVE_BYTES):
+            wals += [files.local_path(files.host(disk.host), disk.wal.wal_dir, wal=True)] if disk.wal else []
+    size, target = primary.stat().st_size, files.workspace().root / "salvaged.db"
+    if measure_free_space(target.parent) < (needed := 2 * size + workspace.RESERVE_BYTES):
         raise RequorumError(f"{needed >> 20} MiB must be free in {workspace.directory()}", hint=NO_SPACE_HINT)
     with activity.transferring(f"salvage {holder.name}", size) as advance:
         combined = combine.combine(
@@ -129,22 +126,21 @@ def _write(holder: Holder, survey: Survey, inputs: Inputs, *, disable_auth: bool
             compact_gaps=True,
             disable_auth=disable_auth,
         )
-    return combined, results.keep(target, combined.result.sha256)
+    return combined, files.keep_salvaged(target, combined.result.sha256)
 
 
 def _plan_replay(
-    base: Base, result: SalvageResult, survey: Survey, inputs: Inputs
+    base: Base, result: SalvageResult, survey: Survey, files: DataFiles
 ) -> tuple[BaseFit | None, MergedWal | None, int]:
     """Return a salvaged db's fit with a WAL, the entries to replay, and the number of later entries left out."""
-    members = {(member.host, member.wal.wal_dir) for member in survey.members if member.wal}
 
     def open_path(host: str, path: str) -> Connection:
         if path == base.db.path:
             return LocalConnection()
         try:
-            return inputs.reader(host, path, backup=(host, path) not in members, wal=True)
+            return files.local_reader(files.host(host), path, wal=True)
         except Unreadable:
-            return inputs.connection(host)  # the host reads around bad sectors
+            return files.host(host)  # the host reads around bad sectors
 
     timelines = list_timelines(survey.members, survey.forks, survey.wal_copies)
     timelines.sort(key=lambda line: (any(disk.name == base.name for disk in line.disks), line.wal.last), reverse=True)

@@ -9,8 +9,8 @@ import zlib
 from collections.abc import Iterator
 from typing import IO, Any
 
-from requorum.survey.unpacking import failures, formats
-from requorum.survey.unpacking.workspace import BLOCK_BYTES, blocks_of, size_of
+from requorum.datafiles import failures, formats
+from requorum.datafiles.workspace import BLOCK_BYTES, blocks_of, size_of
 
 _INPUT_BYTES = 64 << 10
 _XZ_MEMORY_BYTES = 256 << 20

@@ -1,1 +1,0 @@
-"""Salvage damaged dbs on this machine, so that they can be recovery sources."""

@@ -1,0 +1,118 @@
+"""Find the stored backup that ``[NAME/]latest`` or ``[NAME/]ID`` names. Every command uses the same rule."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from requorum.abridge import abridged
+from requorum.backups import selection
+from requorum.backups.selection import LATEST, Backup
+from requorum.datafiles.files import DataFiles
+from requorum.errors import UsageError
+from requorum.evidence import identity
+from requorum.evidence.bases import skipped_warning
+from requorum.evidence.model import SnapshotEvidence, Unknown
+from requorum.evidence.store_search import StoreSearch
+from requorum.hosts.location import Location
+from requorum.kubernetes.storage import cluster_uid
+from requorum.reasons import Reason
+from requorum.survey.snapshots import stored
+from requorum.survey.snapshots.candidates import BackupReader
+from requorum.survey.snapshots.stored import StoredBackups
+
+_DAMAGE = ("archive-damaged", "archive-truncated", "invalid", "empty")
+
+
+@dataclass(frozen=True, slots=True)
+class Named:
+    """A backup's ``NAME/ID``, or "" if none is usable, and what the operator should know about the choice."""
+
+    path: str
+    caveats: tuple[Reason, ...] = ()
+
+
+def resolve(files: DataFiles, search: StoreSearch, text: str) -> Named:
+    """Return the backup that ``text`` names, for a command that only reads it. Raises UsageError.
+
+    If ``search`` has no name, the backups of every cluster are considered.
+    """
+    name, _, wanted = text.rpartition("/")
+    stores = files.stores(search.stores)
+    names = [name or search.name] if name or search.name else sorted({*map(_name_in, stores.all_paths())})
+    lists = [StoredBackups(replace(search, name=item), files) for item in names]
+    if wanted == LATEST:
+        results = [latest(files, listed, listed.backups) for listed in lists]
+    else:
+        results = [Named(path) for listed in lists[:1] for path in by_id(listed, wanted, anywhere=not name)]
+    problems = [search.problem] if search.problem else []
+    problems += [f"cannot read {store.subject}: {store.text}" for store in stores.failures]
+    found = [result for result in results if result.path]
+    if len(found) > 1:
+        paths = abridged([result.path for result in found])
+        raise UsageError(f"{text} matches {len(found)} backups ({paths})", hint="name one in full")
+    if not found:
+        problems += [caveat.text for result in results for caveat in result.caveats][:3]
+        hint = "run `requorum backup list` to see the backups, or add `--store URL` to look elsewhere"
+        if text.isdigit():
+            hint += "; a revision is not a source, but `requorum history live` lists the changes by revision"
+        raise UsageError("; ".join([f"{text}: no such file on this machine, and no such backup", *problems]), hint=hint)
+    unread = (Reason(code="backup-skipped", text=problem) for problem in problems)
+    return Named(found[0].path, (*found[0].caveats, *unread))
+
+
+def by_id(listed: StoredBackups, name: str, *, anywhere: bool) -> list[str]:
+    """Return the backups whose ID ``name`` matches. With ``anywhere``, try the other clusters' if there is none."""
+
+    def matching(paths: set[str]) -> list[str]:
+        return sorted(path for path in paths if selection.matches(path.partition("/")[2], name))
+
+    return matching(listed.paths) or (matching(listed.stores.all_paths()) if anywhere else [])
+
+
+def latest(files: DataFiles, listed: StoredBackups, ours: Sequence[Backup]) -> Named:
+    """Return the newest of ``ours`` that is not damaged, or a newer snapshot of that cluster without a manifest.
+
+    A backup that only needs a key or a working store is never skipped.
+    """
+    reader, warnings = BackupReader(files=files, in_full=True), list[Reason]()
+    for path in listed.bare_snapshots(stored.path_of(ours[0]) if ours else ""):
+        snapshot = reader.read_one(Location("", path))
+        if _is_damaged(snapshot):
+            warnings.append(skipped_warning(snapshot))
+        elif ours and _is_of_other_cluster(files, snapshot, ours[0]):
+            warnings.append(Reason(code="latest-uncertain", text=f"{path} is newer, but is of another cluster"))
+        else:
+            text = f"{path} has no readable manifest, so only the checksums in its snapshot were verified"
+            return Named(path, (*warnings, Reason(code="backup-incomplete", subject=path, text=text)))
+        reader.release(Location("", path))
+    chosen, doubts = "", []
+    for position, backup in enumerate(ours):
+        snapshot = reader.read_one(Location("", stored.path_of(backup)))
+        if not _is_damaged(snapshot):
+            chosen, doubts = snapshot.path, selection.doubts(ours[position:])
+            if listed.backups[0] not in ours:
+                doubts.append(f"{stored.path_of(listed.backups[0])} is newer, but is of another cluster")
+            break
+        warnings.append(skipped_warning(snapshot))
+        reader.release(Location("", snapshot.path))
+    warnings += [
+        Reason(code="backup-skipped", subject=item.subject, text=f"{item.subject} was skipped: {item.text}")
+        for item in listed.without_manifest(chosen)
+        if all(item.subject != warning.subject for warning in warnings)
+    ]
+    return Named(chosen, (*warnings, *(Reason(code="latest-uncertain", text=text) for text in doubts)))
+
+
+def _name_in(path: str) -> str:
+    return path.partition("/")[0]
+
+
+def _is_damaged(snapshot: SnapshotEvidence) -> bool:
+    """Return whether a backup is known to be unusable, rather than lacking a key or a working store."""
+    return snapshot.db.code in _DAMAGE if isinstance(snapshot.db, Unknown) else not snapshot.db.sound
+
+
+def _is_of_other_cluster(files: DataFiles, snapshot: SnapshotEvidence, known: Backup) -> bool:
+    if not snapshot.sound_db:
+        return False
+    uid = cluster_uid.read(files.local_path(files.host(""), snapshot.path))
+    return known.manifest.identity.differs_from(replace(identity.of_db(snapshot.sound_db), kubernetes_uid=uid))
