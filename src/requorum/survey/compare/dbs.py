@@ -228,7 +228,8 @@ def _fetch_peer_wal(
     single_cluster = len({other.wal.cluster_id for other in members if other.wal}) == 1
     best, wal, best_index = None, None, own_end
     for other in members if own_end < db.consistent_index else ():
-        if other.wal and _complete_up_to(other.wal) > own_end:
+        # Every incarnation has the same bootstrap entries, so a blank WAL does not show that this store began empty.
+        if other.wal and not other.wal.blank and _complete_up_to(other.wal) > own_end:
             shared = min(
                 shared_applied_index(member, db, other, other.wal, single_cluster, forks), _complete_up_to(other.wal)
             )
