@@ -42,6 +42,8 @@ class References:
     - ``to_future``: revisions that the replay had not reached when an entry referred to them.
     - ``misplaced``: revisions that the replay had added, but without writing the key that an entry expected.
     - ``unmet``: revisions that entries expected, but at which no condition ever held.
+    - ``newer``: revisions that are later than the expected key's last change. A client that lost a race expects an
+      earlier one. A cache from before a restore can expect a later one, but not one that a bump has lifted.
     """
 
     to_db: int = 0
@@ -49,6 +51,7 @@ class References:
     to_future: int = 0
     misplaced: int = 0
     unmet: int = 0
+    newer: int = 0
 
 
 class _Revisions:
@@ -200,19 +203,26 @@ def expected_revisions(entry: Entry) -> List[requests.Compare]:
     ]
 
 
-def count_references(store: simulate.Store, entries: Sequence[Entry]) -> References:
-    """Apply ``entries`` to ``store``, and count the revisions that their conditions refer to."""
+def count_references(store: simulate.Store, entries: Sequence[Entry], bump: int = 0) -> References:
+    """Apply ``entries`` to ``store``, and count the revisions that their conditions refer to.
+
+    ``bump`` is the revision bump that ``store`` has just been restored with.
+    """
     start = store.revision
     expected: Set[int] = set()
     correct: Set[int] = set()
     future: Set[int] = set()
     misplaced: Set[int] = set()
+    newer: Set[int] = set()
     written: Set[Tuple[bytes, int]] = set()
     for entry in entries:
         if store.doubts:
             break
         for compare in expected_revisions(entry):
             expected.add(compare.number)
+            record = store.keys.get(compare.key)
+            if record and record.mod_revision < compare.number > start - bump // 2:
+                newer.add(compare.number)
             if store.evaluate(compare):
                 correct.add(compare.number)
             elif compare.number > store.revision:
@@ -222,7 +232,25 @@ def count_references(store: simulate.Store, entries: Sequence[Entry]) -> Referen
         if store.apply([entry]).writes:
             written.update((put.key, store.revision) for put, _ in provenance.puts_of(requests.request_of(entry)))
     in_db = sum(revision <= start for revision in correct)
-    return References(in_db, len(correct) - in_db, len(future), len(misplaced), len(expected - correct))
+    return References(in_db, len(correct) - in_db, len(future), len(misplaced), len(expected - correct), len(newer))
+
+
+def count_reused_revisions(store: simulate.Store, entries: Sequence[Entry]) -> int:
+    """Count the revisions that ``entries`` seem to have written, although ``store`` has used them for other writes.
+
+    A condition on a key that an earlier entry put must expect the store's version of it, or a later revision than the
+    store's. Nothing is applied, so the entries may have gaps.
+    """
+    put: Set[bytes] = set()
+    reused: Set[int] = set()
+    for entry in entries:
+        for compare in expected_revisions(entry):
+            record = store.keys.get(compare.key)
+            is_stored_version = record is not None and record.mod_revision == compare.number
+            if compare.key in put and compare.number <= store.revision and not is_stored_version:
+                reused.add(compare.number)
+        put.update(request.key for request, _ in provenance.puts_of(requests.request_of(entry)))
+    return len(reused)
 
 
 def revision_offsets(store: simulate.Store, entries: Sequence[Entry]) -> List[int]:

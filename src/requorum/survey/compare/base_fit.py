@@ -1,6 +1,7 @@
 """Decide whether a WAL can be replayed onto a db that was not read together with it, such as a backup."""
 
 import contextlib
+import itertools
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -71,26 +72,49 @@ def check(
     return fit
 
 
-def assume_restored(base: Base, timeline: Timeline, open_path: OpenPath) -> BaseFit:
+def assume_restored(base: Base, timeline: Timeline, open_path: OpenPath, *, named: bool) -> BaseFit:
     """Compare a db with a WAL that begins with a restore, on the assumption that the restore used this db.
 
     The result is never confirmed. Plain puts fit any snapshot, and an inferred bump can hide the difference between
-    two snapshots.
+    two snapshots. Set ``named`` if the operator says that the restore used this db.
     """
     assert timeline.restored_at
-    index, bump = timeline.restored_at, 0
+    index, bump, reused = timeline.restored_at, 0, 0
     with contextlib.suppress(RequorumError, OSError):  # the comparison reports the problem
         if (host := open_path(base.host, base.db.path)).has_python:
             bump = host.call(bases.infer_bump, base.db.path, _fetch_window(timeline, index, open_path))
+            if beyond_gaps := _fetch_beyond_gaps(timeline, index, open_path):
+                reused = host.call(bases.count_reused_revisions, base.db.path, beyond_gaps)
     guess = BaseFit(
         base=base.name, follows=timeline.head.name, kind="unconfirmed", index=index, why="", stated=True, bump=bump
     )
+    if reused >= MIN_MATCHES:
+        return replace(guess, kind="mismatch", why=f"the WAL wrote {reused} revisions that the snapshot already has")
+    if not named and (round_bump := _just_missed(bump)):
+        why = f"the WAL fits a restore of an earlier snapshot with a revision bump of {round_bump}"
+        return replace(guess, kind="mismatch", why=why)
     fit = _compare_data(guess, base, timeline, open_path, lambda: "")
     if fit.kind == "mismatch" or fit.contested:
         return fit
     with_bump = f", with a revision bump of {bump}" if bump else ""
     why = f"the WAL begins with a restore, but nothing shows that it restored this snapshot{with_bump}"
     return replace(fit, kind="unconfirmed", why=why)
+
+
+def _just_missed(bump: int) -> int:
+    """Return the round number that an inferred bump falls just short of, or 0. People choose 1000000000, or 999999999."""
+    unit = 10 ** (len(str(bump)) - 1)
+    above = (bump // unit + 1) * unit
+    return above if 1 < above - bump <= above // 1000 else 0
+
+
+def _fetch_beyond_gaps(timeline: Timeline, index: int, open_path: OpenPath) -> tuple[bytes, ...]:
+    """Return the readable entries after ``index`` if a gap would end their replay early, and otherwise nothing."""
+    slices = timeline.proven_slices(index + 1, index + WINDOWS[0])
+    if all(later.first == earlier.last + 1 for earlier, later in itertools.pairwise(slices)):
+        return ()
+    locate_wal = merge.locator([*timeline.disks, *timeline.rivals], open_path)
+    return merge.fetch_entries(slices, locate_wal, MAX_WINDOW_BYTES) or ()
 
 
 def _locate_restored_db(base: Base, timeline: Timeline, open_path: OpenPath) -> int:
@@ -180,6 +204,9 @@ def _compare_data(
         return replace(fit, kind="unconfirmed" if overlap.matched else "mismatch", why=why, contested=True)
     if find_origin and (origin := find_origin()):
         return replace(fit, kind="likely", why=origin)
+    if fit.bump and references.newer:
+        why = "the WAL's transactions expect writes that a replay onto the snapshot would reject"
+        return replace(fit, kind="mismatch", why=why)
     # On the right base, a client that loses a race reads the key again, and its next condition holds.
     met = references.to_db + references.to_replay
     if fit.stated and references.unmet >= MIN_MATCHES:

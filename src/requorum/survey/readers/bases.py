@@ -76,7 +76,7 @@ def compare_with_entries(
             applied = applied_index.index_before_missing_write(facts, before, scan, result.last_write)
             if applied < index:
                 return overlap.missing_write(applied + 1), References()
-        return result, overlap.count_references(store, after)
+        return result, overlap.count_references(store, after, bump)
     except (EtcdFileError, BadPage, WireError) as err:
         return causes.unknown_of(err)
 
@@ -104,6 +104,17 @@ def infer_bump(db: str, encoded: tuple[bytes, ...]) -> int:
     offsets = overlap.revision_offsets(applied_index.store_of(facts, scan), entries)
     bumps = [offset + facts.revision - facts.last_revision for offset in offsets if offset >= MIN_INFERRED_BUMP]
     return max([0, *bumps[:MAX_BUMPS_TRIED]], key=agreement)
+
+
+@time_limit(1800.0)
+def count_reused_revisions(db: str, encoded: tuple[bytes, ...]) -> int:
+    """Count the revisions of a db that the entries after a restore wrote again. Return 0 if the db is unreadable."""
+    try:
+        entries = [messages.decode_entry(raw) for raw in encoded]
+        store = applied_index.store_of(dbfile.read_facts(db), cache.read(db, simulate.required_keys(entries)))
+        return overlap.count_reused_revisions(store, entries)
+    except (EtcdFileError, BadPage, WireError):
+        return 0
 
 
 @time_limit(600.0)
