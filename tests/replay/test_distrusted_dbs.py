@@ -9,7 +9,7 @@ from requorum.etcdfiles.wal import waldir
 from tests.contract.wal_rewrite import rewrite_wal
 
 from .recording import TOKEN, record
-from .scene import codes, corrupt
+from .scene import codes, corrupt, purge
 
 DB = "member/snap/db"
 
@@ -186,3 +186,30 @@ def test_db_with_other_metadata_voids_the_proof_of_reverted_wals(scene, tmp_path
     assert "db-contradicted" in codes(verdict)
     assert verdict.basis.unproven
     assert not scene.rebuilds(etcd.moments["late"], source="m1: bare db").loss.proven_none
+
+
+def test_bootstrap_entries_of_a_wiped_member_do_not_discredit_another_db(scene, tmp_path_factory, etcd_dir):
+    """The other member's WAL no longer shows the restore that explains its high revision."""
+    with record(tmp_path_factory, etcd_dir, members=3) as old:
+        old.save("blank")
+        old.puts("origin", 60)
+        old.save("origin")
+        old.stop()
+        for member in old.members:
+            shutil.rmtree(member.data_dir)
+            restore(old, "origin", member, member.data_dir)
+        old.start()
+        old.puts("end", 30)
+        old.save("end")
+    purge(scene.disk(old.moments["end"]), 25)
+    truncate(scene.disk(old.moments["blank"], "m2", db=False), 3, 3)
+    first = scene.assess().verdict.sources[0]
+    assert (first.revision, first.last_resort) == (old.moments["end"].revision, False)
+
+
+def test_disk_that_is_ahead_of_a_restored_cluster_without_writes_comes_first(scene, etcd):
+    scene.disk(etcd.moments["end"])
+    for member in etcd.members[1:]:
+        scene.dirs.append(restore(etcd, "middle", member, scene.root / member.name / "data", "another"))
+    verdict = scene.assess().verdict
+    assert (verdict.kind, verdict.sources[0].revision) == ("undecided", etcd.moments["end"].revision)

@@ -3,6 +3,7 @@
 import os
 import shutil
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -238,5 +239,42 @@ def test_set_aside_db_outranks_an_abandoned_backup(scene, shelf, wal, left, date
         shutil.rmtree(aside / "member/wal")
     scene.backup(shelf["abandoned"], days_old=30 * dated)
     verdict = scene.assess().verdict
-    offered = verdict.sources if verdict.kind == "undecided" and not dated else verdict.sources[:1]
-    assert shelf["end"].revision in [source.revision for source in offered]
+    assert verdict.sources[0].revision == shelf["end"].revision
+
+
+@pytest.mark.parametrize("bump", [0, 12345, 1_000_000_000])
+def test_wal_since_a_restore_is_not_offered_on_a_later_backup(scene, tmp_path_factory, etcd_dir, bump):
+    """With a bump, another bump would fit the later backup. Without one, a gap hides the conditions from a replay."""
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        etcd.puts("before", 10)
+        etcd.save("origin")
+        etcd.put("/shared", "abandoned")
+        etcd.puts("given-up", 60)
+        etcd.save("abandoned")
+        etcd.restore("origin", bump)
+        etcd.puts("first", 4)
+        etcd.save("gap")
+        for number in range(40):
+            etcd.update(f"/after/{number % 8}", str(number))
+        for number in range(2 * (bump == 12345)):  # the first is a create, which fails on the later backup
+            etcd.update("/shared", str(number))
+        etcd.save("end")
+    data = scene.disk(etcd.moments["end"], db=False)
+    if not bump:
+        corrupt(data, etcd.moments["gap"].index)
+    bare = scene.backup(etcd.moments["abandoned"])
+    assert [source.id for source in scene.assess().verdict.sources] == [bare]
+    replay = f"{scene.backup(etcd.moments['origin'])} + WAL"
+    assert scene.assess().verdict.source.id.startswith(replay)
+
+
+@DATED
+def test_salvage_of_an_abandoned_backup_does_not_outrank_a_later_backup(scene, shelf, dated):
+    current = scene.backup(shelf["end"])
+    scene.backup(shelf["abandoned"], days_old=30 * dated)
+    path = Path(scene.snapshots[-1])
+    times = path.stat()
+    damage.write_at(path, 0, bytes(2 * os.sysconf("SC_PAGE_SIZE")))
+    os.utime(path, (times.st_atime, times.st_mtime))
+    first, second = scene.assess().verdict.sources
+    assert (first.id, second.loss.unknown_code) == (current, "snapshot-superseded")

@@ -612,6 +612,7 @@ class SalvagedDb:
     - ``db``: the result, under the damaged file's path, or the reason why there is none.
     - ``fit``: the confirmed match with a WAL, if any.
     - ``merged``: the entries of that WAL that are safe to replay, if any.
+    - ``superseded_by``: a snapshot with other records that was taken after a restore, if this is a backup.
     """
 
     name: str
@@ -620,6 +621,7 @@ class SalvagedDb:
     summary: SalvageSummary | None = None
     fit: BaseFit | None = None
     merged: MergedWal | None = None
+    superseded_by: str = ""
 
     @property
     def failure(self) -> str:

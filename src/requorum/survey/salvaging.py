@@ -3,6 +3,7 @@
 import contextlib
 from collections.abc import Collection, Sequence
 from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
 
 from requorum.datafiles import workspace
@@ -12,9 +13,10 @@ from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError, Unreachable
 from requorum.etcdfiles import datadir, messages
 from requorum.etcdfiles.faults import EtcdFileError
+from requorum.evidence import backup_dates
 from requorum.evidence.bases import Base, Holder, is_damaged
 from requorum.evidence.codes import NO_DATA_CODES
-from requorum.evidence.model import BaseFit, MergedWal, SalvagedDb, SnapshotEvidence, Survey, Unknown
+from requorum.evidence.model import BaseFit, DbEvidence, MergedWal, SalvagedDb, SnapshotEvidence, Survey, Unknown
 from requorum.evidence.salvage import KeySample, SalvageSummary
 from requorum.evidence.wal_timeline import Disk, list_timelines
 from requorum.hosts import activity
@@ -24,7 +26,7 @@ from requorum.kubernetes.storage import keys
 from requorum.salvage import combine
 from requorum.salvage.model import NothingToSalvage, SalvageResult
 from requorum.salvage.tail import Mode, count_for_etcd
-from requorum.survey.compare import base_fit, merge
+from requorum.survey.compare import base_fit, merge, snapshot_timelines
 from requorum.survey.readers import data_dir
 
 _MAX_NAMES = 500
@@ -97,7 +99,18 @@ def _salvage(holder: Holder, survey: Survey, files: DataFiles, *, disable_auth: 
         summary=summary,
         fit=fit,
         merged=merged,
+        superseded_by=_find_successor(holder, db, survey, files),
     )
+
+
+def _find_successor(holder: Holder, salvaged: DbEvidence, survey: Survey, files: DataFiles) -> str:
+    if not isinstance(holder, SnapshotEvidence):
+        return ""  # a member's db is placed by its WAL
+    written = datetime.fromtimestamp(_local_db(holder, files).stat().st_mtime, UTC).isoformat()
+    taken = backup_dates.taken_at(holder.path, written)
+    dated = replace(salvaged, modified=taken.isoformat() if taken else "")
+    backup = SnapshotEvidence(path=salvaged.path, host="", db=dated)
+    return snapshot_timelines.find_successor(backup, survey.snapshots, files.open)
 
 
 def _write(holder: Holder, survey: Survey, files: DataFiles, *, disable_auth: bool) -> tuple[combine.Combined, str]:

@@ -172,7 +172,9 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
         question = Reason("open", _TIMELINES_DIVERGE)
     uncounted = [] if live.serving else ranking.uncounted_dbs(survey, cases)
     clusters = cluster.ambiguous
-    if clusters is None and not cluster.tie and uncounted and not any(other.sources for other in cases):
+    excluded_ahead = ranking.uncounted_ahead(case, uncounted)
+    has_source = any(source.member or not excluded_ahead for other in cases for source in other.sources)
+    if clusters is None and not cluster.tie and uncounted and not has_source:
         clusters = Reason("uncounted", _ONLY_UNCOUNTED_DISKS)
     tie = cluster.tie and f"the members' data differs, and no majority of them agrees: {cluster.tie}"
     ambiguous = text_of(cluster.ambiguous) or tie
@@ -182,6 +184,7 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
         intact = [*case.candidates] or uncounted
     if clusters or question:
         intact = ranking.with_uncounted(intact, uncounted)
+        intact = ranking.most_complete_first(intact, ranking.last_successor(survey, case, excluded_ahead))
     intact = ranking.inflated_last(survey, intact)
     disagreement = ""
     if start is not None:

@@ -35,6 +35,17 @@ def group(snapshots: Sequence[SnapshotEvidence], open_path: OpenPath, *, needed:
     return tuple(results)
 
 
+def find_successor(backup: SnapshotEvidence, snapshots: Sequence[SnapshotEvidence], open_path: OpenPath) -> str:
+    """Name a snapshot that shows a restore which abandoned some of a backup's revisions, or return an empty string."""
+    db = backup_order.db_of(backup)
+    for other in backup_order.by_revision(snapshots):
+        other_db = backup_order.db_of(other)
+        restored = other_db.revision < db.revision and backup_order.was_restored_since(other_db, db)
+        if restored and not backup_order.is_newer(backup, other) and _compare(other, backup, open_path)[1]:
+            return other.name
+    return ""
+
+
 def _common_ancestor_revision(
     ordered: Sequence[SnapshotEvidence], tips: Sequence[SnapshotEvidence], compare: backup_order.CompareRecords
 ) -> int:

@@ -123,6 +123,24 @@ def describe_choice(survey: Survey, cluster: ClusterView, sources: Sequence[Sour
     return "the snapshots may be from different timelines: " + "; ".join(_describe(rival, survey) for rival in rivals)
 
 
+def likely_abandoned(survey: Survey) -> set[str]:
+    """Return the snapshots with writes that a restore, which another timeline shows, has probably discarded.
+
+    Copying a file changes its date, so this ignores dates. It only orders the choices of an operator.
+    """
+    tips = {
+        timeline: snapshots[0]
+        for timeline in survey.snapshot_timelines
+        if (snapshots := _snapshots_of(timeline, survey))
+    }
+    return {
+        snapshot.name
+        for timeline, tip in tips.items()
+        if any(backup_order.was_restored_since(db_of(other), db_of(tip)) for other in tips.values())
+        for snapshot in _snapshots_of(timeline, survey)
+    }
+
+
 def _has_own_writes(timeline: SnapshotTimeline, survey: Survey, among: Collection[str]) -> bool:
     return any(
         snapshot.name in among and db_of(snapshot).revision > timeline.shared_revision

@@ -61,6 +61,7 @@ class Candidate:
     - ``end``: the result of the replay. Without a replay, it starts and ends at the same index.
     - ``pieces``: the slices of a merged WAL. Without them, the entries come from the base's own WAL.
     - ``last_resort``: whether other evidence contradicts this data.
+    - ``guessed``: whether nothing shows that the cluster was restored from the base that the whole WAL is replayed onto.
     - ``count``: the writes that it lacks, judged only by its own position on the disks' timeline.
     - ``entries_after``: an upper bound on the raft entries that followed the base, or None if no WAL shows one.
     - ``beyond_wals``: whether it continues past every member's WAL. The revision is then bumped in any case.
@@ -74,6 +75,7 @@ class Candidate:
     pieces: tuple[WalSlice, ...] = ()
     has_checksum: bool
     last_resort: bool = False
+    guessed: bool = False
     salvage: SalvageSummary | None = None
     count: Loss
     adjustments: tuple[Adjustment, ...] = ()

@@ -7,6 +7,8 @@ excluded disks and salvaged dbs. :func:`to_sources` ends the pipeline, and nothi
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from requorum.evidence import identity
+from requorum.evidence.backup_order import was_restored_since
 from requorum.evidence.model import Survey
 from requorum.evidence.revision_bumps import may_include_bump
 from requorum.grammar import format_count
@@ -72,6 +74,8 @@ def rank_timeline(survey: Survey, cluster: ClusterView, keep_source: str = "") -
     facts = replace(facts, no_bound=baseline.unbounded, missed_backup=stores.doubt(missed) if missed else None)
     if backup_timelines.describe_choice(survey, cluster, [to_source(candidate) for candidate in ranked]):
         facts = replace(facts, no_bound=Reason("ambiguous", "the snapshots may be from different timelines"))
+        abandoned = backup_timelines.likely_abandoned(survey)
+        ranked.sort(key=lambda candidate: (candidate.last_resort, candidate.base_name in abandoned))
     saved = [candidate.revision for candidate in snapshots.candidates if candidate.has_checksum]
     reached = max(
         facts.disk_revision, facts.served_revision, facts.top_revision, survey.stores.highest_revision, *saved
@@ -252,6 +256,43 @@ def with_uncounted(candidates: Sequence[Candidate], uncounted: Sequence[Candidat
     return [*candidates, *(candidate for candidate in uncounted if candidate.member not in listed)]
 
 
+def uncounted_ahead(case: TimelineCase, uncounted: Sequence[Candidate]) -> list[Candidate]:
+    """Return this cluster's excluded dbs that have a higher revision than the best candidate.
+
+    The best candidate must have no writes of its own: it is a backup, or its cluster has made none since a restore.
+    """
+    best = case.candidates[0] if case.candidates else None
+    if best is None or best.base is None or best.pieces:
+        return []
+    if best.member and any(member.wal is None or member.wal.possible_writes for member in case.cluster.counted):
+        return []
+    ours = identity.of_db(best.base.db)
+    higher = [other for other in uncounted if other.revision > best.revision]
+    return [other for other in higher if other.base and ours.same_cluster(identity.of_db(other.base.db))]
+
+
+def last_successor(survey: Survey, case: TimelineCase, ahead: Sequence[Candidate]) -> str:
+    """Follow the best candidate through those of ``ahead`` that may continue it, or that a later restore created.
+
+    Return the ID of the last one, or an empty string.
+    """
+    if not ahead:
+        return ""
+    last = case.candidates[0]
+    for other in reversed(ahead):
+        if other.base and last.base and other.revision > last.revision:
+            continues = not _records_differ(survey, other.base.name, last.base.name)
+            last = other if continues or was_restored_since(other.base.db, last.base.db) else last
+    return last.id if last in ahead else ""
+
+
+def _records_differ(survey: Survey, one: str, other: str) -> bool:
+    return any(
+        comparison.of_records and len({item.value for item in comparison.stands if item.member in (one, other)}) > 1
+        for comparison in survey.compared
+    )
+
+
 def inflated_last(survey: Survey, candidates: Sequence[Candidate]) -> list[Candidate]:
     """Move the dbs that applied entries twice to the end. Unknown losses are ranked by revision, which that inflates."""
     inflated = {member.name for member in survey.members if member.readable_db and member.readable_db.reapplied}
@@ -268,7 +309,7 @@ def with_salvages(
 ) -> list[Candidate]:
     """Rank the salvaged dbs among the ``intact`` candidates. ``baseline`` is None if no loss can be counted."""
     offered = salvages.salvaged_dbs(survey, cluster, baseline, intact)
-    intact = adjust(intact, [loss_rules.salvage_ahead], LossFacts(salvages=offered))
+    intact = adjust(salvages.without_guesses(intact, offered), [loss_rules.salvage_ahead], LossFacts(salvages=offered))
     ahead = [salvage for salvage in offered if not intact or salvages.outranks(salvage, intact[0])]
     return [*ahead, *intact, *(salvage for salvage in offered if salvage not in ahead)]
 

@@ -101,7 +101,7 @@ def assumed_restores(
             candidate = replay(assumed.merged, survey, cluster, baseline)
             # Plain puts do not show a bump, so clients may have seen revisions far above the replay's.
             reached = 0 if fit.bump else candidate.revision + FALLBACK_BUMP
-            candidate = replace(candidate, id=fit.base + SINCE_RESTORE, reached=reached)
+            candidate = replace(candidate, id=fit.base + SINCE_RESTORE, guessed=True, reached=reached)
             yield as_last_resort(candidate, Loss.unknown(Reason("replay-unconfirmed", fit.why)))
 
 

@@ -68,7 +68,9 @@ def salvaged_dbs(
                 candidate = _with_bound(candidate, salvaged, db, survey, cluster, baseline)
             offered.append(candidate)
     reached = max([reached, survey.stores.highest_revision, *(candidate.revision for candidate in offered)])
-    offered.sort(key=lambda item: (item.count.at_most != 0, -_kept(item), item.last_resort, item.id))
+    offered.sort(
+        key=lambda item: (item.count.at_most != 0, _is_superseded(item), -_kept(item), item.last_resort, item.id)
+    )
     return [replace(candidate, reached=reached) for candidate in offered]
 
 
@@ -84,6 +86,16 @@ def _served_revision(survey: Survey, cluster: ClusterView) -> int:
     return max(survey.seen_revision, server_log_high_water(cluster, "revision")[0])
 
 
+def _is_superseded(candidate: Candidate) -> bool:
+    return candidate.count.unknown_code == "snapshot-superseded"
+
+
+def without_guesses(intact: Sequence[Candidate], salvaged: Sequence[Candidate]) -> list[Candidate]:
+    """Drop the replays onto a guessed snapshot that reach no further than a complete salvage of a member's db."""
+    end = max((item.end.to_index for item in salvaged if item.member and not item.last_resort), default=-1)
+    return [candidate for candidate in intact if not (candidate.guessed and candidate.end.to_index <= end)]
+
+
 def _kept(candidate: Candidate) -> int:
     """Return the number of revisions that a candidate is expected to have in full."""
     return candidate.revision - (candidate.salvage.lost_revisions if candidate.salvage else 0)
@@ -94,7 +106,7 @@ def outranks(salvage: Candidate, best: Candidate) -> bool:
 
     A member's db is of the WAL's timeline. If ``best`` may be of another one, its higher revision does not count.
     """
-    if not _may_add_writes(to_source(salvage), to_source(best)):
+    if _is_superseded(salvage) or not _may_add_writes(to_source(salvage), to_source(best)):
         return False
     if salvage.member and best.loss.unknown_code in ("snapshot-other-incarnation", "replay-unconfirmed"):
         refuted = salvage.end.to_index == best.end.to_index and salvage.revision < best.revision
@@ -117,10 +129,15 @@ def _candidate(salvaged: SalvagedDb, db: DbEvidence, survey: Survey) -> Candidat
     source_id = salvage_id(salvaged.name, auth_disabled=bool(salvaged.summary and salvaged.summary.auth_disabled))
     incomplete = next(warnings(salvaged.summary), None) is not None
     count = Loss.unknown(Reason("db-salvaged", _INCOMPLETE if incomplete else _NO_BOUND))
+    if salvaged.superseded_by:
+        text = f"the snapshot appears to predate a restore, and {salvaged.superseded_by} to follow it"
+        count = Loss.unknown(Reason("snapshot-superseded", text))
     candidate = candidates.bare(base, source_id, count, salvaged.fit.index if salvaged.fit else db.consistent_index)
     if salvaged.merged:
         candidate = replace(candidate, end=salvaged.merged.tail, pieces=salvaged.merged.pieces)
-    return replace(candidate, has_checksum=True, last_resort=incomplete, salvage=salvaged.summary)
+    return replace(
+        candidate, has_checksum=True, last_resort=incomplete or bool(salvaged.superseded_by), salvage=salvaged.summary
+    )
 
 
 def _with_bound(
