@@ -36,7 +36,7 @@ from requorum.verdict.recovery.candidates import Candidate, to_source
 from requorum.verdict.recovery.ranking import TimelineCase
 from requorum.verdict.recovery.start_as_is import start_as_is
 from requorum.verdict.rules import Clusters, Facts, ReadState, Rule, TimelineState, rule_for
-from requorum.verdict.timeline_choice import choose_timeline, describe_missing_db, manual_choice_reason
+from requorum.verdict.timeline_choice import choose_timeline, describe_missing_db, longest_branch, manual_choice_reason
 
 _ONLY_UNCOUNTED_DISKS = (
     "every disk that has data was excluded from the recovery (the findings explain why); you must decide "
@@ -180,6 +180,8 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
     ambiguous = text_of(cluster.ambiguous) or tie
     if ambiguous or ((clusters or question) and len(cases) > 1):
         intact = ranking.across_timelines(cases, ambiguous or describe_missing_db(case, cases))
+        if choice == "open" and not ambiguous:
+            intact = ranking.most_complete_first(intact, longest_branch(cases))
     else:
         intact = [*case.candidates] or uncounted
     if clusters or question:

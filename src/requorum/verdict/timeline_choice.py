@@ -51,6 +51,20 @@ def choose_timeline(
     return best, "open"
 
 
+def longest_branch(cases: Sequence[TimelineCase]) -> str:
+    """Return the ID of the source with the most writes since a fork, or "" if the revisions cannot be compared.
+
+    A loss is an upper bound, which counts entries that wrote nothing. After a shared history, revisions are exact.
+    """
+    forks = [divergent.fork for case in cases for divergent in case.baseline.other_timelines]
+    best = [case.sources[0] for case in cases if case.sources]
+    comparable = all(source.revision_exact and source.loss.known and not source.last_resort for source in best)
+    if not (best and comparable and min(forks, default=0) > MAX_EARLY_FORK_INDEX):
+        return ""
+    highest = max(best, key=lambda source: source.revision)
+    return highest.id if sum(source.revision == highest.revision for source in best) == 1 else ""
+
+
 def manual_choice_reason(
     survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], *, can_start: bool
 ) -> Reason[TimelineState] | None:

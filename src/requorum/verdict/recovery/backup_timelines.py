@@ -124,20 +124,19 @@ def describe_choice(survey: Survey, cluster: ClusterView, sources: Sequence[Sour
 
 
 def likely_abandoned(survey: Survey) -> set[str]:
-    """Return the snapshots with writes that a restore, which another timeline shows, has probably discarded.
+    """Return the snapshots of each timeline that another has probably replaced. This only orders an operator's choices.
 
-    Copying a file changes its date, so this ignores dates. It only orders the choices of an operator.
+    Copying a file changes its date, so a sign of a restore counts for more. Entries without writes erase that sign.
     """
-    tips = {
-        timeline: snapshots[0]
-        for timeline in survey.snapshot_timelines
-        if (snapshots := _snapshots_of(timeline, survey))
-    }
+    groups = [snapshots for timeline in survey.snapshot_timelines if (snapshots := _snapshots_of(timeline, survey))]
+
+    def replaces(later: SnapshotEvidence, earlier: SnapshotEvidence) -> bool:
+        if backup_order.was_restored_since(db_of(earlier), db_of(later)):
+            return False
+        return backup_order.was_restored_since(db_of(later), db_of(earlier)) or backup_order.is_newer(later, earlier)
+
     return {
-        snapshot.name
-        for timeline, tip in tips.items()
-        if any(backup_order.was_restored_since(db_of(other), db_of(tip)) for other in tips.values())
-        for snapshot in _snapshots_of(timeline, survey)
+        snapshot.name for group in groups if any(replaces(other[0], group[0]) for other in groups) for snapshot in group
     }
 
 

@@ -14,7 +14,7 @@ from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_los
 from requorum.verdict.loss.divergent_writes import extending_copies, max_writes_through
 from requorum.verdict.loss.proof_gaps import check_replays
 from requorum.verdict.model import BARE_DB, SNAPSHOT, Loss, Source
-from requorum.verdict.recovery import base_loss
+from requorum.verdict.recovery import backup_timelines, base_loss
 from requorum.verdict.recovery.candidates import FALLBACK_BUMP, Candidate, as_last_resort
 from requorum.verdict.recovery.snapshot_match import is_proven_base
 
@@ -193,7 +193,10 @@ def _find_rival(
         fit = survey.fit_of(merged.base, rival.follows)
         if rival.base == merged.base and rival.follows in unrelated and rival.tail.writes and fit and fit.confirmed:
             return rival.follows
+    abandoned = backup_timelines.likely_abandoned(survey)
     for other in others:
+        if other.base_name in abandoned and merged.base and merged.base not in abandoned:
+            continue  # the operator is asked about the two timelines of snapshots
         fit = survey.fit_of(other.base_name, merged.follows)
         lead = other.revision - (bare.revision if bare else 0)
         is_newer = lead > 0 or (
