@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import shutil
 import time
 
 import pytest
@@ -101,3 +102,17 @@ def test_unattended_restore_of_latest_stops_while_a_store_is_away(sites, tmp_pat
     assert f"restore {backup_id}" in " ".join(site.fails("store-not-read", "restore", "latest", *site.yes).split())
     site.json("restore", backup_id, *site.yes)
     assert site.served() == keys
+
+
+def test_backup_without_a_manifest_is_read_if_only_a_stale_minority_of_the_disks_is_left(sites, tmp_path):
+    site = sites(size=3)
+    site.configure(stores=[tmp_path / "store"])
+    site.write()
+    stale = site.cluster.first
+    stale_copy = shutil.copytree(stale.data_dir, tmp_path / "stale")
+    path, keys = site.back_up()
+    (tmp_path / "store" / path / "manifest.json").unlink()
+    site.wipe()
+    stale_copy.rename(stale.data_dir)
+    survey = site.json("survey", "--verify", "--hosts", stale.name)["verdict"]
+    assert (survey["sources"][0]["db"], survey["sources"][0]["revision"]) == (path, len(keys) + 1)

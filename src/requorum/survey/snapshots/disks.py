@@ -97,7 +97,8 @@ class Disks:
         """Return whether the cluster is live, or most members have a WAL and the newest can be replayed to its end."""
         if self.live:
             return True
-        if 2 * len(self.wals) <= len(self.members):
+        voters = [len(wal.voter_sets[-1].voters) for wal in self.wals if wal.voter_sets]
+        if 2 * len(self.wals) <= max([len(self.members), *voters]):
             return False
         head = max(self.wals, key=lambda wal: wal.last)
         names = {member.name for member in self.members}

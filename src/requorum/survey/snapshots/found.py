@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.model import MemberEvidence, SnapshotEvidence, Unknown
+from requorum.evidence.stores import is_stored
 from requorum.hosts.location import Location
 from requorum.survey.member import leftovers
 from requorum.survey.snapshots import candidates, places, shortlist
@@ -101,6 +102,8 @@ def read_fallbacks(
     """
 
     def is_current(candidate: Candidate) -> bool:
+        if candidate.header is None and is_stored(candidate.location.path):
+            return True  # it has lost its manifest, so only its records can tell
         if disks.ids:
             return candidate.role != "rolled back" and disks.shares_ids(candidate.header)
         return candidate.role == "backup"
