@@ -132,6 +132,8 @@ def plan_from_verdict(
         source_id=surveys.resolve_source(judged.survey, source),
     )
     search = recovery_stores.search_for(world.inventory, world.where.stores)
+    if judged.survey.stores.searched:
+        files_of(world.connections).stores(search.stores)  # the survey may have used other connections
     return complete(world, judged, replace(plan, stores=search if judged.survey.stores.searched else None))
 
 
