@@ -1,4 +1,4 @@
-"""Decide whether two pieces of evidence are of the same cluster.
+"""Decide whether two pieces of evidence are of the same cluster, and can be on one timeline.
 
 No single value settles this. A rebuild changes the cluster ID and the member IDs, a move changes the peer URLs, and a
 cluster that is wiped and bootstrapped again keeps all three. The UID of the kube-system namespace survives a rebuild and
@@ -7,6 +7,7 @@ a move, and changes with a wipe, so it decides whenever both sides are known.
 
 import re
 from dataclasses import dataclass
+from typing import NamedTuple
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +38,18 @@ class ClusterIdentity:
     def differs_from(self, other: "ClusterIdentity") -> bool:
         """Return whether the two are known to be different clusters."""
         return self.same_cluster(other) is False
+
+
+class Progress(NamedTuple):
+    """The counters of a db or a backup. A term of 0 is unknown."""
+
+    revision: int
+    applied: int
+    term: int
+
+    def may_precede(self, later: "Progress") -> bool:
+        """Return whether both can be on one timeline, in this order. No counter decreases without a restore."""
+        return self.revision <= later.revision and self.applied <= later.applied and not 0 < later.term < self.term
 
 
 def parse_id(text: str) -> int:

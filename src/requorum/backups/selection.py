@@ -13,6 +13,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from requorum.backups.catalog import StoredBackup
+from requorum.backups.identity import Progress
 from requorum.backups.manifest import Manifest, timestamp
 from requorum.errors import NoSource, UsageError
 
@@ -142,8 +143,8 @@ def _group(copies: Iterable[StoredBackup]) -> list[Backup]:
     return backups
 
 
-def _counters(backup: Backup) -> tuple[int, int, int]:
-    return backup.manifest.revision, backup.manifest.index, backup.manifest.term
+def _counters(backup: Backup) -> Progress:
+    return Progress(backup.manifest.revision, backup.manifest.index, backup.manifest.term)
 
 
 def _timelines(backups: Sequence[Backup], now: float) -> list[list[Backup]]:
@@ -160,7 +161,7 @@ def _timelines(backups: Sequence[Backup], now: float) -> list[list[Backup]]:
         for timeline in reversed(timelines):
             at = bisect.bisect(timeline, position(backup), key=position)
             around = map(_counters, [*timeline[max(at - 1, 0) : at], backup, *timeline[at : at + 1]])
-            if all(x <= y for a, b in itertools.pairwise(around) for x, y in zip(a, b, strict=True)):
+            if all(earlier.may_precede(later) for earlier, later in itertools.pairwise(around)):
                 timeline.insert(at, backup)
                 break
         else:

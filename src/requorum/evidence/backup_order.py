@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from datetime import datetime
 
 from requorum.evidence import backup_dates
+from requorum.evidence.identity import progress_of
 from requorum.evidence.model import DbEvidence, SnapshotEvidence, SnapshotTimeline
 from requorum.evidence.stores import is_in_backup, is_stored
 
@@ -84,11 +85,11 @@ def _may_continue(higher: SnapshotEvidence, lower: SnapshotEvidence) -> bool:
 
     This decides if compaction has removed the records that would show a difference.
     """
-    later, earlier = db_of(higher), db_of(lower)
+    later, earlier = progress_of(db_of(higher)), progress_of(db_of(lower))
+    later = later._replace(applied=later.applied + 1)  # etcd can save an index one entry early (etcd#13766)
     return (
-        bool({peer.id for peer in later.peers} & {peer.id for peer in earlier.peers})
-        and not 0 < later.term < earlier.term
-        # etcd can save an index one entry early (etcd#13766).
-        and later.revision - earlier.revision <= later.consistent_index - earlier.consistent_index + 1
+        bool({peer.id for peer in db_of(higher).peers} & {peer.id for peer in db_of(lower).peers})
+        and earlier.may_precede(later)
+        and later.revision - earlier.revision <= later.applied - earlier.applied
         and not is_newer(lower, higher)
     )

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from requorum.backups.identity import ClusterIdentity
+from requorum.backups.identity import ClusterIdentity, Progress
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.model import DbEvidence, MemberEvidence, Unknown
 
@@ -17,6 +17,11 @@ def of_db(db: DbEvidence) -> ClusterIdentity:
         member_ids=frozenset(peer.id for peer in peers) - {0},
         peer_urls=frozenset(url for peer in peers for url in peer.peer_urls),
     )
+
+
+def progress_of(db: DbEvidence) -> Progress:
+    """Return a db's counters."""
+    return Progress(db.revision, db.consistent_index, db.term)
 
 
 def of_members(members: Sequence[MemberEvidence], counted: Sequence[MemberEvidence]) -> ClusterIdentity:

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator, Sequence
 
 from requorum.evidence import backup_dates
+from requorum.evidence.identity import progress_of
 from requorum.evidence.model import DbEvidence, LogEvidence, SnapshotEvidence
 from requorum.hosts.location import Location
 from requorum.survey.snapshots.candidates import Candidate, Read
@@ -123,9 +124,4 @@ def _timelines(by_date: Sequence[_Described]) -> list[list[_Described]]:
 
 
 def _may_precede(older: DbEvidence, newer: DbEvidence) -> bool:
-    return (
-        older.revision <= newer.revision
-        and older.consistent_index <= newer.consistent_index
-        and older.term <= newer.term
-        and member_ids(older) == member_ids(newer)
-    )
+    return progress_of(older).may_precede(progress_of(newer)) and member_ids(older) == member_ids(newer)
