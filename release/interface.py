@@ -19,7 +19,7 @@ from requorum.cli import env_vars
 from requorum.cli.registry import cli
 
 RELEASED = Path(__file__).with_name("interface.json")
-_MODULES = ("requorum.errors", "requorum.inventory.ansible")
+_MODULES = ("requorum.cli.main", "requorum.errors", "requorum.inventory.ansible")
 """The public modules outside the ``operations`` and ``reports`` packages."""
 
 

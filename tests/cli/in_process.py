@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from requorum.cli import log
-from requorum.cli.main import main
+from requorum.cli.main import run_command
 from tests import suggested
 
 STICKY_OPTIONS = {"-v", "--verbose"}
@@ -30,9 +30,7 @@ def run(words: Sequence[str], env: Mapping[str, str], cwd: Path) -> tuple[int, s
             patch.setenv(name, env[name])
         patch.chdir(cwd)
         patch.setattr(log, "_ENABLED", set())  # forget --log-json afterwards
-        patch.setattr(sys, "argv", ["requorum", *words])
         patch.setattr(sys, "stdin", nothing)
-        with pytest.raises(SystemExit) as exited:
-            main()
+        code = run_command(words)
     suggested.check(out.getvalue(), err.getvalue())
-    return exited.value.code, out.getvalue(), err.getvalue()
+    return code, out.getvalue(), err.getvalue()

@@ -17,6 +17,8 @@ from requorum.cli.terminal import host_options, waiting
 from requorum.cli.terminal.failures import print_error
 from requorum.errors import RequorumError
 
+__all__ = ["run_command"]
+
 _ENVIRONMENT_ERRNOS = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT)
 """File errors that indicate a problem on this machine rather than a bug in requorum."""
 
@@ -61,6 +63,18 @@ def _tolerant_stream(stream: TextIO) -> TextIO:
         return stream
     pipe = io.BufferedWriter(_Pipe(stream.fileno(), "w", closefd=False))
     return io.TextIOWrapper(pipe, stream.encoding, stream.errors, line_buffering=True)
+
+
+def run_command(args: Sequence[str]) -> int:
+    """Run the command line ``requorum ARGS`` in this process, and return its exit code. Call it from the main thread."""
+    saved, sys.argv = sys.argv, ["requorum", *args]
+    try:
+        main()
+    except SystemExit as exited:
+        return int(exited.code or 0)
+    finally:
+        sys.argv = saved
+    return errors.DONE
 
 
 def main() -> None:
