@@ -6,6 +6,8 @@ import shutil
 import pytest
 
 from tests.backup import recovery_site
+from tests.backup.recovery_site import new_key
+from tests.cli import history
 from tests.cli.process import warning_codes
 
 pytestmark = pytest.mark.etcd
@@ -108,3 +110,62 @@ def test_every_command_tells_another_clusters_backup_from_an_abandoned_one(sites
     assert relations(first) == ["", ""]
     first.json("restore", older, *first.yes)
     assert relations(first) == ["", "abandoned"]
+
+
+def stored(site):
+    return [(backup["id"], backup.get("relation")) for backup in site.json("backup", "list")["backups"]]
+
+
+@pytest.mark.parametrize("command", ["restore", "recover"])
+def test_replaced_data_is_backed_up_so_that_its_wal_can_be_replayed_anywhere(sites, tmp_path, command):
+    site, (encrypt, key) = sites(), new_key(tmp_path / "key")
+    site.configure(stores=[tmp_path / "store"], recipients=[encrypt[1]], keep={"last": 1})
+    site.back_up()
+    site.wipe()
+    backup = site.json(command, *["latest"] * (command == "restore"), *key, *site.yes)["backup"]
+    assert (backup["state"], backup["manifest"]["recipients"]) == ("created", [encrypt[1]])
+    assert len(stored(site)) == 2
+    keys = site.write()
+    site.cut()
+    site.cluster.db.unlink()
+    shutil.rmtree(site.cluster.data.with_name("data.requorum"))
+    site.requorum = history.elsewhere(site.requorum, tmp_path / "elsewhere")
+    assert backup["id"] in site.json("recover", *key, *site.yes)["source"]
+    assert site.served() == keys
+
+
+def test_failed_backup_after_a_restore_is_reported_and_changes_no_exit_code(sites, tmp_path):
+    site = sites()
+    site.write()
+    site.cluster.save_snapshot()
+    (tmp_path / "file").touch()
+    site.configure(stores=[tmp_path / "file/store"])
+    result = site.requorum("restore", site.cluster.saved, *site.yes, *site.hosts, "-o", "json", code=0)
+    assert json.loads(result.out)["backup"]["state"] == "failed"
+    assert "requorum backup create" in " ".join(result.err.split())
+
+
+@pytest.mark.parametrize("has_inventory", [True, False])
+def test_rollback_abandons_the_backup_that_followed_the_restore(sites, tmp_path, has_inventory):
+    site = sites()
+    site.configure(stores=[tmp_path / "store"])
+    older, _ = site.back_up()
+    _, keys = site.back_up()
+    restored = site.json("restore", older, *site.yes)
+    site.requorum("rollback", restored["run"], *site.yes, *site.hosts * has_inventory, code=(0, 3))
+    assert dict(stored(site))[restored["backup"]["id"]] == "abandoned"
+    assert len(stored(site)) == 3 + has_inventory
+    if has_inventory:
+        site.requorum = history.elsewhere(site.requorum, tmp_path / "elsewhere")
+    source = site.json("restore", "latest", "--dry-run")["source"]
+    assert source["revision"] == len(keys) + 1
+    site.back_up()
+
+
+def test_backup_ahead_of_a_wiped_cluster_is_not_called_abandoned(sites):
+    site = sites()
+    site.back_up()
+    site.wipe()
+    site.cluster.start()
+    site.write(1)
+    assert [relation for _, relation in stored(site)] == [""]

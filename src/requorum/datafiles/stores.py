@@ -159,6 +159,12 @@ class Stores:
         return parallel_map(lambda client: client.listing(name), self._clients)
 
     @property
+    def unavailable(self) -> list[str]:
+        """The URLs of the stores that timed out, and of the directories that failed and may not be mounted."""
+        failed = [client for client in self._clients if client.problem]
+        return [client.settings.url for client in failed if client.abandoned or client.settings.url.startswith("/")]
+
+    @property
     def failures(self) -> tuple[StoreProblem, ...]:
         """The stores that have failed so far."""
         return tuple(

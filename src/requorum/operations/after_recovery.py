@@ -1,4 +1,4 @@
-"""Run the inventory's after-recovery hooks, in order, once a recovery or a startup has finished.
+"""Take a backup and run the inventory's after-recovery hooks, in order, once a recovery or a startup has finished.
 
 Hooks are not steps of the run. They start after the run has finished and released its fences, locks and connections, so
 a failed hook only causes a warning. Hook commands always come from the operator's inventory.
@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar, cast
 
+from requorum.datafiles.files import files_of
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts import hook_process
 from requorum.hosts.connection import Connections
@@ -19,6 +20,7 @@ from requorum.inventory import find
 from requorum.inventory.hooks import CONTROL_PLANE, LOCAL, Hook
 from requorum.inventory.inventory import Inventory
 from requorum.operations import hosts
+from requorum.operations.backup import after_run
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator, ProgressObserver
 from requorum.polling import attempts
@@ -45,10 +47,26 @@ _ROW_KIND = cast("StepKind", "hook")
 
 
 def run_and_report(report: R, at: HostSelection, operator: Operator, *, planned_now: bool = False) -> R:
-    """Run the hooks of a finished run, and return ``report`` with their results. Failures become warnings.
+    """Back up a rebuilt cluster, run the hooks of a finished run, and return ``report`` with the results.
 
     Set ``planned_now`` if this process created the plan, to avoid reloading an inventory that had no hooks.
     """
+    if isinstance(report, Recovery) and (plan := _plan_of(report)) and plan.source:
+        if (inventory := after_run.inventory_for(plan, at)) is None:
+            after_run.suggest(plan, at)
+        elif after_run.is_due(plan, inventory):
+            report = replace(report, backup=after_run.back_up(plan, inventory, at))
+    return _run_hooks(report, at, operator, planned_now=planned_now)
+
+
+def _plan_of(report: Recovery | Startup) -> Plan | None:
+    try:
+        return journals.load_plan(report.run)
+    except UsageError:
+        return None
+
+
+def _run_hooks(report: R, at: HostSelection, operator: Operator, *, planned_now: bool) -> R:
     expected, inventory = True, None
     try:
         plan: Plan = journals.load_plan(report.run)
@@ -82,15 +100,15 @@ def run_and_report(report: R, at: HostSelection, operator: Operator, *, planned_
 def run_and_report_all(
     reports: Iterable[R], at: HostSelection, operator: Operator, worlds: Sequence[ClusterAccess] = ()
 ) -> Iterator[R]:
-    """Run the after-recovery hooks of several runs, and yield each run's report with its hook results.
+    """Like :func:`run_and_report`, for several runs that this process planned. Yield each run's report.
 
-    The runs must have been planned by this process. Hooks start only after all the runs have ended, because the
-    clusters share the API servers. The connections in ``worlds`` are closed first.
+    Backups and hooks start only after all the runs have ended, because the clusters share the API servers. The
+    connections in ``worlds`` are closed first.
     """
     waiting: list[R] = []
     try:
         for report in reports:
-            if waiting or _has_hooks(report.run):
+            if waiting or _has_hooks(report.run) or _to_back_up(report, worlds):
                 waiting.append(report)
             else:
                 yield report
@@ -102,7 +120,20 @@ def run_and_report_all(
     for access in worlds if waiting else ():
         _disconnect(access.connections)
     for report in waiting:
-        yield run_and_report(report, replace(at, cluster="", typed=False), operator, planned_now=True)
+        if isinstance(report, Recovery) and (due := _to_back_up(report, worlds)):
+            plan, access = due
+            failed = files_of(access.connections).stores(access.inventory.backups.stores).unavailable
+            report = replace(report, backup=after_run.back_up(plan, access.inventory, access.where, failed))
+        yield _run_hooks(report, replace(at, cluster="", typed=False), operator, planned_now=True)
+
+
+def _to_back_up(report: Recovery | Startup, clusters: Sequence[ClusterAccess]) -> tuple[Plan, ClusterAccess] | None:
+    plan = _plan_of(report) if any(access.inventory.backups.stores for access in clusters) else None
+    for access in clusters:
+        inventory = access.inventory
+        if plan and inventory.cluster == plan.cluster.rpartition("-")[0] and after_run.is_due(plan, inventory):
+            return plan, access
+    return None
 
 
 def _disconnect(connections: Connections) -> None:

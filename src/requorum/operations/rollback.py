@@ -17,6 +17,7 @@ from requorum.history.losses.model import LostWrites, suffix
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files, net, processes
 from requorum.operations import hosts, recover
+from requorum.operations.backup import after_run
 from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
 from requorum.procedures.model import PlanMember, stored_trees, work_dir_of
@@ -74,7 +75,13 @@ def roll_back(
             _check_write_limit(journal, expected, discard_writes, lost)
         if expected.writes:
             _record_write_count(journal, expected, here_only=True)
-        return _execute(context, operator, first_revision)
+        report = _execute(context, operator, first_revision)
+    plan = journal.plan
+    if plan.restore and plan.restore.serving and report.running and not report.left:
+        inventory = after_run.inventory_for(plan, at)
+        if inventory and after_run.is_due(plan, inventory):
+            after_run.back_up(plan, inventory, at)
+    return report
 
 
 def finish_fenced(run: str, at: HostSelection, operator: Operator) -> bool:

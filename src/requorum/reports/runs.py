@@ -9,6 +9,7 @@ from requorum.history.rewind.route import Rewind
 from requorum.procedures.model import PlanKind
 from requorum.proof.prove import Proof
 from requorum.reasons import Reason
+from requorum.reports.backup_create import BackupCreate
 from requorum.reports.hooks import HookResult
 from requorum.run.engine.newer_data import NewerData
 from requorum.run.engine.rollback_preview import Action
@@ -78,6 +79,7 @@ class Recovery:
     - ``removed``: the member that was removed without a replacement, if any
     - ``rolled_back_writes``: writes that earlier rollbacks set aside; not included in ``predicted_lost_max``
     - ``since``: the bootstrap or restore from which ``predicted_lost_max`` is counted, if the disks began with one
+    - ``backup``: the backup that followed a rebuild or a restore, if the inventory has stores
     """
 
     schema: str = "requorum/Recovery/v1"
@@ -100,6 +102,7 @@ class Recovery:
     restore: RestoreResult | None = None
     since: Origin | None = None
     lost_writes: LostWrites | None = None
+    backup: BackupCreate | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -83,11 +83,16 @@ def _continues(ours: Manifest, earlier: Manifest) -> bool:
 
 
 def _was_restored(store: Store, ours: Manifest, newest: Manifest, source: Member) -> bool:
-    """Return whether a run built the live cluster from the disks or a backup of the cluster in ``newest``."""
+    """Return whether a run built the live cluster from the disks or a backup of the cluster in ``newest``.
+
+    The same holds in reverse if a rollback has brought back the cluster that a run replaced.
+    """
     from requorum.run.state.own_restores import built_cluster_id  # slow to import, and rarely needed
 
     for plan in _plans(source):
         built = built_cluster_id(plan)
+        if plan.source and plan.cluster_id == source.cluster_id != built and f"{built:x}" == newest.cluster_id:
+            return True
         if not plan.source or built != source.cluster_id or ours.cluster_id == newest.cluster_id:
             continue
         if f"{plan.cluster_id:x}" == newest.cluster_id:

@@ -34,6 +34,9 @@ if TYPE_CHECKING:
 
 __all__ = ["CreateOptions", "create", "create_each"]
 
+_WAL_SECONDS = 10.0
+"""How much longer a finished backup waits for the WAL entry that identifies it."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CreateOptions:
@@ -257,7 +260,7 @@ class _Attempt:
             text = f"etcd compacted its history, so a test restore cannot compare the backup's {join_names(unknown)}"
             self._notes.append(Reason(code="backup-hash-unknown", text=text))
         manifest, verification = self._verify(manifest, snapshot) if self._options.verify else (manifest, None)
-        return replace(manifest, request_id=request_id.result()), verification
+        return replace(manifest, request_id=request_id.result() if request_id.wait(_WAL_SECONDS) else ""), verification
 
     def _verify(self, manifest: Manifest, snapshot: Capture[Agreement]) -> publish.Records:
         from requorum.operations.backup import encryption_keys, trial_restore  # slow to import

@@ -16,7 +16,7 @@ from requorum.operations.survey import survey_hosts
 from requorum.procedures.replace import is_serving_voter
 from requorum.reports.backup_list import Relation
 from requorum.run.state import journal as journals
-from requorum.run.state.own_restores import built_cluster_id
+from requorum.run.state.own_restores import rolled_back_clusters
 from requorum.survey.member.endpoint import Endpoint
 
 SURVEY_SECONDS = 8.0
@@ -25,11 +25,15 @@ SURVEY_SECONDS = 8.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Owner:
-    """The cluster on the hosts. ``revision`` is None unless it serves, and ``has_data`` is false on new hosts."""
+    """The cluster on the hosts. ``revision`` is None unless it serves, and ``has_data`` is false on new hosts.
+
+    ``restored`` is set if a WAL begins with a restore.
+    """
 
     identity: ClusterIdentity
     revision: int | None
     has_data: bool
+    restored: bool = False
 
     def continues(self, manifest: Manifest) -> bool:
         """Return whether a backup is an earlier state of this cluster, as far as its manifest shows.
@@ -43,6 +47,11 @@ class Owner:
         """Return whether the cluster serves a lower revision than a backup has."""
         return self.revision is not None and manifest.revision > self.revision
 
+    def went_back_past(self, manifest: Manifest) -> bool:
+        """Return whether a restore left the cluster behind a backup. A wipe or a reverted disk gives nothing up."""
+        replaced = self.restored or parse_id(manifest.cluster_id) not in self.identity.cluster_ids
+        return self.has_data and replaced and self.is_behind(manifest)
+
     def rejects(self, manifest: Manifest) -> bool:
         """Return whether a backup is of another cluster. Any backup may be meant for hosts without data."""
         return self.has_data and self.identity.differs_from(manifest.identity)
@@ -54,6 +63,7 @@ def owner_in(access: ClusterAccess, survey: Survey) -> Owner:
         identity=identity.of_members(survey.members, survey.members),
         revision=None,
         has_data=identity.has_data(survey.members),
+        restored=any(member.wal and member.wal.restored_at for member in survey.members),
     )
     for member in filter(is_serving_voter, survey.members):
         if member.binaries and member.known_config:
@@ -84,7 +94,7 @@ def relations(manifests: Sequence[Manifest], owner: Owner | None) -> dict[str, R
     for manifest in manifests:
         if owner and owner.rejects(manifest):
             marked[manifest.id] = "other-cluster"
-        elif (owner and owner.has_data and owner.is_behind(manifest)) or _was_given_up(manifest, manifests, runs):
+        elif (owner and owner.went_back_past(manifest)) or _was_given_up(manifest, manifests, runs):
             marked[manifest.id] = "abandoned"
     return marked
 
@@ -92,10 +102,10 @@ def relations(manifests: Sequence[Manifest], owner: Owner | None) -> dict[str, R
 def _was_given_up(manifest: Manifest, others: Sequence[Manifest], runs: Sequence[journals.Journal]) -> bool:
     """Return whether a run on this machine, or a later backup, shows that the cluster went back past a backup."""
     cluster_id = parse_id(manifest.cluster_id)
+    if cluster_id in rolled_back_clusters(runs):
+        return True
     for run in runs:
         plan = run.plan
-        if plan.source and run.state == journals.ROLLED_BACK and built_cluster_id(plan) == cluster_id:
-            return True
         replaced = run.state == journals.FINISHED and plan.cluster_id == cluster_id
         if plan.source and replaced and manifest.revision > plan.source.revision:
             return True

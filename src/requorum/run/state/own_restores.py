@@ -1,5 +1,7 @@
 """Find the snapshots from which this machine's runs restored a cluster. The records outlive a cleanup."""
 
+from collections.abc import Iterable
+
 from requorum.etcdfiles.raft import identity
 from requorum.evidence.backup_dates import parse_time
 from requorum.evidence.bases import SINCE_RESTORE, KnownRestore
@@ -14,6 +16,12 @@ def built_cluster_id(plan: Plan) -> int:
     """Return the ID of the cluster that a rebuild plan creates."""
     founders = [member.config.peer_urls for member in plan.members if member.role != "leave fenced"]
     return identity.cluster_id(identity.member_id(urls, plan.token) for urls in founders)
+
+
+def rolled_back_clusters(runs: Iterable[journals.Journal]) -> dict[int, str]:
+    """Return the IDs of the clusters that a rollback has set aside, each with the run that had built it."""
+    undone = [run.plan for run in runs if run.plan.source and run.state == journals.ROLLED_BACK]
+    return {built_cluster_id(plan): plan.run for plan in undone}
 
 
 def recorded() -> list[KnownRestore]:

@@ -89,7 +89,7 @@ def latest(files: DataFiles, listed: StoredBackups, ours: Sequence[Backup]) -> N
         snapshot = reader.read_one(Location("", stored.path_of(backup)))
         if not _is_damaged(snapshot):
             chosen, doubts = snapshot.path, selection.doubts(ours[position:])
-            if listed.backups[0] not in ours:
+            if not listed.backups[0].manifest.same_cluster(backup.manifest):
                 doubts.append(f"{stored.path_of(listed.backups[0])} is newer, but is of another cluster")
             break
         warnings.append(skipped_warning(snapshot))

@@ -10,6 +10,7 @@ from requorum.backups.selection import Backup
 from requorum.datafiles import stores
 from requorum.datafiles.files import DataFiles
 from requorum.evidence import backup_dates
+from requorum.evidence.leftovers import LeftoverRun
 from requorum.evidence.model import DbEvidence, Peer, SnapshotEvidence, Unknown
 from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import BackupSummary, MissedBackup, StoreEvidence, StoreProblem
@@ -43,7 +44,14 @@ class StoredBackups:
             return []
         owned = self.owned(disks)
         newest = max((path_of(backup) for backup in owned if backup.usable), default="")
-        return [*map(candidate_of, owned), *map(_candidate_without_header, self.bare_snapshots(newest))]
+        undone = {run.rebuilt_cluster_id for run in _rolled_back_runs(disks)} - {0}
+        listed = [
+            replace(
+                candidate_of(backup), role="rolled back" if parse_id(backup.manifest.cluster_id) in undone else "backup"
+            )
+            for backup in owned
+        ]
+        return [*listed, *map(_candidate_without_header, self.bare_snapshots(newest))]
 
     def bare_snapshots(self, after: str) -> list[str]:
         """Return the backups after the path ``after`` that have a snapshot but no readable manifest, newest first."""
@@ -204,10 +212,13 @@ def _birth(disks: Disks) -> float:
 
 def _was_rolled_back(backup: Backup, disks: Disks) -> bool:
     """Return whether a backup's revision is among those that a rollback set aside. The verdict reports them."""
-    runs = [run for member in disks.members if member.leftovers for run in member.leftovers.runs]
     return any(
         run.rebuilt_cluster_id == parse_id(backup.manifest.cluster_id) != 0
         or 0 <= backup.manifest.revision - run.least_revision <= max(run.discarded, 0)
-        for run in runs
-        if run.state in ("rolling back", "rolled back")
+        for run in _rolled_back_runs(disks)
     )
+
+
+def _rolled_back_runs(disks: Disks) -> list[LeftoverRun]:
+    runs = [run for member in disks.members if member.leftovers for run in member.leftovers.runs]
+    return [run for run in runs if run.state in ("rolling back", "rolled back")]

@@ -1,0 +1,77 @@
+"""Back up a cluster after a run has replaced its data, if its inventory has stores. Nothing here is public.
+
+Earlier backups may be of a timeline that the run abandoned, and the new WAL continues none of them. A rollback of a
+restore abandons this backup in turn, so it is followed by another. The run has already succeeded, so a failure is
+reported without changing the exit code. Nothing is pruned.
+"""
+
+import contextlib
+from collections.abc import Collection
+from dataclasses import replace
+
+from requorum import shellwords
+from requorum.errors import RequorumError
+from requorum.inventory.inventory import Inventory
+from requorum.operations import hosts, recovery_stores
+from requorum.operations.hosts import ClusterAccess, HostSelection
+from requorum.procedures.model import Plan
+from requorum.reports.backup_create import BackupCreate, BackupFailure
+from requorum.run.state import journal as journals
+
+
+def is_due(plan: Plan, inventory: Inventory | None) -> bool:
+    """Return whether a finished run needs a backup."""
+    return plan.source is not None and inventory is not None and bool(inventory.backups.stores)
+
+
+def inventory_for(plan: Plan, at: HostSelection) -> Inventory | None:
+    """Return the selected or default inventory of a run's cluster, or None if there is none."""
+    with contextlib.suppress(RequorumError):
+        for selection in hosts.select_clusters(replace(at, cluster=hosts.ALL)):
+            inventory = selection.inventory()
+            same_hosts = {member.host for member in plan.members} <= {host.name for host in inventory.hosts}
+            if same_hosts and inventory.cluster == plan.cluster.rpartition("-")[0]:
+                return inventory
+    return None
+
+
+def back_up(plan: Plan, inventory: Inventory, at: HostSelection, failed: Collection[str] = ()) -> BackupCreate:
+    """Take the backup, and tell the operator the result. The stores with the URLs in ``failed`` are not asked again."""
+    try:
+        report = _create(plan, inventory, at, failed)
+    except (RequorumError, OSError, KeyboardInterrupt) as err:
+        error = err if isinstance(err, RequorumError) else RequorumError(str(err) or "interrupted")
+        failure = BackupFailure(code=error.code, message=error.message, hint=error.hint, exit_code=error.exit_code)
+        report = BackupCreate(cluster=inventory.backup_name, state="failed", error=failure)
+    if report.error:
+        command = shellwords.requorum("backup", "create")
+        at.tell(f"warning: the cluster is running, but its backup failed: {report.error.message}; run `{command}`")
+    else:
+        at.tell(f"backed up the cluster as {report.cluster}/{report.id}")
+    for text in report.warnings:
+        at.tell(f"warning: {text}")
+    return report
+
+
+def suggest(plan: Plan, at: HostSelection) -> None:
+    """Suggest a backup to an operator who has no inventory at hand, if the run searched any configured store."""
+    if plan.source and plan.stores and {*plan.stores.stores} - {recovery_stores.default_store()}:
+        at.tell("note: no backup was taken, because no inventory was given; run `requorum backup create -i INVENTORY`")
+
+
+def _create(plan: Plan, inventory: Inventory, at: HostSelection, failed: Collection[str]) -> BackupCreate:
+    from requorum.operations.backup.create import CreateOptions, create  # slow to import
+
+    stores = tuple(store for store in inventory.backups.stores if store.url not in failed)
+    if not stores:
+        raise RequorumError(f"cannot use the backup store {', '.join(failed)}", code="store-failed")
+    absent = {*plan.powered_off, *journals.load(plan.run).left_out}
+    absent |= {member.host for member in plan.members} - {member.host for member in plan.started}
+    present = tuple(host for host in inventory.hosts if host.name not in absent)
+    # The heartbeat tells a monitor that the schedule works, which this backup does not show.
+    inventory = replace(inventory, hosts=present, backups=replace(inventory.backups, stores=stores, heartbeat=()))
+    at.tell("backing up the cluster")
+    with hosts.connect({host.name: host.address for host in present}, replace(at, wait=0)) as connections:
+        binaries = hosts.binaries_for_plan(plan, at)
+        access = ClusterAccess(inventory=inventory, connections=connections, programs=binaries, where=at)
+        return create(access, CreateOptions())
