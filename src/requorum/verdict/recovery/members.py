@@ -3,7 +3,7 @@
 from collections.abc import Collection
 from dataclasses import replace
 
-from requorum.evidence.bases import Base, list_bases
+from requorum.evidence.bases import Base, is_damaged, list_bases
 from requorum.evidence.model import MemberEvidence, Survey
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
@@ -65,6 +65,8 @@ def rejected_dbs(survey: Survey, cluster: ClusterView, baseline: LossBaseline) -
     for member in cluster.counted:
         if member.name not in cluster.db_checks.rejected or not member.readable_db:
             continue
+        if member.readable_db.faults and is_damaged(member):
+            continue  # etcd cannot open it, so only a salvage can use it
         text = f"the db failed a consistency check: {cluster.db_checks.rejected[member.name]}"
         own = last_resorts(member, Reason("db-contradicted", text))
         found += own
