@@ -44,6 +44,10 @@ class SimulatedHost:
         """Find no bump: the simulated restores use none."""
         return 0
 
+    def count_reused_revisions(self, *_):
+        """Find none: the simulated writes have no conditions."""
+        return 0
+
     def surviving_hashes(self, db, revision, _key):
         """Return the writes themselves. Each write has a key of its own, so all of them survive."""
         return self._disk(db).data[: revision - 1]
