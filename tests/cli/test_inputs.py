@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import os
 import shutil
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,8 +14,10 @@ from requorum.errors import RequorumError
 from requorum.operations.hosts import HostSelection, open_cluster
 from requorum.operations.survey import survey_hosts
 from requorum.rehearsal import cluster as members
+from requorum.rehearsal import damage
 from tests.backup import recovery_site
 from tests.backup.recovery_site import Site, new_key
+from tests.replay.scene import corrupt
 
 from . import clusters, history
 from .process import Requorum, warning_codes
@@ -180,3 +183,12 @@ def test_clusters_in_one_process_share_no_store_or_key(sites, tmp_path, monkeypa
             files.contents(files.host(""), backups[1])
         files.stores(b.inventory.backups.stores)
         assert survey_hosts(a, [backups[1]], in_full=True).snapshots[0].db.code == "wrong-identity"
+
+
+def test_damaged_data_dir_on_a_host_is_salvaged_and_rebuilt(scene, run, tmp_path):
+    data = shutil.copytree(scene.shelf / "data", tmp_path / "data")
+    damage.write_at(data / "member/snap/db", 0, bytes(2 * os.sysconf("SC_PAGE_SIZE")))
+    corrupt(data, 4)
+    words = "rebuild", f"far:{data}", "--source", "data: salvaged db", "-o", "out.db", "--format", "json"
+    report = json.loads(run(*words, "--etcd-dir", scene.site.cluster.etcd_dir, *scene.site.hosts).out)
+    assert (report["snapshot"]["revision"], report["source"]["db"]) == (LATE, f"far:{data}/member/snap/db")

@@ -12,7 +12,7 @@ import copy
 import os
 import threading
 import weakref
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
@@ -70,7 +70,7 @@ class DataFiles:
         self._copies = Copies()
         self._unpacking = threading.Semaphore(MAX_UNPACKING)
         self._cleanup = contextlib.ExitStack()
-        self._owner = self  # a view from through() keeps the files open
+        self._viewed: DataFiles | None = None
         weakref.finalize(self, self._cleanup.close)
 
     def __enter__(self) -> Self:
@@ -95,8 +95,15 @@ class DataFiles:
     def through(self, mirrors: Mapping[str, Mirror]) -> "DataFiles":
         """Return a view of the same files that reads the hosts in ``mirrors`` from their local copies."""
         view = copy.copy(self)
-        view._mirrors = mirrors
+        view._mirrors, view._viewed = mirrors, self  # the reference keeps the files from being finalized
         return view
+
+    @contextlib.contextmanager
+    def with_own_copies(self) -> Iterator["DataFiles"]:
+        """Yield a view of the same files. It copies the hosts' files anew, and frees those copies after the block."""
+        view = self.through(self._mirrors)
+        with contextlib.closing(Copies()) as view._copies:
+            yield view
 
     # Hosts and stores
 
@@ -247,10 +254,6 @@ class DataFiles:
             mirror = self._copies.mirror(host, self._copies.directory or self.workspace().root / "hosts")
             self._originals[f"{mirror.path('/')}/"] = label(host, "/")
         return mirror
-
-    def release_copies(self) -> None:
-        """Free the local copies of the hosts' files. The next access copies them again."""
-        self._copies.close()
 
     def workspace(self) -> Workspace:
         """Return a new private directory."""

@@ -20,6 +20,7 @@ from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import BACKUP_NAME, is_stored
 from requorum.hosts.location import Location, parse_location
 from requorum.hosts.system.commands import ProgramError
+from requorum.hosts.system.files import list_dir
 from requorum.inventory.find import DEFAULT_FILES
 from requorum.operations import hosts, recovery_stores
 from requorum.operations.hosts import ClusterAccess, HostSelection
@@ -125,6 +126,8 @@ class NamedInputs:
             if is_stored(location.path) or not location.host:
                 return path if is_stored(location.path) else layouts.set_aside_in(host, path)
             member = layouts.find(host, path)
+            if not member and host.call(list_dir, path):
+                raise UsageError(f"{location} is not an etcd data dir", hint=f"name {FORMS}")
             used = member.directory if member else path.parent if path.name == "db" else None
             if stopped and used and is_in_use(host, str(used)):
                 hint = "stop etcd first, or take a snapshot with `requorum backup create` and name that"

@@ -37,13 +37,16 @@ def inspect(
     stored backup. Raises RequorumError if ``path`` is unreadable or of another type.
     """
     with open_inputs(where, identities) as inputs:
-        (local,) = inputs.local_paths([path], stopped=False)
+        location = inputs.locate(str(path))
+        local = inputs.local(location, stopped=False)
         inputs.tell_caveats()
         try:
             facts = _inspect_packed(inputs.files, str(local), verify) or _inspect_plain(local, verify)
         except EtcdFileError as err:
             raise RequorumError(str(err)) from err
         facts = map_strings(facts, inputs.files.as_given)
+        if location.host and "process" in facts:  # no etcd runs on the copy
+            facts["process"] = inputs.files.host(location.host).call(data_dir.read_process, [location.path])
     damage = facts.pop("damage")
     return {"schema": "requorum/Inspection/v1", "path": str(path), **facts, "damage": damage}
 

@@ -35,13 +35,12 @@ _MAX_NAMES = 500
 def salvage_all(survey: Survey, holders: Sequence[Holder], files: DataFiles) -> tuple[SalvagedDb, ...]:
     """Salvage the db of each holder. Raises Unreachable; any other failure is reported in the result."""
     salvaged = []
-    with contextlib.ExitStack() as cleanup:
-        cleanup.callback(files.release_copies)
+    with files.with_own_copies() as view:
         for holder in holders:
             try:
-                salvaged.append(_salvage(holder, survey, files))
+                salvaged.append(_salvage(holder, survey, view))
                 if (summary := salvaged[-1].summary) and summary.root_user_lost:
-                    salvaged.append(_salvage(holder, survey, files, disable_auth=True))
+                    salvaged.append(_salvage(holder, survey, view, disable_auth=True))
             except Unreachable:
                 raise
             except (NothingToSalvage, NotUnpacked) as err:
