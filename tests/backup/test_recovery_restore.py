@@ -157,8 +157,9 @@ def test_rollback_abandons_the_backup_that_followed_the_restore(sites, tmp_path,
     assert len(stored(site)) == 3 + has_inventory
     if has_inventory:
         site.requorum = history.elsewhere(site.requorum, tmp_path / "elsewhere")
-    source = site.json("restore", "latest", "--dry-run")["source"]
-    assert source["revision"] == len(keys) + 1
+    plan = site.json("restore", "latest", "--dry-run")
+    assert plan["source"]["revision"] == len(keys) + 1
+    assert "latest-uncertain" not in warning_codes(plan)
     site.back_up()
 
 
@@ -169,3 +170,25 @@ def test_backup_ahead_of_a_wiped_cluster_is_not_called_abandoned(sites):
     site.cluster.start()
     site.write(1)
     assert [relation for _, relation in stored(site)] == [""]
+
+
+@pytest.mark.parametrize("left", ["the run's files", "its stored backup"])
+def test_rolled_back_data_does_not_replace_the_wal_that_followed_the_rollback(sites, tmp_path, left):
+    site = sites()
+    site.configure(stores=[tmp_path / "store"])
+    older, _ = site.back_up()
+    site.wipe()
+    site.json("recover", *site.yes)
+    site.write()
+    restored = site.json("restore", older, *site.yes)
+    history.write(site.cluster, "given-up", 3)
+    site.requorum("rollback", restored["run"], "--discard-writes", 3, *site.yes, code=(0, 3))
+    keys = site.write()
+    site.cut()
+    site.cluster.db.unlink()
+    if left == "its stored backup":
+        shutil.rmtree(site.cluster.data.with_name("data.requorum"))
+    else:
+        site.configure()
+    site.json("recover", *site.yes)
+    assert site.served() == keys

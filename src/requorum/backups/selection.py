@@ -109,7 +109,11 @@ def doubts(ordered: Sequence[Backup]) -> list[str]:
         warnings.append(f"latest is {latest.id}, but {other.id} is of a different cluster with the same name")
     ours = [backup for backup in usable if backup.manifest.same_cluster(latest.manifest)]
     dated = max(ours, key=lambda backup: backup.taken)
-    highest = max(ours, key=lambda backup: backup.manifest.revision)
+    # A run gives the cluster a new ID. A wipe keeps the ID, and may have been an accident.
+    kept = [
+        item for item in ours if item.manifest.cluster_id == latest.manifest.cluster_id or not latest.replaces(item)
+    ]
+    highest = max(kept, key=lambda backup: backup.manifest.revision)
     for rival, claim in ((dated, "a later date"), (highest, "a higher revision")):
         if rival.manifest.revision != latest.manifest.revision and not taken_together(rival, latest):
             warnings.append(

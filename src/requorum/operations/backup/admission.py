@@ -60,7 +60,8 @@ def require_own(
     if running and not _continues(ours, newest):  # another machine may have finished a backup since ours began
         ours = replace(ours, revision=describe.catch_up(source)[0])
     if _continues(ours, newest):
-        return newest.reset_time
+        went_back = ours.revision < newest.revision and ours.cluster_id != newest.cluster_id
+        return ours.time if went_back and _was_restored(store, ours, newest, source) else newest.reset_time
     if new_cluster or _was_restored(store, ours, newest, source):
         return ours.time
     if ours.kubernetes_uid != newest.kubernetes_uid:

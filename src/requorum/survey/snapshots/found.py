@@ -98,7 +98,7 @@ def read_fallbacks(
     """Read the best backups for a cluster whose disks cannot supply everything. The result may overlap ``chosen``.
 
     Backups of this incarnation come first. Any other must be more recent than the usable dbs and found backups.
-    Data that was given up on purpose never competes with a member's db or a supplied backup.
+    Data that was given up on purpose never competes with a member's db, a supplied backup, or one that a WAL continues.
     """
 
     def is_current(candidate: Candidate) -> bool:
@@ -112,7 +112,8 @@ def read_fallbacks(
     usable = [snapshot for snapshot in (*chosen, *best) if snapshot.sound_db]
     locations = set(map(candidates.location_of, usable))
     newest = max([disks.written, *(candidate.taken for candidate in listed if candidate.location in locations)])
-    has_data = disks.dbs or any(not snapshot.found for snapshot in usable)
+    has_base = any(snapshot.sound_db and disks.shares_ids(snapshot.sound_db) for snapshot in usable)
+    has_data = disks.dbs or (disks.wals and has_base) or any(not snapshot.found for snapshot in usable)
     others = [
         candidate
         for candidate in listed
