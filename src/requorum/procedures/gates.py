@@ -97,11 +97,13 @@ def lacks_identity(survey: Survey) -> bool:
 
 
 def _unread_files_hint(survey: Survey) -> str:
-    """Return advice for files that were not read for lack of permission, a key or a configuration, if any."""
+    """Return advice for files that were not read for lack of permission, a key, a store or a configuration, if any."""
     if any(isinstance(member.db, Unknown) and member.db.code == "denied" for member in survey.members):
         return "the current user cannot read the members' files: rerun the command as root"
     if lacks_identity(survey):
         return "first rerun the command with the encrypted backup's private key, as `--identity FILE`"
+    if places := stores.unread(survey):
+        return f"first rerun the command once every backup store can be read ({'; '.join(places)})"
     unread = [
         member.config.unknown
         for member in survey.members
