@@ -83,6 +83,7 @@ def plan_recovery(
         planned,
         plan=access.check_for_recovery(planned.plan, survey, world.connections),
         notes=(
+            *planned.notes,
             *unused_snapshots.notes(snapshots, survey, verdict, planned.plan.source),
             *(f"note: cannot read the backup store {item.subject}: {item.text}" for item in survey.stores.failures),
         ),
@@ -144,7 +145,9 @@ def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> Plan
     plan = origin.with_hooks(plan, world.inventory)
     space.require_space(plan, judged.survey)
     plan = lost_writes.add_to(plan, judged.survey, files_of(world.connections))
-    return PlanReport(survey=judged.survey, verdict=judged.verdict, plan=runbook.with_commands(plan))
+    urls = ", ".join(store.url for store in world.inventory.backups.stores)
+    notes = (f"note: after the run, the cluster is backed up to {urls}",) if plan.source and urls else ()
+    return PlanReport(survey=judged.survey, verdict=judged.verdict, plan=runbook.with_commands(plan), notes=notes)
 
 
 def recovery_obstacle(world: ClusterAccess, judged: SurveyAndVerdict, powered_off: Sequence[str] = ()) -> str:

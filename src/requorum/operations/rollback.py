@@ -79,7 +79,9 @@ def roll_back(
     plan = journal.plan
     if plan.restore and plan.restore.serving and report.running and not report.left:
         inventory = after_run.inventory_for(plan, at)
-        if inventory and after_run.is_due(plan, inventory):
+        if inventory is None:
+            after_run.suggest(plan, at)
+        elif after_run.is_due(plan, inventory):
             after_run.back_up(plan, inventory, at)
     return report
 

@@ -118,4 +118,6 @@ def restore(
         render.print_data(planned.plan, output, [planned.plan.run])
     else:
         render_recovery.print_plan(planned, wide=output == "wide", explain=explain, commands=True)
+    for note in planned.notes:
+        where.tell(note)
     return errors.DONE
