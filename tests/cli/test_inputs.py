@@ -85,7 +85,7 @@ def scene(tmp_path_factory, binaries_dir):
 @pytest.fixture
 def run(scene, tmp_path):
     runner = Requorum(tmp_path, more={"PATH": scene.path}, in_process=True)
-    yield lambda *words, code=(0, 3): runner(*words, code=code, answers=True)
+    yield lambda *words, code=(0, 3): runner(*words, code=code)
     assert not [*tmp_path.glob("unpacked/backup-*")]
 
 
@@ -96,7 +96,7 @@ def first_source(report):
 COMMANDS = {
     "inspect {input} -o json": lambda report: report["db"]["revision"],
     "salvage {input} {base} -o out.db --format json": lambda report: report["revision"],
-    "rebuild {input} {base} --etcd-dir {tools} -o out.db --format json": lambda report: report["snapshot"]["revision"],
+    "rebuild {input} {base} -o out.db --format json": lambda report: report["snapshot"]["revision"],
     "survey {input} {base} --store {store} --verify -o json": first_source,
     "survey --snapshot {input} --verify -o json": first_source,
     "plan --snapshot {input} -o json": lambda plan: plan["source"]["revision"],
@@ -112,8 +112,8 @@ COMMANDS = {
 def test_command_reads_input(scene, run, command, kind):
     name, revision = scene.name(kind)
     base = scene.shelf / "saved.db" if kind.startswith("WAL") else ""
-    store, tools = scene.shelf.parent / "store", scene.site.cluster.etcd_dir
-    words = [*command.format(input=name, base=base, store=store, tools=tools).split(), *scene.site.hosts]
+    store = scene.shelf.parent / "store"
+    words = [*command.format(input=name, base=base, store=store).split(), *scene.site.hosts]
     if base and words[0] == "restore":
         assert f"requorum rebuild {name} BACKUP" in " ".join(run(*words, code=6).err.split())
         return
@@ -192,3 +192,9 @@ def test_damaged_data_dir_on_a_host_is_salvaged_and_rebuilt(scene, run, tmp_path
     words = "rebuild", f"far:{data}", "--source", "data: salvaged db", "-o", "out.db", "--format", "json"
     report = json.loads(run(*words, "--etcd-dir", scene.site.cluster.etcd_dir, *scene.site.hosts).out)
     assert (report["snapshot"]["revision"], report["source"]["db"]) == (LATE, f"far:{data}/member/snap/db")
+
+
+def test_missing_store_is_named(run):
+    assert "stor: the directory does not exist" in " ".join(
+        run("inspect", "latest", "--store", "stor", code=2).err.split()
+    )

@@ -7,10 +7,10 @@ from requorum.datafiles.files import DataFiles, label
 from requorum.errors import UsageError
 from requorum.etcdfiles.wal import waldir
 from requorum.hosts.connection import Connection
-from requorum.hosts.system.files import check_exists, list_dir
+from requorum.hosts.system.files import list_dir
 
-_SET_ASIDE = ("old", "copy")
-"""The directories in which a run keeps a member's original data."""
+_SET_ASIDE = ("old", "copy", "rolled-back")
+"""The directories in which a run keeps a member's original data or, after a rollback, the data that it created."""
 _MAX_SUBDIRECTORIES = 20
 
 
@@ -27,7 +27,7 @@ class MemberFiles:
 def find(host: Connection, path: Path) -> MemberFiles | None:
     """Return the files of the one member that a directory holds, or None for a file or any other directory.
 
-    Raises UsageError if it holds the data of several runs, and RequorumError or OSError if it cannot be listed.
+    Raises UsageError if it holds several set-aside data dirs, and RequorumError or OSError if it cannot be listed.
     """
     path = set_aside_in(host, path)
     names = host.call(list_dir, path)
@@ -43,17 +43,17 @@ def find(host: Connection, path: Path) -> MemberFiles | None:
 
 
 def set_aside_in(host: Connection, path: Path) -> Path:
-    """Return the original data in a run's directory, or in the directory of all runs. Return any other path as it is."""
+    """Return the set-aside data in a run's directory, or in the directory of all runs. Return any other path as it is."""
     if path.name.endswith(".requorum"):
         runs = [path / name for name in host.call(list_dir, path)]
     elif path.parent.name.endswith(".requorum"):
         runs = [path]
     else:
         return path
-    found = [run / name for run in runs for name in _SET_ASIDE if host.call(check_exists, run / name)]
+    found = [run / name for run in runs for name in _SET_ASIDE if host.call(list_dir, run / name / "member")]
     if len(found) > 1:
         choices = ", ".join(label(host, directory) for directory in found)
-        raise UsageError(f"{label(host, path)} holds the data of {len(found)} runs", hint=f"name one of {choices}")
+        raise UsageError(f"{label(host, path)} holds {len(found)} data dirs", hint=f"name one of {choices}")
     return found[0] if found else path
 
 

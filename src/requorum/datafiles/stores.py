@@ -101,12 +101,10 @@ class Client:
             if not self.abandoned:
                 listing.loaded[entry.id] = catalog.load(entry)
 
-        listed = catalog.list_entries(store, name)
+        listed = _list_entries(store, name)
         listing.entries = [entry for entry in listed if entry.complete or entry.snapshot_name]
         entries = [entry for entry in listed if entry.complete]
         listing.loaded |= {entry.id: catalog.load(entry) for entry in listing.entries if not entry.complete}
-        if not entries and store.url.startswith("/") and not os.path.isdir(store.url):
-            raise RequorumError("the directory does not exist")  # it may not be mounted
         by_time = sorted(entries, key=lambda entry: -entry.objects[catalog.MANIFEST].modified)
         likely = (*entries[:NEWEST], *by_time[:SAMPLES], *entries[:: -(len(entries) // SAMPLES + 1)])
         parallel_map(load, {entry.id: entry for entry in likely}.values(), limit=catalog.PARALLEL_READS)
@@ -119,6 +117,12 @@ class Client:
         if unread and (copy := self.ask(lambda store: catalog.load(replace(unread[0], store=store)))):
             listing.loaded[backup_id] = copy
         return listing.loaded.get(backup_id)
+
+
+def _list_entries(store: Store, name: str = "") -> list[Entry]:
+    if store.url.startswith("/") and not os.path.isdir(store.url):
+        raise RequorumError("the directory does not exist")  # it may not be mounted
+    return catalog.list_entries(store, name)
 
 
 class Stores:
@@ -152,7 +156,7 @@ class Stores:
 
     def all_paths(self) -> set[str]:
         """Return the paths of the backups of every cluster."""
-        listed = parallel_map(lambda client: client.ask(catalog.list_entries) or [], self._clients)
+        listed = parallel_map(lambda client: client.ask(_list_entries) or [], self._clients)
         return {path_of(entry) for entries in listed for entry in entries if entry.complete}
 
     def _listings(self, name: str) -> list[_Listing]:

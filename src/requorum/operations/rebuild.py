@@ -76,7 +76,9 @@ def rebuild(
         raise UsageError("no data dir or snapshot was specified", hint="run `requorum rebuild DIR... -o FILE`")
     _check_target(target, (*dirs, *wal_dirs))
     request = rebuild_for.check_request(distribution, distribution_dir, dirs, target)
-    binaries = find_binaries(etcd_dir, None)
+    binaries = find_binaries(
+        etcd_dir, where.inventory() if where and where.given and where.typed and not etcd_dir else None
+    )
     contents = copies.expand([path for path in dirs if exists(str(path))])
     if contents.fallback:
         backups = (file for file in (*contents.paths, *contents.backups) if not file.is_dir())

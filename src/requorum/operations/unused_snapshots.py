@@ -81,7 +81,8 @@ def _advice(location: Location, survey: Survey, verdict: Verdict, source: Source
         if snapshots[0].sound_db is None or snapshots[0].path in foreign:
             problem = "from another cluster" if snapshots[0].path in foreign else "damaged or unreadable"
             return f", because it is {problem}; to go back to another snapshot, run `requorum restore FILE`"
-    is_set = any(snapshot.path != os.path.abspath(os.path.expanduser(location.path)) for snapshot in snapshots)
+    named = (location.path, os.path.abspath(os.path.expanduser(location.path)))
+    is_set = any(snapshot.path not in named for snapshot in snapshots)
     target, argument = ("one of its snapshots", "FILE") if is_set else ("it", str(location))
     advice = f", because {_why_passed_over(survey, verdict, source)}"
     advice += f"; to go back to {target} and discard later writes, run `{shellwords.requorum('restore', argument)}`"

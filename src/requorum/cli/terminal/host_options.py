@@ -44,7 +44,7 @@ def add_to_commands(message: str) -> str:
 
 def _without_credentials(words: Sequence[str]) -> list[str]:
     """Return the options that reach a file on a host or in a store, unless ``words`` has them."""
-    unwanted = {*auth_options.NAMES, *words}
+    unwanted = {*auth_options.NAMES, *(word.partition("=")[0] for word in words)}
     return [word for given in _current_options() if given[0] not in unwanted for word in given]
 
 
