@@ -398,6 +398,8 @@ def _rebuild(
     words: list[str | Path] = ["rebuild", *([*dirs, *more] if dirs else found), "-o", target]
     if chosen:
         words += ["--source", re.sub(r"^snapshot \w+:", "snapshot ", chosen)]  # rebuild knows no hosts
+    if chosen.startswith("snapshot case/"):
+        words += ["--store", stage.stores[0]]
     result = _run_requorum(stage, *words, "--etcd-dir", stage.killed.etcd_dir, "--format", "json")
     _record_changed_disks(stage, outcome, before)
     if result.code not in (0, 3) or not target.exists():
