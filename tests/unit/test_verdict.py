@@ -14,6 +14,7 @@ from requorum.evidence.model import (
     NOT_COMPARED,
     Comparison,
     DbEvidence,
+    Fault,
     Fork,
     IndexRange,
     LogEvidence,
@@ -1045,6 +1046,10 @@ def test_db_ahead_of_a_wal_that_etcd_repaired_is_undecided() -> None:
     assert verdict.sources[0].loss.at_most == 2
     assert verdict.sources[0].loss.unproven_code == "db-ahead-of-repair"
     assert verdict.basis.unproven_code == "db-ahead-of-repair"
+    fault = Fault(path="db", offset=0, kind="meta", detail="meta page 1 has an invalid checksum")
+    damaged = dataclasses.replace(only, db=dataclasses.replace(db(100, revision=102), faults=(fault,)))
+    loss = decide(dataclasses.replace(survey(damaged), merged=(merged,))).sources[0].loss
+    assert (loss.at_most, loss.unproven_code) == (2, "db-ahead-of-repair")
 
 
 def test_loss_found_only_by_the_cross_check_is_shown_for_each_source() -> None:

@@ -232,7 +232,8 @@ def check_db_ahead_of_repair(cluster: ClusterView, trusted_revision: int) -> tup
         (member.readable_db.last_revision, member.name)
         for member in cluster.counted
         if member.readable_db
-        and member.name in cluster.db_checks.altered  # its newest records match no remaining WAL entry
+        # Its newest records match no remaining WAL entry, or damage has prevented that check.
+        and (member.name in cluster.db_checks.altered or not member.sound_db)
         and member.leftovers
         and any(file.kind == CUT_OFF_LOG for file in member.leftovers.files)
     ]
