@@ -278,3 +278,19 @@ def test_salvage_of_an_abandoned_backup_does_not_outrank_a_later_backup(scene, s
     os.utime(path, (times.st_atime, times.st_mtime))
     first, second = scene.assess().verdict.sources
     assert (first.id, second.loss.unknown_code) == (current, "snapshot-superseded")
+
+
+def test_moved_wal_since_a_restore_is_the_first_source_of_a_question(scene, tmp_path_factory, etcd_dir):
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        etcd.puts("before", 20)
+        etcd.save("origin")
+        etcd.restore("origin", 12345)
+        for number in range(20):
+            etcd.update(f"/after/{number % 4}", str(number))
+        etcd.save("end")
+    aside = scene.copy(etcd.moments["end"], "m1/data.aside", db=False)
+    scene.snapshots.append(str(aside / "member/wal"))
+    replay = f"{scene.backup(etcd.moments['origin'])} + WAL since restore"
+    verdict = scene.assess().verdict
+    assert (verdict.kind, verdict.source.id) == ("undecided", replay)
+    scene.rebuilds(etcd.moments["end"], source=replay)

@@ -96,7 +96,8 @@ def combine(
             fits += [fit for fit in older if fit.kind == "mismatch"]
         if not is_complete:
             plans += merge_plan.plan_replays(timeline, fitted)
-            assumed += _assume_restores(timeline, fitted, plans, restored_from, open_path)
+            if _may_be_current(timeline, members):
+                assumed += _assume_restores(timeline, fitted, plans, restored_from, open_path)
     predict = partial(merge.predict, disks=[*members, *copies], open_path=open_path, in_full=in_full)
     return Combinations(
         merged=tuple(map(predict, plans)),
@@ -105,6 +106,15 @@ def combine(
         assumed_restores=tuple(AssumedRestore(fit=fit, merged=predict(plan)) for fit, plan in assumed),
         members_suffice=members_suffice,
     )
+
+
+def _may_be_current(timeline: Timeline, members: Sequence[MemberEvidence]) -> bool:
+    """Return whether a WAL may be the cluster's last. A copy may be if no member has one, unless a run replaced it."""
+    head = timeline.head
+    if not isinstance(head, WalCopy):
+        return True
+    runs = [run.path for member in members if member.leftovers for run in member.leftovers.runs]
+    return not any(member.wal for member in members) and not any(head.path.startswith(f"{run}/") for run in runs)
 
 
 def _assume_restores(
@@ -120,7 +130,7 @@ def _assume_restores(
     comes first.
     """
     head = timeline.head
-    if not timeline.restored_at or isinstance(head, WalCopy):
+    if not timeline.restored_at:
         return []
     doubtful = {base.name for base, fit in fitted if not fit.confirmed}
     own_plans = [plan for plan in plans if plan.follows == head.name]

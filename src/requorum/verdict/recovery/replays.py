@@ -97,7 +97,8 @@ def assumed_restores(
     usable = {candidate.base_name for candidate in snapshots}
     for assumed in survey.assumed_restores:
         fit = assumed.fit
-        if fit.base in usable and any(member.name == fit.follows for member in cluster.counted):
+        follows_disks = baseline.wal is None or any(member.name == fit.follows for member in cluster.counted)
+        if fit.base in usable and follows_disks:
             candidate = replay(assumed.merged, survey, cluster, baseline)
             # Plain puts do not show a bump, so clients may have seen revisions far above the replay's.
             reached = 0 if fit.bump else candidate.revision + FALLBACK_BUMP
