@@ -79,18 +79,19 @@ def assume_restored(base: Base, timeline: Timeline, open_path: OpenPath, *, name
     two snapshots. Set ``named`` if the operator says that the restore used this db.
     """
     assert timeline.restored_at
-    index, bump, reused = timeline.restored_at, 0, 0
+    index, bump, far_bump, reused = timeline.restored_at, 0, 0, 0
     with contextlib.suppress(RequorumError, OSError):  # the comparison reports the problem
         if (host := open_path(base.host, base.db.path)).has_python:
             bump = host.call(bases.infer_bump, base.db.path, _fetch_window(timeline, index, open_path))
             if beyond_gaps := _fetch_beyond_gaps(timeline, index, open_path):
                 reused = host.call(bases.count_reused_revisions, base.db.path, beyond_gaps)
+                far_bump = host.call(bases.infer_bump, base.db.path, beyond_gaps)  # too high by any missing writes
     guess = BaseFit(
         base=base.name, follows=timeline.head.name, kind="unconfirmed", index=index, why="", stated=True, bump=bump
     )
     if reused >= MIN_MATCHES:
         return replace(guess, kind="mismatch", why=f"the WAL wrote {reused} revisions that the snapshot already has")
-    if not named and (round_bump := _just_missed(bump)):
+    if not named and (round_bump := _just_missed(bump or far_bump)):
         why = f"the WAL fits a restore of an earlier snapshot with a revision bump of {round_bump}"
         return replace(guess, kind="mismatch", why=why)
     fit = _compare_data(guess, base, timeline, open_path, lambda: "")
