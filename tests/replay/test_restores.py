@@ -242,9 +242,9 @@ def test_set_aside_db_outranks_an_abandoned_backup(scene, shelf, wal, left, date
     assert verdict.sources[0].revision == shelf["end"].revision
 
 
-@pytest.mark.parametrize("bump", [0, 12345, 1_000_000_000])
-def test_wal_since_a_restore_is_not_offered_on_a_later_backup(scene, tmp_path_factory, etcd_dir, bump):
-    """With a bump, another bump would fit the later backup. Without one, a gap hides the conditions from a replay."""
+@pytest.mark.parametrize(("bump", "gap"), [(0, True), (12345, False), (10**9, False), (10**9, True)])
+def test_wal_since_a_restore_is_not_offered_on_a_later_backup(scene, tmp_path_factory, etcd_dir, bump, gap):
+    """Another bump would fit the later backup, and a gap hides the conditions from a replay."""
     with record(tmp_path_factory, etcd_dir) as etcd:
         etcd.puts("before", 10)
         etcd.save("origin")
@@ -260,7 +260,7 @@ def test_wal_since_a_restore_is_not_offered_on_a_later_backup(scene, tmp_path_fa
             etcd.update("/shared", str(number))
         etcd.save("end")
     data = scene.disk(etcd.moments["end"], db=False)
-    if not bump:
+    if gap:
         corrupt(data, etcd.moments["gap"].index)
     bare = scene.backup(etcd.moments["abandoned"])
     assert [source.id for source in scene.assess().verdict.sources] == [bare]
@@ -294,3 +294,17 @@ def test_moved_wal_since_a_restore_is_the_first_source_of_a_question(scene, tmp_
     verdict = scene.assess().verdict
     assert (verdict.kind, verdict.source.id) == ("undecided", replay)
     scene.rebuilds(etcd.moments["end"], source=replay)
+
+
+@DATED
+def test_backup_comes_before_a_cluster_that_was_bootstrapped_empty(scene, tmp_path_factory, etcd_dir, dated):
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        etcd.save("blank")
+        etcd.puts("kept", 20)
+        etcd.compact()
+        etcd.save("end")
+    scene.disk(etcd.moments["blank"])
+    backup = scene.backup(etcd.moments["end"], days_old=dated)
+    first, *empty = scene.assess().verdict.sources
+    assert first.id == backup
+    assert all(source.loss.at_most for source in empty)

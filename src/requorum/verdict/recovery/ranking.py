@@ -15,6 +15,7 @@ from requorum.grammar import format_count
 from requorum.verdict.cluster.origin import find_origin
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason, text_of
+from requorum.verdict.explain import rolled_back
 from requorum.verdict.loss.baseline import LossBaseline, compute_baseline
 from requorum.verdict.loss.cross_check import count_missed_writes
 from requorum.verdict.loss.incarnations import other_incarnation_dbs
@@ -72,6 +73,10 @@ def rank_timeline(survey: Survey, cluster: ClusterView, keep_source: str = "") -
 
     missed = stores.missed(survey, findings)
     facts = replace(facts, no_bound=baseline.unbounded, missed_backup=stores.doubt(missed) if missed else None)
+    if wiped := _backups_of_wiped_cluster(survey, baseline, ranked):
+        text = f"the disks have no writes, but {wiped[0].id} has; the cluster may have been wiped"
+        facts = replace(facts, missed_backup=facts.missed_backup or Reason("snapshot-ahead", text))
+        ranked.sort(key=lambda candidate: candidate.revision <= 1)
     if backup_timelines.describe_choice(survey, cluster, [to_source(candidate) for candidate in ranked]):
         facts = replace(facts, no_bound=Reason("ambiguous", "the snapshots may be from different timelines"))
         abandoned = backup_timelines.likely_abandoned(survey)
@@ -87,6 +92,14 @@ def rank_timeline(survey: Survey, cluster: ClusterView, keep_source: str = "") -
     )
     sources = tuple(map(to_source, final))
     return TimelineCase(cluster=cluster, baseline=baseline, candidates=final, sources=sources, findings=findings)
+
+
+def _backups_of_wiped_cluster(survey: Survey, baseline: LossBaseline, ranked: Sequence[Candidate]) -> list[Candidate]:
+    """Return the backups with writes if the disks have none. An empty store cannot show that they are not its past."""
+    if baseline.state.revision != 1 or baseline.state.doubts:
+        return []
+    backups = [candidate for candidate in ranked if candidate.kind == SNAPSHOT and candidate.revision > 1]
+    return [item for item in backups if item.base and not rolled_back.records_of(survey, item.base.db.path)]
 
 
 def _disk_candidates(survey: Survey, cluster: ClusterView, baseline: LossBaseline, keep_source: str) -> list[Candidate]:
