@@ -1,11 +1,15 @@
 """Bases and WAL slices that the survey must find in or next to a data dir."""
 
 import shutil
+from dataclasses import replace
 
 import pytest
 
+from requorum.etcdfiles.wal import waldir
 from requorum.rehearsal import damage
+from tests.contract.wal_rewrite import rewrite_wal
 
+from .recording import record
 from .scene import corrupt, entry_record, purge
 
 WALS = {
@@ -122,3 +126,21 @@ def test_db_next_to_a_renamed_member_directory_is_a_base(scene, plain):
     (data / "member").rename(data / "member.aside")
     shutil.copy(plain["late"].root / "m1/member/snap/db", data / "copy.db")
     scene.predicts(plain["end"])
+
+
+def test_set_aside_wal_that_replaced_the_members_last_entry_comes_first(scene, tmp_path_factory, etcd_dir):
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        etcd.puts("early", 20)
+        etcd.save("early")
+        etcd.stop()
+        etcd.start()
+        etcd.puts("late", 20)
+        etcd.save("end")
+    wal_dir = scene.disk(etcd.moments["early"]) / "member/wal"
+    log = waldir.read_log(str(wal_dir))
+    *_, last = entries = [entry for _, entry in sorted(log.entries.items())]
+    rewrite_wal(wal_dir, log, [*entries, replace(last, index=last.index + 1)], last.index)
+    scene.copy(etcd.moments["end"], "m1/data.aside", db=False)
+    verdict = scene.assess().verdict
+    assert (verdict.kind, verdict.source.revision) == ("undecided", etcd.moments["end"].revision)
+    scene.rebuilds(etcd.moments["end"], source=verdict.source.id)

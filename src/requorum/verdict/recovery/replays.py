@@ -126,7 +126,8 @@ def find_open_replays(survey: Survey, sources: Sequence[Source], code: DoubtCode
         source = by_id.get(source_id)
         if source is None or not merged.tail.writes or not source.last_resort or source.loss.unknown_code != code:
             continue
-        is_ahead = code == "replay-unconfirmed" and source.revision > best.revision
+        may_continue = code == "replay-unconfirmed" or _outlasts_members(merged, survey)
+        is_ahead = may_continue and source.revision > best.revision
         # Nothing ties a backup with an unknown loss to the disks, so its higher revision may be of another timeline.
         may_be_current = best.from_snapshot and not best.loss.known and not _is_later(best, merged, survey)
         if is_ahead or may_be_current:
@@ -134,11 +135,28 @@ def find_open_replays(survey: Survey, sources: Sequence[Source], code: DoubtCode
     return [source for _, source in sorted(found, key=lambda pair: pair[0])]
 
 
+def _outlasts_members(merged: MergedWal, survey: Survey) -> bool:
+    """Return whether a replay follows a WAL copy that shares the members' entries, and is more up to date than theirs.
+
+    A later leader may have replaced their last entries, which makes the two look like different timelines.
+    """
+    wals = {member.name: member.wal for member in survey.members if member.wal}
+    return any(
+        copy.name == merged.follows
+        and not wals.keys().isdisjoint(copy.agrees_with)
+        and all(copy.wal.last > wal.last for wal in wals.values())
+        for copy in survey.wal_copies
+    )
+
+
 def most_complete(survey: Survey, sources: Sequence[Source]) -> str:
     """Return the ID of an unconfirmed replay that may add writes and that no evidence speaks against, or ""."""
     replays = _replays_by_id(survey)
     for source in find_open_replays(survey, sources, "replay-unconfirmed"):
         if (fit := replays[source.id][1]) and not fit.contested:
+            return source.id
+    for source in find_open_replays(survey, sources, "snapshot-other-incarnation"):
+        if _outlasts_members(replays[source.id][0], survey):
             return source.id
     return ""
 
