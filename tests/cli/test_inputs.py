@@ -17,7 +17,6 @@ from requorum.rehearsal import cluster as members
 from requorum.rehearsal import damage
 from tests.backup import recovery_site
 from tests.backup.recovery_site import Site, new_key
-from tests.replay.scene import corrupt
 
 from . import clusters, history
 from .process import Requorum, warning_codes
@@ -188,7 +187,6 @@ def test_clusters_in_one_process_share_no_store_or_key(sites, tmp_path, monkeypa
 def test_damaged_data_dir_on_a_host_is_salvaged_and_rebuilt(scene, run, tmp_path):
     data = shutil.copytree(scene.shelf / "data", tmp_path / "data")
     damage.write_at(data / "member/snap/db", 0, bytes(2 * os.sysconf("SC_PAGE_SIZE")))
-    corrupt(data, 4)
     words = "rebuild", f"far:{data}", "--source", "data: salvaged db", "-o", "out.db", "--format", "json"
     report = json.loads(run(*words, "--etcd-dir", scene.site.cluster.etcd_dir, *scene.site.hosts).out)
     assert (report["snapshot"]["revision"], report["source"]["db"]) == (LATE, f"far:{data}/member/snap/db")
