@@ -95,10 +95,12 @@ def rank_timeline(survey: Survey, cluster: ClusterView, keep_source: str = "") -
 
 
 def _backups_of_wiped_cluster(survey: Survey, baseline: LossBaseline, ranked: Sequence[Candidate]) -> list[Candidate]:
-    """Return the backups with writes if the disks have none. An empty store cannot show that they are not its past."""
+    """Return the distrusted backups with writes, if the disks have none. An empty store cannot rule them out."""
     if baseline.state.revision != 1 or baseline.state.doubts:
         return []
     backups = [candidate for candidate in ranked if candidate.kind == SNAPSHOT and candidate.revision > 1]
+    if not all(candidate.last_resort for candidate in backups):
+        return []  # the rules for a snapshot that is ahead of the disks count the loss
     return [item for item in backups if item.base and not rolled_back.records_of(survey, item.base.db.path)]
 
 
