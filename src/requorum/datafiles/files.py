@@ -100,7 +100,7 @@ class DataFiles:
 
     @contextlib.contextmanager
     def with_own_copies(self) -> Iterator["DataFiles"]:
-        """Yield a view of the same files. It copies the hosts' files anew, and frees those copies after the block."""
+        """Yield a view of the same files. It makes its own copies of the hosts' files, and frees them afterward."""
         view = self.through(self._mirrors)
         with contextlib.closing(Copies()) as view._copies:
             yield view
