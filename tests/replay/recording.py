@@ -171,10 +171,11 @@ def _copy_trimmed(source, target):
 
 @contextmanager
 def record(tmp_path_factory, etcd_dir, members=1):
-    """Yield the recorder of a new cluster, which is killed afterward."""
+    """Yield the recorder of a new cluster, which is killed and removed afterward."""
     recorder = Recorder(tmp_path_factory.mktemp("history"), etcd_dir, members)
     try:
         recorder.start()
         yield recorder
     finally:
         recorder.stop()
+        shutil.rmtree(recorder.root / "live")  # the moments have trimmed copies
