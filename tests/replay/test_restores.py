@@ -194,6 +194,22 @@ def test_wal_since_a_restore_is_the_first_source_of_a_question(scene, tmp_path_f
     assert source.revision + source.bump > etcd.moments["end"].revision + 1_000_000_000 - 1
 
 
+def test_replay_whose_bump_just_misses_a_round_number_is_offered_but_not_first(scene, tmp_path_factory, etcd_dir):
+    """A later, abandoned backup would give such a bump, but so can an operator."""
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        etcd.puts("before", 20)
+        etcd.save("origin")
+        etcd.restore("origin", 999_999_000)
+        for number in range(40):
+            etcd.update(f"/before/{number % 8}", f"after {number}")
+        etcd.save("end")
+    scene.disk(etcd.moments["end"], db=False)
+    bare = scene.backup(etcd.moments["origin"])
+    verdict, replay = scene.assess().verdict, f"{bare} + WAL since restore"
+    assert (verdict.kind, [source.id for source in verdict.sources]) == ("undecided", [bare, replay])
+    scene.rebuilds(etcd.moments["end"], source=replay)
+
+
 @pytest.mark.parametrize(("token", "days_old"), [(TOKEN, 3), ("another", 3), ("another", 0)])
 def test_backup_from_right_after_a_restore_outranks_a_higher_revision(
     scene, tmp_path_factory, etcd_dir, token, days_old

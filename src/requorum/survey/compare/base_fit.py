@@ -72,11 +72,11 @@ def check(
     return fit
 
 
-def assume_restored(base: Base, timeline: Timeline, open_path: OpenPath, *, named: bool) -> BaseFit:
+def assume_restored(base: Base, timeline: Timeline, open_path: OpenPath) -> BaseFit:
     """Compare a db with a WAL that begins with a restore, on the assumption that the restore used this db.
 
     The result is never confirmed. Plain puts fit any snapshot, and an inferred bump can hide the difference between
-    two snapshots. Set ``named`` if the operator says that the restore used this db.
+    two snapshots.
     """
     assert timeline.restored_at
     index, bump, far_bump, reused = timeline.restored_at, 0, 0, 0
@@ -91,12 +91,12 @@ def assume_restored(base: Base, timeline: Timeline, open_path: OpenPath, *, name
     )
     if reused >= MIN_MATCHES:
         return replace(guess, kind="mismatch", why=f"the WAL wrote {reused} revisions that the snapshot already has")
-    if not named and (round_bump := _just_missed(bump or far_bump)):
-        why = f"the WAL fits a restore of an earlier snapshot with a revision bump of {round_bump}"
-        return replace(guess, kind="mismatch", why=why)
     fit = _compare_data(guess, base, timeline, open_path, lambda: "")
     if fit.kind == "mismatch" or fit.contested:
         return fit
+    if round_bump := _just_missed(bump or far_bump):
+        why = f"the WAL better fits a restore of an earlier snapshot, with a revision bump of {round_bump}"
+        return replace(fit, kind="unconfirmed", why=why, contested=True)
     with_bump = f", with a revision bump of {bump}" if bump else ""
     why = f"the WAL begins with a restore, but nothing shows that it restored this snapshot{with_bump}"
     return replace(fit, kind="unconfirmed", why=why)

@@ -148,7 +148,7 @@ def _assume_restores(
         already_planned = any(plan.base is base and plan.from_index == timeline.restored_at for plan in own_plans)
         if own_fit.confirmed or not (base.name == restored_from or (leads_further and not already_planned)):
             continue
-        fit = base_fit.assume_restored(base, timeline, open_path, named=base.name == restored_from)
+        fit = base_fit.assume_restored(base, timeline, open_path)
         if fit.kind != "mismatch" and (plan := merge_plan.plan_from_fit(timeline, base, fit)):
             # People choose round bumps, so one identifies the snapshot. Otherwise, most restores use the last backup.
             round_bump = fit.bump > 0 and fit.bump % 1000 == 0
