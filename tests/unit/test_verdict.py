@@ -1438,3 +1438,20 @@ def test_host_without_a_deployment_was_not_read():
     fields = dict.fromkeys(("config", "deployment", "place", "db", "log", "tail"), reason)
     verdict = decide(survey(dataclasses.replace(lost(1), data_dir="", wal_dir="", absent=True, **fields)))
     assert (verdict.rule_code, reason.unknown in verdict.summary) == ("disks-not-read", True)
+
+
+def test_branch_with_more_writes_is_first_although_the_other_has_more_entries() -> None:
+    """Entries that may be writes count toward a loss, even if the replay shows that they wrote nothing."""
+    busy, idle = forced_member(1, after=10), forced_member(2, after=30)
+    busy = member(1, db(112, term=3, revision=110, of=peers(1)), busy.wal)
+    idle = member(2, db(132, term=3, revision=102, of=peers(2)), idle.wal)
+    fork = Fork(index=101, term=2, groups=(("m1",), ("m2",)))
+    verdict = decide(dataclasses.replace(survey(busy, idle, lost(3)), forks=(fork,)))
+    assert (verdict.kind, verdict.sources[0].member) == (model.UNDECIDED, "m1"), verdict.summary
+
+
+@pytest.mark.parametrize("faults", [0, 1])
+def test_rejected_db_is_a_last_resort_only_if_etcd_can_open_it(faults: int) -> None:
+    rejected = member(1, db(90, faults=faults, of=peers(7, 8, 9)), log(1, 100))
+    verdict = decide(survey(rejected, lost(2), lost(3)))
+    assert {(source.member, source.last_resort) for source in verdict.sources} == (set() if faults else {("m1", True)})
