@@ -69,7 +69,7 @@ def opener(inputs: Inputs) -> Iterator["Opener"]:
             raise
         except EtcdFileError as err:
             raise RequorumError(files.as_given(str(err))) from err
-        result.report_unused()
+        result._report_unused()
 
 
 class Opener:
@@ -113,7 +113,7 @@ class Opener:
         )
         return Opened(found.label, history, source == LIVE, bool(found.wal_dir))
 
-    def report_unused(self) -> None:
+    def _report_unused(self) -> None:
         """Name the options that no source needed."""
         self._names.report_unused_options()
         tell = self._inputs.where.tell
