@@ -10,11 +10,13 @@ from collections.abc import Collection
 from dataclasses import replace
 
 from requorum import shellwords
+from requorum.datafiles.files import files_of
 from requorum.errors import RequorumError
 from requorum.inventory.inventory import Inventory
 from requorum.operations import hosts, recovery_stores
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.procedures.model import Plan
+from requorum.reasons import Reason, add_warnings
 from requorum.reports.backup_create import BackupCreate, BackupFailure
 from requorum.run.state import journal as journals
 
@@ -62,16 +64,22 @@ def suggest(plan: Plan, at: HostSelection) -> None:
 def _create(plan: Plan, inventory: Inventory, at: HostSelection, failed: Collection[str]) -> BackupCreate:
     from requorum.operations.backup.create import CreateOptions, create  # slow to import
 
-    stores = tuple(store for store in inventory.backups.stores if store.url not in failed)
-    if not stores:
-        raise RequorumError(f"cannot use the backup store {', '.join(failed)}", code="store-failed")
     absent = {*plan.powered_off, *journals.load(plan.run).left_out}
     absent |= {member.host for member in plan.members} - {member.host for member in plan.started}
     present = tuple(host for host in inventory.hosts if host.name not in absent)
-    # The heartbeat tells a monitor that the schedule works, which this backup does not show.
-    inventory = replace(inventory, hosts=present, backups=replace(inventory.backups, stores=stores, heartbeat=()))
-    at.tell("backing up the cluster")
+    at.tell("backing up the cluster (press Ctrl-C to skip this)")
     with hosts.connect({host.name: host.address for host in present}, replace(at, wait=0)) as connections:
+        # Creating a directory that is only unmounted would hide its absence from the next recovery.
+        probe = files_of(connections).stores([store for store in inventory.backups.stores if store.url not in failed])
+        probe.paths(inventory.backup_name)
+        left_out = sorted({*failed, *probe.unavailable})
+        problem = f"cannot read the backup store {', '.join(left_out)}"
+        if not (stores := tuple(store for store in inventory.backups.stores if store.url not in left_out)):
+            raise RequorumError(problem, code="store-failed")
+        # The heartbeat tells a monitor that the schedule works, which this backup does not show.
+        inventory = replace(inventory, hosts=present, backups=replace(inventory.backups, stores=stores, heartbeat=()))
         binaries = hosts.binaries_for_plan(plan, at)
         access = ClusterAccess(inventory=inventory, connections=connections, programs=binaries, where=at)
-        return create(access, CreateOptions())
+        report = create(access, CreateOptions())
+    warning = Reason(code="backup-not-stored", text=f"{problem}, so it has no copy of the new backup")
+    return add_warnings(report, warning) if left_out else report
