@@ -145,6 +145,28 @@ def test_failed_backup_after_a_restore_is_reported_and_changes_no_exit_code(site
     assert "requorum backup create" in " ".join(result.err.split())
 
 
+def test_backup_after_a_restore_creates_no_store_that_may_be_unmounted(sites, tmp_path):
+    site, near, away = sites(), tmp_path / "near", tmp_path / "mnt/etcd"
+    site.write()
+    site.cluster.save_snapshot()
+    near.mkdir()
+    site.configure(stores=[near, away])
+    backup = site.json("restore", site.cluster.saved, *site.yes, code=0)["backup"]
+    assert ([store["store"] for store in backup["stores"]], away.exists()) == ([str(near)], False)
+    assert "backup-not-stored" in warning_codes(backup)
+
+
+def test_latest_names_the_backup_that_a_restore_went_back_past(sites, tmp_path):
+    site = sites()
+    site.configure(stores=[tmp_path / "store"])
+    (older, _), (newer, _) = site.back_up(), site.back_up()
+    site.json("restore", older, *site.yes)
+    assert newer.partition("/")[2] in " ".join(site.json("restore", "latest", "--dry-run")["warnings"])
+    assert newer.partition("/")[2] in site.requorum("inspect", "latest", *site.hosts, code=0).err
+    site.back_up()
+    assert "latest-uncertain" not in warning_codes(site.json("restore", "latest", "--dry-run"))
+
+
 @pytest.mark.parametrize("has_inventory", [True, False])
 def test_rollback_abandons_the_backup_that_followed_the_restore(sites, tmp_path, has_inventory):
     site = sites()
@@ -160,6 +182,8 @@ def test_rollback_abandons_the_backup_that_followed_the_restore(sites, tmp_path,
     plan = site.json("restore", "latest", "--dry-run")
     assert plan["source"]["revision"] == len(keys) + 1
     assert "latest-uncertain" not in warning_codes(plan)
+    rebuilt = site.requorum("rebuild", "latest", "-o", tmp_path / "latest.db", *site.hosts, code=(0, 3))
+    assert plan["source"]["db"] in rebuilt.out
     site.back_up()
 
 

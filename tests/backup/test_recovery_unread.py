@@ -100,6 +100,8 @@ def test_unattended_restore_of_latest_stops_while_a_store_is_away(sites, tmp_pat
     site.wipe()
     backup_id = older.partition("/")[2]
     assert f"restore {backup_id}" in " ".join(site.fails("store-not-read", "restore", "latest", *site.yes).split())
+    site.fails("store-not-read", "rebuild", "latest", "-o", tmp_path / "rebuilt.db")
+    site.requorum("rebuild", backup_id, "-o", tmp_path / "rebuilt.db", *site.hosts, code=(0, 3))
     site.json("restore", backup_id, *site.yes)
     assert site.served() == keys
 

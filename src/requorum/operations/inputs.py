@@ -73,12 +73,14 @@ def open_inputs(where: HostSelection | None, identities: Sequence[Path] = ()) ->
 class NamedInputs:
     """The files that a command was given. The inventory is loaded only if a name needs it.
 
-    ``caveats`` collects what the operator should know about the stored backups that were chosen.
+    ``caveats`` collects what the operator should know about the stored backups that were chosen. ``latest_from`` is
+    the search that chose ``latest``, whose result depends on every one of its stores.
     """
 
     def __init__(self, where: HostSelection, files: DataFiles, cleanup: contextlib.ExitStack) -> None:
         self.where, self.files, self._cleanup = where, files, cleanup
         self.caveats: list[Reason] = []
+        self.latest_from: StoreSearch | None = None
         self.used_stores = self._used_hosts = self._copied = False
 
     @cached_property
@@ -106,13 +108,15 @@ class NamedInputs:
                 raise UsageError(f"{text}: unknown host", hint=f"known hosts: {', '.join(names)}")
             return Location("", location.path) if self.files.host(location.host).local else location
         if is_backup_name(text):
-            from requorum.survey.snapshots import naming  # slow to import
+            from requorum.run import backup_names  # slow to import
 
             inventory = self.cluster.inventory if self.cluster else None
             search = recovery_stores.search_to_name(inventory, self.where.stores, self.where.cluster)
-            named = naming.resolve(self.files, search, text)
+            named = backup_names.resolve(self.files, search, text)
             self.caveats += named.caveats
             self.used_stores = True
+            if text.rpartition("/")[2] == "latest":
+                self.latest_from = replace(search, name=named.path.partition("/")[0])
             return Location("", named.path)
         return Location("", text)
 

@@ -8,7 +8,6 @@ from dataclasses import dataclass, replace
 
 from requorum import shellwords
 from requorum.abridge import abridged
-from requorum.backups.identity import parse_id
 from requorum.backups.selection import LATEST, Backup
 from requorum.datafiles.files import files_of
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
@@ -20,11 +19,10 @@ from requorum.operations.hosts import ClusterAccess
 from requorum.procedures.restore import UNCHANGED
 from requorum.reasons import Reason
 from requorum.reports.plan import PlanReport
-from requorum.run.state import journal as journals
-from requorum.run.state import own_restores
-from requorum.survey.snapshots import naming, stored
+from requorum.run import backup_names
+from requorum.run.backup_names import Named
+from requorum.survey.snapshots import stored
 from requorum.survey.snapshots.disks import Disks
-from requorum.survey.snapshots.naming import Named
 from requorum.survey.snapshots.stored import StoredBackups
 
 _WORD = re.compile(r"(\w[\w.-]*/)?([A-Za-z]+)")
@@ -57,9 +55,7 @@ def choose(world: ClusterAccess, text: str, powered_off: Sequence[str]) -> Choic
     listed = StoredBackups(search, files, refresh=True)
     if match[2] == LATEST:
         disks = Disks.of(surveys.survey_hosts(world, (), powered_off, in_full=False).members)
-        kept, given_up = _without_rolled_back(_one_cluster(listed, disks))
-        named = naming.latest(files, listed, kept)
-        named = Named(named.path, (*given_up, *named.caveats))
+        named = backup_names.latest(files, listed, _one_cluster(listed, disks))
         if not named.path:
             problems = [caveat.text for caveat in named.caveats[:3]]
             raise _not_found(listed, f"found no usable backup of {search.name}", NoSource, problems)
@@ -83,7 +79,7 @@ def require_latest_known(text: str, planned: PlanReport) -> None:
 
 
 def _by_id(listed: StoredBackups, name: str, *, anywhere: bool) -> str:
-    paths = naming.by_id(listed, name, anywhere=anywhere)
+    paths = backup_names.by_id(listed, name, anywhere=anywhere)
     if len(paths) > 1:
         raise UsageError(f"{name} matches {len(paths)} backups ({abridged(paths)})", changed=UNCHANGED, hint="name one")
     if not paths:
@@ -94,19 +90,6 @@ def _by_id(listed: StoredBackups, name: str, *, anywhere: bool) -> str:
             )
         raise error
     return paths[0]
-
-
-def _without_rolled_back(backups: Sequence[Backup]) -> tuple[Sequence[Backup], list[Reason]]:
-    """Skip the newest backups if a rollback has given up their cluster, unless there is no other. Warn if so."""
-    runs = own_restores.rolled_back_clusters(journals.every_run())
-    for position, backup in enumerate(backups):
-        if parse_id(backup.manifest.cluster_id) not in runs:
-            if not position:
-                break
-            path, run = stored.path_of(backups[0]), runs[parse_id(backups[0].manifest.cluster_id)]
-            text = f"{path} was skipped: it is of the cluster that the rollback of run {run} set aside"
-            return backups[position:], [Reason(code="backup-skipped", subject=path, text=text)]
-    return backups, []
 
 
 def _one_cluster(listed: StoredBackups, disks: Disks) -> list[Backup]:

@@ -138,7 +138,8 @@ def survey_named(
     """Like :func:`survey_dirs`, but the files stay open, and the survey has the paths of their local copies."""
     local_dirs, located = locate_inputs(named, dirs, snapshots)
     local_wals = named.local_paths(wal_dirs, stopped=True)
-    stores = named.store_search() if named.where.stores or is_stored(selection.file_of(source)) else None
+    searching = named.where.stores or is_stored(selection.file_of(source))
+    stores = named.store_search() if searching else named.latest_from
     return survey_files(
         named.files, local_dirs, located, local_wals, in_full=in_full, programs=programs, source=source, stores=stores
     )
@@ -245,12 +246,12 @@ def survey_hosts(
 
 def _resolve_backup(access: ClusterAccess, name: str) -> str:
     """Return the ``NAME/ID`` of a stored backup. A full one is kept, so that a survey can report why it is missing."""
-    from requorum.survey.snapshots import naming  # imported late, because few surveys name a stored backup
+    from requorum.run import backup_names  # imported late, because few surveys name a stored backup
 
     if is_stored(name):
         return name
     search = recovery_stores.search_to_name(access.inventory, access.where.stores)
-    named = naming.resolve(files_of(access.connections), search, name)
+    named = backup_names.resolve(files_of(access.connections), search, name)
     for caveat in named.caveats:
         access.where.tell(f"warning: {caveat.text}")
     return named.path

@@ -10,7 +10,7 @@ from requorum.history.sources import Files
 from requorum.hosts.connection import LocalConnection
 from requorum.operations import recovery_stores
 from requorum.operations.hosts import ClusterAccess, HostSelection
-from requorum.survey.snapshots import naming
+from requorum.run import backup_names
 
 NAME = BACKUP_NAME
 UNMISTAKABLE = re.compile(r"latest|\d{8}T.*")
@@ -20,6 +20,6 @@ UNMISTAKABLE = re.compile(r"latest|\d{8}T.*")
 def fetch(source: str, where: HostSelection, cluster: ClusterAccess | None, fetcher: DataFiles) -> Files:
     """Download ``[NAME/]latest`` or ``[NAME/]ID``. Raises UsageError unless that selects one backup."""
     search = recovery_stores.search_to_name(cluster.inventory if cluster else None, where.stores, where.cluster)
-    named = naming.resolve(fetcher, search, source)
+    named = backup_names.resolve(fetcher, search, source)
     found = sources.from_backup(fetcher, LocalConnection(), named.path)
     return replace(found, label=f"backup {named.path}", problems=tuple(caveat.text for caveat in named.caveats))

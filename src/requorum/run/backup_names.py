@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 
 from requorum.abridge import abridged
 from requorum.backups import selection
+from requorum.backups.identity import parse_id
 from requorum.backups.selection import LATEST, Backup
 from requorum.datafiles.files import DataFiles
 from requorum.errors import UsageError
@@ -15,6 +16,9 @@ from requorum.evidence.store_search import StoreSearch
 from requorum.hosts.location import Location
 from requorum.kubernetes.storage import cluster_uid
 from requorum.reasons import Reason
+from requorum.run.state import journal as journals
+from requorum.run.state import own_restores
+from requorum.run.state.journal import Journal
 from requorum.survey.snapshots import stored
 from requorum.survey.snapshots.candidates import BackupReader
 from requorum.survey.snapshots.stored import StoredBackups
@@ -71,10 +75,13 @@ def by_id(listed: StoredBackups, name: str, *, anywhere: bool) -> list[str]:
 def latest(files: DataFiles, listed: StoredBackups, ours: Sequence[Backup]) -> Named:
     """Return the newest of ``ours`` that is not damaged, or a newer snapshot of that cluster without a manifest.
 
-    A backup that only needs a key or a working store is never skipped.
+    A backup that only needs a key or a working store is never skipped. This machine's run records show which backups
+    were rolled back, and which only repeat the data that a run restored.
     """
-    reader, warnings = BackupReader(files=files, in_full=True), list[Reason]()
-    for path in listed.bare_snapshots(stored.path_of(ours[0]) if ours else ""):
+    reader, runs = BackupReader(files=files, in_full=True), journals.every_run()
+    newest = stored.path_of(ours[0]) if ours else ""
+    ours, warnings = _without_rolled_back(ours, runs)
+    for path in listed.bare_snapshots(newest):
         snapshot = reader.read_one(Location("", path))
         if _is_damaged(snapshot):
             warnings.append(skipped_warning(snapshot))
@@ -88,7 +95,8 @@ def latest(files: DataFiles, listed: StoredBackups, ours: Sequence[Backup]) -> N
     for position, backup in enumerate(ours):
         snapshot = reader.read_one(Location("", stored.path_of(backup)))
         if not _is_damaged(snapshot):
-            chosen, doubts = snapshot.path, selection.doubts(ours[position:])
+            chosen = snapshot.path
+            doubts = selection.doubts(ours[position:]) or _passed_over(ours[position:], runs)
             if not listed.backups[0].manifest.same_cluster(backup.manifest):
                 doubts.append(f"{stored.path_of(listed.backups[0])} is newer, but is of another cluster")
             break
@@ -100,6 +108,33 @@ def latest(files: DataFiles, listed: StoredBackups, ours: Sequence[Backup]) -> N
         if all(item.subject != warning.subject for warning in warnings)
     ]
     return Named(chosen, (*warnings, *(Reason(code="latest-uncertain", text=text) for text in doubts)))
+
+
+def _without_rolled_back(backups: Sequence[Backup], runs: Sequence[Journal]) -> tuple[Sequence[Backup], list[Reason]]:
+    """Skip the newest backups if a rollback has given up their cluster, unless there is no other. Warn if so."""
+    undone = own_restores.rolled_back_clusters(runs)
+    for position, backup in enumerate(backups):
+        if parse_id(backup.manifest.cluster_id) not in undone:
+            if not position:
+                break
+            path, run = stored.path_of(backups[0]), undone[parse_id(backups[0].manifest.cluster_id)]
+            text = f"{path} was skipped: it is of the cluster that the rollback of run {run} set aside"
+            return backups[position:], [Reason(code="backup-skipped", subject=path, text=text)]
+    return backups, []
+
+
+def _passed_over(backups: Sequence[Backup], runs: Sequence[Journal]) -> list[str]:
+    """Warn if the first backup is the only one since a run, and the run went back past the second."""
+    if len(backups) < 2 or backups[0].manifest.cluster_id == backups[1].manifest.cluster_id:
+        return []
+    first, earlier = backups[:2]
+    return [
+        f"latest is {first.id}, the backup after run {plan.run}, which went back to revision {plan.source.revision}; "
+        f"the newest backup from before that run is {earlier.id} (revision {earlier.manifest.revision})"
+        for plan in (run.plan for run in runs)
+        if plan.source and plan.source.revision < earlier.manifest.revision
+        if own_restores.built_cluster_id(plan) == parse_id(first.manifest.cluster_id)
+    ]
 
 
 def _name_in(path: str) -> str:
