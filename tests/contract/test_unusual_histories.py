@@ -114,6 +114,23 @@ def test_writes_rejected_during_an_alarm_do_not_discredit_the_db(standalone: Cal
     assert {source.revision == 41 or not source.revision_exact for source in verdict_on(member).sources} == {True}
 
 
+@pytest.mark.parametrize("forced", [True, False])
+def test_forced_start_of_an_only_member_leaves_the_loss_unproven(standalone, forced):
+    """etcd acknowledges a write before it saves the commit index, and the flag discards the entries after that index."""
+    member = standalone(lambda gateway: write(gateway, "early"))
+    db, wal_dir = member.data_dir / "member/snap/db", member.data_dir / "member/wal"
+    before = db.read_bytes()
+    standalone(lambda gateway: write(gateway, "last"))
+    wal = waldir.read_log(str(wal_dir))
+    last = max(index for index, entry in wal.entries.items() if b"last" in entry.data)
+    rewrite_wal(wal_dir, wal, [wal.entries[index] for index in range(1, last + 1)], last - 1)
+    db.write_bytes(before)
+    with member.config.open("a") as config:
+        config.write(f"force-new-cluster: {str(forced).lower()}\n")
+    source = verdict_on(read_and_check(standalone(lambda gateway: write(gateway, "later")))).sources[0]
+    assert (source.revision, source.loss.unproven_code) == ((3, "forced-member") if forced else (4, ""))
+
+
 def restored_member(standalone: Callable[[Workload], Member], tmp_path: Path, etcd_dir: Path) -> Member:
     """Return a member that was restored from a snapshot and then received more writes."""
     source = standalone(lambda gateway: write(gateway, *(f"a/{number}" for number in range(60))))

@@ -298,6 +298,8 @@ class LogEvidence:
     """The approximate time at which etcd first ran after the bootstrap or restore. Empty if unknown."""
     uncertain: tuple[TermRange, ...] = ()
     """The intact entries that count as ``unreadable`` because a damaged record may have overwritten them."""
+    overwritten_writes: tuple[int, ...] = ()
+    """The indexes from which later records replaced decoded entries that could each add a revision."""
 
     @property
     def last(self) -> tuple[int, int]:

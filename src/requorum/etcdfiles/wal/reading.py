@@ -8,6 +8,7 @@ A snapshot whose index is past the last entry must have come from the leader, so
 as missing.
 """
 
+import itertools
 from bisect import bisect_right
 from dataclasses import dataclass, field
 from typing import Dict, List, Optional, Tuple
@@ -79,6 +80,7 @@ class Log:
       that the file was truncated or the disk was full.
     - ``uncertain``: the intact entries that count as unreadable because a damaged record may have overwritten them.
       Their payloads are in ``uncertain_entries``.
+    - ``overwritten``: for each intact entry that replaced earlier ones, those among them whose payloads were kept.
     """
 
     wal_dir: str
@@ -103,6 +105,7 @@ class Log:
     brimful: bool = False
     uncertain: Tuple[TermRange, ...] = ()
     uncertain_entries: Dict[int, Entry] = field(default_factory=dict)
+    overwritten: Tuple[Tuple[Entry, ...], ...] = ()
 
     def planned_entry(self, index: int) -> Optional[Entry]:
         """Return an entry that a planned replay names, even if it is uncertain, or None if it cannot be read."""
@@ -176,6 +179,7 @@ class WalReader:
     unchecked: List[int] = field(default_factory=list)
     uncertain: List[List[int]] = field(default_factory=list)
     uncertain_entries: Dict[int, Entry] = field(default_factory=dict)
+    overwritten: List[Tuple[Entry, ...]] = field(default_factory=list)
     conflicts: List[Tuple[int, int]] = field(default_factory=list)
     """The leader's snapshots that conflicted with this log, as (snapshot index, last entry index) pairs."""
     damage: List[Damage] = field(default_factory=list)
@@ -373,6 +377,9 @@ class WalReader:
         if self.max_hidden and (self.term_at(self.committed) or 0) > term:
             raise WireError(f"entry {index} has term {term}, which is older than the term of a committed entry")
         if ranges and index <= ranges[-1][1]:
+            if index in self.entries:
+                replaced = itertools.takewhile(lambda entry: entry.index >= index, reversed(self.entries.values()))
+                self.overwritten.append(tuple(replaced)[::-1])
             self.truncate(index)
         if self.max_hidden and ranges and ranges[-1][2] != term:
             # The damaged region may hide a new leader's first entries, which may have replaced entries already read.
@@ -482,6 +489,7 @@ class WalReader:
             brimful=self.lacks_preallocation,
             uncertain=tuple(TermRange(*term_range) for term_range in self.uncertain),
             uncertain_entries=self.uncertain_entries,
+            overwritten=tuple(self.overwritten),
         )
 
 

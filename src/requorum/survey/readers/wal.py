@@ -127,6 +127,7 @@ def read(
         member_id=wal.member_id,
         runs=_term_ranges(wal.runs),
         uncertain=_term_ranges(wal.uncertain),
+        overwritten_writes=tuple(entries[0].index for entries in wal.overwritten if possible_writes(entries)),
         last_term=term,
         last_index=index,
         commit=commit,

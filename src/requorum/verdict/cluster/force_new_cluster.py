@@ -148,6 +148,25 @@ def check_forced_head(cluster: ClusterView, members: Sequence[MemberEvidence]) -
     Such a loss can be ruled out only if at least half of the original voters have complete WALs. Any entries that the
     removed voters wrote after the split are treated as a separate timeline.
     """
+    return _check_split(cluster, members) or (_check_only_voter(cluster.head) if cluster.head else None)
+
+
+def _check_only_voter(member: MemberEvidence) -> Doubt | None:
+    """Raft never replaces an entry of the only voter, which acknowledges a write before it saves the commit index."""
+    if (wal := member.wal) is None:
+        return None
+    for index in wal.overwritten_writes:
+        voters = [voter_set.voters for voter_set in wal.voter_sets if voter_set.index < index]
+        if voters and voters[-1] == (wal.member_id,):
+            return Reason(
+                "forced-member",
+                f"{member.name} discarded its entries from {index} on although it was the only voter, which is what "
+                "`--force-new-cluster` does; they may have been acknowledged writes",
+            )
+    return None
+
+
+def _check_split(cluster: ClusterView, members: Sequence[MemberEvidence]) -> Doubt | None:
     head = cluster.head
     others = [
         member
