@@ -9,10 +9,13 @@ from random import Random
 import pytest
 
 from requorum.errors import Refused
+from requorum.etcdfiles.wal import waldir
 from requorum.operations import rebuild, survey
 from requorum.rehearsal import damage
 from requorum.rehearsal.gateway import Gateway, RequestFailed
+from requorum.salvage.combine import combine
 from tests.cli.process import Requorum
+from tests.contract.wal_rewrite import rewrite_wal
 from tests.damage import cli_claims, rawdisk
 from tests.replay.recording import record
 from tests.replay.scene import Scene, codes, corrupt, purge
@@ -252,3 +255,29 @@ def test_quick_survey_does_not_call_unread_pages_intact(scene, tmp_path):
     out = Requorum(tmp_path)("survey", scene.dirs[0], code=0).out
     assert "partly read" in out
     assert "intact" not in out
+
+
+def test_write_that_a_forced_start_discarded_is_not_taken_from_another_db(tmp_path_factory, tmp_path, etcd_dir):
+    """The flag replaces the entry within its term, so only the last put of the other db is off the timeline."""
+    with record(tmp_path_factory, etcd_dir, members=3) as etcd:
+        etcd.puts("old", 200)
+        etcd.save("shared")
+        etcd.put("/discarded", "x" * 60)
+        etcd.save("other")
+        etcd.stop()
+        forced, shared = etcd.members[0], etcd.moments["shared"]
+        wal = waldir.read_log(str(wal_dir := forced.data_dir / "member/wal"))
+        rewrite_wal(wal_dir, wal, [entry for _, entry in sorted(wal.entries.items())], shared.index)
+        shutil.copy(shared.root / "m1" / DB, forced.data_dir / DB)
+        forced.config.write_text(f"{forced.config.read_text()}force-new-cluster: true\n")
+        etcd.members = [forced]
+        etcd.start()
+        etcd.put("/forced", "y" * 60)
+        etcd.save("end")
+    data = Scene(tmp_path, etcd_dir).disk(etcd.moments["end"])
+    lose_page(data / DB, "/forced")
+    other, target = tmp_path / "other.db", tmp_path / "salvaged.db"
+    shutil.copy(etcd.moments["other"].backup, other)
+    combine([data / DB, other], [data / "member/wal"], target, primary=data / DB, with_tail=True)
+    keys = {item.key for item in rawdisk.read_keys(target)}
+    assert keys & {"/discarded", "/forced", "/old/199"} == {"/forced", "/old/199"}

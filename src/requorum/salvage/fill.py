@@ -221,7 +221,11 @@ class Filling:
             self._audited.add(name)
             self._audit(donor)
         twin = bool(proven) and is_same_state(db, donor)
-        if not agreement.forked and donor.consistent_index and (twin or self.log.wrote(donor)):
+        continues = not agreement.forked and donor.consistent_index and (twin or self.log.wrote(donor))
+        if continues and not twin and (foreign := self.log.first_foreign(donor)):
+            later = donor.consistent_index > db.consistent_index > 0
+            proven = max(proven, min(db.revision, foreign - 1) if later else foreign - 1)
+        elif continues:
             self._bases += [] if donor.checksum_mismatch or donor in self._bases else [donor]
             later = donor.consistent_index > db.consistent_index > 0
             proven = min(db.revision, donor.revision) if later else donor.revision

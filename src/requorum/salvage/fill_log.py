@@ -142,6 +142,19 @@ class RaftLog:
         comparable = not is_open_ended(db) and index in self.entries and earlier > _NEWEST_PUTS
         return False if comparable and len(newest) == _NEWEST_PUTS else None
 
+    def first_foreign(self, db: Remains) -> int:
+        """Return the revision from which the db's newest puts are not in this log although it is intact there, or 0.
+
+        ``--force-new-cluster`` replaces the last entries within their term, so a db can leave the log with its last put.
+        """
+        foreign, index = 0, db.consistent_index
+        for _, put in reversed([*self.puts_in(db)][-_NEWEST_PUTS:]):
+            mark = self.mark_of(put)
+            if mark in self.puts:
+                return foreign if self.has_all(self.puts[mark][0], index) else 0
+            foreign = foreign if mark is None else put.mod_revision
+        return 0
+
     def anchors(self, db: Remains) -> list[Anchor]:
         """Return the puts that occur exactly once in both the db and this log, oldest first."""
         found = [(put.mod_revision, mark) for _, put in self.puts_in(db) if (mark := self.mark_of(put)) in self.puts]
