@@ -108,7 +108,8 @@ def test_orphaned_wal_ahead_of_a_restored_data_dir_is_a_danger(requorum: Requoru
     argv += ["--initial-advertise-peer-urls", member.peer_url]
     subprocess.run(argv, check=True, capture_output=True, timeout=60)
     report = survey(requorum, "-i", one.inventory)
-    assert f"unknown number of writes lost: {elsewhere} on {member.name} contains" in report["verdict"]["summary"]
+    verdict = report["verdict"]
+    assert (verdict["rule_code"], str(elsewhere) in verdict["sources"][0]["id"]) == ("restore-dropped-writes", True)
     assert finding_codes(report, "danger") == ["leftover-ahead"]
     (danger,) = finding_texts(report, "leftover-ahead")
     assert f"requorum rebuild {elsewhere} -o FILE" in danger

@@ -145,7 +145,7 @@ class Recorder:
                 copy_function=_copy_trimmed,
             )
 
-    def restore(self, name, bump=0, token=TOKEN):
+    def restore(self, name, bump=0, token=TOKEN, *, start=True):
         """Restore a one-member cluster from a moment's backup. The default token reuses the IDs."""
         (member,) = self.members
         self.stop()
@@ -158,7 +158,8 @@ class Recorder:
         )
         self.states = dict(self.moments[name].states)
         self.states[max(self.states) + bump] = self.keys
-        self.start()
+        if start:
+            self.start()
 
 
 def _copy_trimmed(source, target):

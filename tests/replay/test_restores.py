@@ -324,3 +324,31 @@ def test_backup_comes_before_a_cluster_that_was_bootstrapped_empty(scene, tmp_pa
     first, *empty = scene.assess().verdict.sources
     assert first.id == backup
     assert all(source.loss.at_most for source in empty)
+
+
+@pytest.mark.parametrize(("token", "used"), [(TOKEN, False), ("another", False), ("another", True)])
+def test_wal_that_a_manual_restore_replaced_is_first_until_the_cluster_is_used(
+    scene, tmp_path_factory, etcd_dir, token, used
+):
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        for name in ("origin", "later"):
+            etcd.puts(name, 20)
+            etcd.save(name)
+        etcd.restore("origin", token=token, start=used)
+        etcd.puts("new", used)
+        etcd.stop()
+        scene.dirs.append(shutil.copytree(etcd.members[0].data_dir, scene.root / "m1/data"))
+    scene.copy(etcd.moments["later"], "m1/data.aside", db=False)
+    verdict = scene.assess().verdict
+    assert verdict.rule_code == ("start-as-is" if used else "restore-dropped-writes"), verdict.sources
+    if not used:
+        scene.rebuilds(etcd.moments["later"], source=verdict.sources[0].id)
+
+
+def test_longer_wal_of_the_abandoned_timeline_does_not_hide_the_members_replay(scene, shelf):
+    """The conditions of a stale client leave the replay unconfirmed. The other WAL only has higher indexes."""
+    scene.disk(shelf["stale-client"], db=False)
+    scene.copy(shelf["abandoned"], "m1/data.before-restore")
+    backup = scene.backup(shelf["origin"], days_old=30)
+    verdict = scene.assess().verdict
+    assert (verdict.kind, verdict.sources[0].id) == ("undecided", f"{backup} + WAL")

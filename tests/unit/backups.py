@@ -7,7 +7,7 @@ from requorum.evidence.merge_plan import plan_replays
 from requorum.evidence.model import BaseFit, MergedWal, SnapshotEvidence, SnapshotTimeline, WalCopy
 from requorum.evidence.wal_timeline import list_timelines
 
-from .evidence import GONE, THREE, db, log, lost, member, replay_result, sound, survey
+from .evidence import GONE, THREE, db, log, lost, member, peers, replay_result, sound, survey, voters
 
 
 def backup(index, *, day=1, **fields):
@@ -48,3 +48,15 @@ def restored_shelf(*, day):
     snapshots = [backup(300), backup(30, revision=75, day=day)]
     timelines = tuple(SnapshotTimeline(snapshots=(snapshot.name,), shared_revision=50) for snapshot in snapshots)
     return replace(survey(*map(lost, THREE), snapshots=snapshots), snapshot_timelines=timelines)
+
+
+def restored_over_a_wal():
+    """Return a survey of a member that was restored at revision 60 and never started, and the WAL that it had before."""
+    restored = replace(log(1, 1, commit=1, sets=voters((0, (1,)))), restored_at=1, possible_writes=())
+    only = member(1, db(1, term=1, revision=60, of=peers(1)), restored, of=(1,))
+    copy = WalCopy(host="", path="/aside/wal", wal=log(9, 100, cluster=0xBAD, sets=voters((0, (9,)))))
+    evidence = replace(survey(only), wal_copies=(copy,))
+    fit = BaseFit(base="m1", follows=copy.name, kind="proven", index=60, why="a reason")
+    (plan,) = plan_replays(list_timelines([only], (), [copy])[-1], [(find_base(evidence, "m1"), fit)])
+    merged = MergedWal(follows=copy.name, base="m1", pieces=plan.slices, tail=replay_result(db(60), copy.wal))
+    return replace(evidence, fits=(fit,), merged=(merged,))

@@ -41,7 +41,7 @@ from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.decide import decide
 from requorum.verdict.rules import RULES
 
-from .backups import gap_after_backup, restored_shelf, wal_copy_ahead, wals_and_backup
+from .backups import gap_after_backup, restored_over_a_wal, restored_shelf, wal_copy_ahead, wals_and_backup
 from .evidence import (
     CLUSTER,
     GONE,
@@ -374,6 +374,7 @@ CASES = [
     ),
     ("doubt:replay-unproven rule:rebuild", wals_and_backup("likely")),
     ("doubt:replay-unconfirmed rule:replay-unconfirmed", wals_and_backup("unconfirmed")),
+    ("rule:restore-dropped-writes", restored_over_a_wal()),
     ("snapshot-not-replayed", wals_and_backup("mismatch")),
     ("snapshot-not-replayed rule:rebuild", gap_after_backup()),
     ("doubt:wal-copy-ahead no-start:writes-elsewhere", wal_copy_ahead()),

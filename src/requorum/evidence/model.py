@@ -316,6 +316,11 @@ class LogEvidence:
         return next((entries.term for entries in self.runs if entries.first <= index <= entries.last), 0)
 
     @property
+    def unused_since_restore(self) -> bool:
+        """Whether the WAL begins with a restore, and provably has no write after it."""
+        return bool(self.restored_at) and self.classified_above <= (self.restored_at or 0) and not self.possible_writes
+
+    @property
     def cut_by_etcd(self) -> bool:
         """Whether this evidence comes from the ``.wal.broken`` copy, which etcd saves before truncating a WAL to repair
         it.

@@ -607,6 +607,7 @@ RuleCode = Literal[
     "db-other-incarnation",
     "altered-db-ahead",
     "data-moved",
+    "restore-dropped-writes",
     "snapshots-diverge",
     "replay-unconfirmed",
     "newest-timeline-has-no-db",

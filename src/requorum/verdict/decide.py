@@ -45,7 +45,7 @@ _ONLY_UNCOUNTED_DISKS = (
 _TIMELINES_DIVERGE = (
     "the WALs have diverged, and each timeline has writes that the others lack; you must choose which to keep"
 )
-_WITHOUT_PROOF = ("snapshot", "stored backup", "moved", "no db", "salvage")
+_WITHOUT_PROOF = ("snapshot", "stored backup", "moved", "restored over", "no db", "salvage")
 """If ``Facts.histories`` has one of these values, the verdict omits the proof that the WALs contain every write."""
 
 
@@ -203,6 +203,8 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
     unclear = unclear or any(finding.code == "snapshot-unconfirmed" for finding in case.findings)
     if question is not None and start is None:
         intact = ranking.most_complete_first(intact, replays.most_complete(survey, case.sources))
+    if question is not None and (replay := replays.beyond_unused_restore(survey, cluster, case.sources)):
+        intact = ranking.most_complete_first(intact, replay.id)
     candidates = ranking.with_salvages(survey, cluster, None if unclear else case.baseline, intact)
     sources = ranking.to_sources(candidates)
     if question is None and start is None and not disagreement:

@@ -87,6 +87,9 @@ def manual_choice_reason(
         return Reason("altered db", f"{altered}; {_YOU_CHOOSE}")
     if moved := leftovers.describe_moved_data(survey):
         return Reason("moved", moved)
+    if replay := replays.beyond_unused_restore(survey, case.cluster, case.sources):
+        text = f"the members were restored and have no writes since, but {replay.id} reaches revision {replay.revision}"
+        return Reason("restored over", f"{text}; {_YOU_CHOOSE}")
     if not can_start and (candidates := backup_timelines.describe_choice(survey, case.cluster, case.sources)):
         return Reason("snapshots diverge", f"{candidates}; {_YOU_CHOOSE}")
     if not can_start and (question := _ask_about_replay(survey, case)):

@@ -121,7 +121,8 @@ def _fetch_beyond_gaps(timeline: Timeline, index: int, open_path: OpenPath) -> t
 def _locate_restored_db(base: Base, timeline: Timeline, open_path: OpenPath) -> int:
     """Return the entry that wrote the last records of a db whose index and members a restore has reset, or 0."""
     db = base.db
-    if db.applied_index != len(db.peers) or any(peer.id == timeline.wal.member_id for peer in db.peers):
+    is_own_wal = not isinstance(timeline.head, WalCopy) and any(peer.id == timeline.wal.member_id for peer in db.peers)
+    if db.applied_index != len(db.peers) or is_own_wal:
         return 0
     first = timeline.wal.last_index + 1
     for wal_slice in reversed(timeline.proven_slices(first - MAX_DISTANCE, first)):

@@ -100,14 +100,16 @@ def _locations(
 
 
 def _is_of_cluster(directory: LeftoverDir, members: Sequence[MemberEvidence]) -> bool:
-    """Return whether a directory has the members' cluster ID or, if they have no WAL, one of their IDs or peer URLs."""
+    """Return whether a directory has the members' cluster ID or, if their WALs are no guide, one of their IDs or peer URLs."""
     wals = [member.wal for member in members if member.wal]
     if any(wal.cluster_id == directory.cluster_id for wal in wals):
         return True
-    if wals and not (len(members) > 1 and all(wal.restored_at == 1 for wal in wals)):  # restores without flags
+    without_flags = len(members) > 1 and all(wal.restored_at == 1 for wal in wals)
+    if not (without_flags or all(wal.unused_since_restore for wal in wals)):
         return False
     ids = {peer.id for member in members if member.readable_db for peer in member.readable_db.peers}
     urls = {url for member in members if member.known_config for url in member.known_config.peer_urls}
+    urls |= {url for wal in wals for peer in wal.peers if peer.id == wal.member_id for url in peer.peer_urls}
     return directory.member_id in ids or not urls.isdisjoint(directory.urls)
 
 

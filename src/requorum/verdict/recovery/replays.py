@@ -161,10 +161,31 @@ def most_complete(survey: Survey, sources: Sequence[Source]) -> str:
     return ""
 
 
+def beyond_unused_restore(survey: Survey, cluster: ClusterView, sources: Sequence[Source]) -> Source | None:
+    """Return the replay of a WAL that a manual restore replaced, if the restored members have no write of their own."""
+    wals = [member.wal for member in cluster.counted if member.wal]
+    if not (wals and all(wal.unused_since_restore for wal in wals)):
+        return None
+    runs = tuple(f"{run.path}/" for member in survey.members if member.leftovers for run in member.leftovers.runs)
+    by_hand = {copy.name for copy in survey.wal_copies if not copy.path.startswith(runs)}
+    restored = max((member.readable_db.revision for member in cluster.counted if member.readable_db), default=0)
+    replays = _replays_by_id(survey)
+    ahead = [
+        source
+        for source in sources
+        if source.id in replays and replays[source.id][0].follows in by_hand
+        if not source.last_resort and source.revision > restored > 0
+    ]
+    return max(ahead, key=lambda source: source.revision, default=None)
+
+
 def _is_later(source: Source, merged: MergedWal, survey: Survey) -> bool:
     """Return whether a source may continue a replay, or is clearly newer than the data that the replay follows."""
     fit = survey.fit_of(source.base, merged.follows)
-    reaches = fit and fit.kind != "mismatch" and max(fit.index, source.to_index) >= merged.tail.to_index
+    own = _replays_by_id(survey).get(source.id)
+    # An index in a WAL of another timeline says nothing about this one.
+    replayed = source.to_index if own and _agree(own[0].follows, merged.follows, survey) else 0
+    reaches = fit and fit.kind != "mismatch" and max(fit.index, replayed) >= merged.tail.to_index
     if reaches and source.revision >= merged.tail.revision:
         return True
     sound = [snapshot for snapshot in survey.snapshots if snapshot.sound_db]
@@ -182,6 +203,12 @@ def _is_later(source: Source, merged: MergedWal, survey: Survey) -> bool:
         for other in sound
         if own.name == source.base and (other.host, other.wal_dir) in places
     )
+
+
+def _agree(one: str, other: str, survey: Survey) -> bool:
+    """Return whether two members or WAL copies are known to have the same entries."""
+    pairs = {(copy.name, name) for copy in survey.wal_copies for name in copy.agrees_with}
+    return one == other or (one, other) in pairs or (other, one) in pairs
 
 
 def _continue_into(copy: WalCopy, merged: MergedWal, cluster: ClusterView, baseline: LossBaseline) -> LossBaseline:
