@@ -144,3 +144,27 @@ def test_set_aside_wal_that_replaced_the_members_last_entry_comes_first(scene, t
     verdict = scene.assess().verdict
     assert (verdict.kind, verdict.source.revision) == ("undecided", etcd.moments["end"].revision)
     scene.rebuilds(etcd.moments["end"], source=verdict.source.id)
+
+
+def test_removed_members_db_is_a_base_although_the_wal_has_lost_its_start(scene, tmp_path_factory, etcd_dir):
+    with record(tmp_path_factory, etcd_dir, members=3) as etcd:
+        etcd.stop()
+        for member in etcd.members:
+            member.config.write_text(f"{member.config.read_text()}snapshot-count: 10\n")
+        etcd.start()
+        for name in ("purged", "shared"):
+            etcd.puts(name, 30)
+            etcd.save(name)
+        etcd.puts("later", 10)
+        etcd.call("lease/grant", TTL=3600)  # saves the commit index of the last write, which the flag would discard
+        etcd.call("lease/grant", TTL=3600)
+        etcd.stop()
+        del etcd.members[1:]
+        config = etcd.members[0].config
+        config.write_text(f"{config.read_text()}force-new-cluster: true\n")
+        etcd.start()
+        etcd.puts("alone", 10)
+        etcd.save("end")
+    for data in (scene.disk(etcd.moments["end"], db=False), scene.disk(etcd.moments["shared"], "m2")):
+        purge(data, etcd.moments["purged"].index)
+    assert scene.rebuilds(etcd.moments["end"]).loss.unproven

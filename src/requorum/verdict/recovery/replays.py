@@ -23,10 +23,26 @@ def trusted_merges(survey: Survey, cluster: ClusterView) -> tuple[MergedWal, ...
     """Return the merged WALs that follow this cluster's members, and start from a base that is known to fit."""
     counted = {member.name for member in cluster.counted}
     bases = {"", *counted, *(member.name for member in cluster.verified_former_members)} - set(cluster.diverged)
+    bases |= _partly_verified_bases(cluster)
     bases |= {member.name for member in survey.members if member.name not in counted and is_restored_backup(member)}
     bases |= {snapshot.name for snapshot in survey.snapshots if is_proven_base(snapshot, survey, cluster)}
     bases &= {"", *(base.name for base in list_bases(survey.members, survey.snapshots))}
     return tuple(merged for merged in survey.merged if merged.follows in counted and merged.base in bases)
+
+
+def _partly_verified_bases(cluster: ClusterView) -> set[str]:
+    """Return the removed members whose dbs' latest records match the WAL, if the cluster has no db of its own.
+
+    Once the first WAL file is gone, no db can be verified in full.
+    """
+    if any(member.sound_db for member in cluster.counted):
+        return set()
+    return {
+        member.name
+        for member in cluster.former_members
+        if (db := member.sound_db) and db.alignment and db.alignment.kind == "records" and not db.of_its_log
+        if member.name not in cluster.diverged
+    }
 
 
 def replay(merged: MergedWal, survey: Survey, cluster: ClusterView, baseline: LossBaseline) -> Candidate:
@@ -43,6 +59,9 @@ def replay(merged: MergedWal, survey: Survey, cluster: ClusterView, baseline: Lo
         reason = f"{unproven.entries} came from {unproven.origin}: {unproven.why}"
         loss = replace(loss, exact=False).doubted(Reason("merge-unproven", reason))
     loss = base_loss.add_fit_doubt(loss, survey.fit_of(merged.base, merged.follows))
+    if merged.base in _partly_verified_bases(cluster):
+        text = f"{merged.base} was removed from the cluster, and the WAL covers only the latest records of its db"
+        loss = loss.doubted(Reason("replay-unproven", text))
     for snapshot in survey.snapshots:
         if snapshot.name == merged.base and base_loss.may_be_torn(snapshot, survey, cluster):
             loss = base_loss.add_checksum_doubt(loss)
