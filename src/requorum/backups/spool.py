@@ -5,11 +5,11 @@ import errno
 import fcntl
 import os
 import re
-import secrets
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
+from requorum import private_dirs
 from requorum.errors import RequorumError
 from requorum.hosts.system import files
 from requorum.state import state_directory
@@ -33,8 +33,7 @@ def open_spool(parent: Path | None = None) -> Iterator[Path]:
             files.make_dir(parent)
             _clear_abandoned(parent)
             while True:
-                path = parent / f"requorum-spool-{secrets.token_hex(8)}"
-                path.mkdir(0o700)
+                path = cleanup.enter_context(private_dirs.create("requorum-spool-", parent))
                 with contextlib.suppress(FileNotFoundError, BlockingIOError):  # cleared before it was locked
                     cleanup.enter_context(_locked(path))
                     break

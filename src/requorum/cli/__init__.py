@@ -24,10 +24,10 @@ def run() -> None:
         # Paths in configuration files are UTF-8. Python sets its file system encoding at startup, so restart it.
         os.execv(sys.executable, [sys.executable, "-X", "utf8", *sys.orig_argv[1:]])  # noqa: S606 - the same program
     try:
-        from requorum.cli.main import main
+        from requorum.cli.main import run_program
     except KeyboardInterrupt:
         raise SystemExit(130) from None
     try:
-        main()
+        run_program()
     finally:
         gc.freeze()  # skip the slow garbage collection passes at exit

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import sys
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -10,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from requorum.cli import log
+from requorum.hosts import interrupts
 
 if TYPE_CHECKING:
     from requorum.operations.operator import Operator
@@ -87,17 +87,15 @@ def ask_any_name(text: str, names: Sequence[str], noun: str = "cluster") -> bool
     from requorum.cli.terminal import console as terminal_console
 
     terminal_console.console(err=True).print("", *text.split("\n"), sep="\n")
-    previous_handler = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         question = terminal_console.printable(f"Type the {noun}'s name ({names[0]}) to continue")
         for remaining in reversed(range(MAX_ATTEMPTS)):
-            answer = click.prompt(question, err=True, default="", show_default=False).strip()
+            with interrupts.prompting():
+                answer = click.prompt(question, err=True, default="", show_default=False).strip()
             if answer in ("", *names):
                 return bool(answer)
             advice = "; try again, or press Enter to cancel" if remaining else ""
             terminal_console.print_lines(f"{answer!r} is not the {noun}'s name{advice}", err=True)
     except click.Abort:
         return False
-    finally:
-        signal.signal(signal.SIGINT, previous_handler)
     return False

@@ -16,6 +16,7 @@ from requorum.cli.registry import cli
 from requorum.cli.terminal import host_options, waiting
 from requorum.cli.terminal.failures import print_error
 from requorum.errors import RequorumError
+from requorum.hosts import interrupts
 
 __all__ = ["run_command"]
 
@@ -69,7 +70,8 @@ def run_command(args: Sequence[str]) -> int:
     """Run the command line ``requorum ARGS`` in this process, and return its exit code. Call it from the main thread."""
     saved, sys.argv = sys.argv, ["requorum", *args]
     try:
-        main()
+        with interrupts.handling():
+            main()
     except SystemExit as exited:
         return int(exited.code or 0)
     finally:
@@ -109,7 +111,7 @@ def main() -> None:
         print_error(err.code, err.message, err.changed, err.hint)
         sys.exit(err.exit_code)
     except KeyboardInterrupt:
-        print_error("interrupted", "interrupted", "", "run `requorum runs` to check for an unfinished run")
+        _report_interrupt()
         sys.exit(errors.INTERRUPTED)
     except Exception as err:
         if isinstance(err, OSError) and err.filename and err.errno in _ENVIRONMENT_ERRNOS:
@@ -117,6 +119,15 @@ def main() -> None:
             sys.exit(RequorumError.exit_code)
         sys.exit(_report_bug(err))
     sys.exit(code if isinstance(code, int) else 0)
+
+
+def run_program() -> None:
+    """Run :func:`main` as the whole process, which a signal ends within seconds."""
+    interrupts.run_program(main, _report_interrupt)
+
+
+def _report_interrupt() -> None:
+    print_error("interrupted", "interrupted", "", "run `requorum runs` to check for an unfinished run")
 
 
 def _quoting_hint(err: click.ClickException, argv: Sequence[str]) -> str:
@@ -152,4 +163,4 @@ def _report_bug(err: Exception) -> int:
 
 
 if __name__ == "__main__":
-    main()
+    run_program()

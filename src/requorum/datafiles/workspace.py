@@ -8,11 +8,11 @@ import contextlib
 import fcntl
 import os
 import shutil
-import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO
 
+from requorum import private_dirs
 from requorum.datafiles import copies, failures, formats
 from requorum.errors import UsageError
 from requorum.hosts.system import files
@@ -73,8 +73,7 @@ class Workspace:
         files.make_dir(parent)
         with _locked(parent / "lock", fcntl.LOCK_EX):
             _remove_unlocked(parent)
-            self.root = Path(tempfile.mkdtemp(prefix="backup-", dir=parent))
-            self._cleanup.callback(shutil.rmtree, self.root, ignore_errors=True)
+            self.root = self._cleanup.enter_context(private_dirs.create("backup-", parent))
             self._cleanup.enter_context(_locked(self.root / "lock", fcntl.LOCK_EX))
 
     def new_file(self) -> IO[bytes]:

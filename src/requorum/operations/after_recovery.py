@@ -14,7 +14,7 @@ from typing import TypeVar, cast
 
 from requorum.datafiles.files import files_of
 from requorum.errors import RequorumError, UsageError
-from requorum.hosts import hook_process
+from requorum.hosts import hook_process, interrupts
 from requorum.hosts.connection import Connections
 from requorum.inventory import find
 from requorum.inventory.hooks import CONTROL_PLANE, LOCAL, Hook
@@ -82,6 +82,7 @@ def _run_hooks(report: R, at: HostSelection, operator: Operator, *, planned_now:
                     f"note: skipping the plan's hooks because {inventory.path} does not list any after-recovery hooks"
                 )
             return report
+        interrupts.check()
         waited = plan.power.etcd_only or any(reason.code in _ALREADY_WAITED for reason in reasons_of(report))
         excluded = (*plan.powered_off, *journals.load(report.run).left_out)
         hooks_report = run_pending(

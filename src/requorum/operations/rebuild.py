@@ -1,13 +1,12 @@
 """Build a restorable etcd snapshot from copies of data dirs."""
 
+import contextlib
 import os
-import shutil
-import tempfile
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum import output_files
+from requorum import output_files, private_dirs
 from requorum.datafiles.files import DataFiles
 from requorum.distributions import copies
 from requorum.errors import Refused, RequorumError, UsageError
@@ -110,8 +109,9 @@ def _build(
     chosen = _choose_source(survey, verdict, surveys.resolve_source(survey, source))
     if request:
         rebuild_for.require_same_version(survey, chosen, binaries)
-    directory = Path(tempfile.mkdtemp(prefix=".requorum-", dir=target.parent))
+    cleanup = contextlib.ExitStack()
     try:
+        directory = cleanup.enter_context(private_dirs.create(".requorum-", target.parent))
         recipe = recipe_of(chosen, _wal_parts(files, chosen, survey, directory))
         if chosen.salvage:
             recipe = replace(recipe, db=files.salvaged(chosen.salvage.sha256))
@@ -135,7 +135,7 @@ def _build(
     except OSError as err:
         raise RequorumError(f"{err.filename or target}: {err.strerror}", changed="nothing was written") from err
     finally:
-        shutil.rmtree(directory, ignore_errors=True)
+        cleanup.close()
     report = with_warnings(
         Rebuild(
             snapshot=built,

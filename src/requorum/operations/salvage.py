@@ -2,12 +2,11 @@
 
 import errno
 import os
-import tempfile
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from requorum import output_files
+from requorum import output_files, private_dirs
 from requorum.errors import NoSource, RequorumError, UsageError
 from requorum.hosts import activity
 from requorum.hosts.system import files
@@ -102,10 +101,10 @@ def _write(inputs: salvage_paths.Inputs, target: Path, mode: Mode, rebuild: str,
     size = max((db.stat().st_size for db in inputs.dbs if db.exists()), default=0)
     try:
         with (
-            tempfile.TemporaryDirectory(prefix=".requorum-", dir=target.parent) as directory,
+            private_dirs.create(".requorum-", target.parent) as directory,
             activity.transferring("salvage", size) as advance,
         ):
-            built = Path(directory, "snapshot.db")
+            built = directory / "snapshot.db"
             combined = combine.combine(
                 [*inputs.dbs],
                 [*inputs.wal_dirs],

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import random
-import signal
 from pathlib import Path
-from types import FrameType
 from typing import TYPE_CHECKING
 
 import click
@@ -87,7 +85,6 @@ def rehearse(
     count = int(members)
     selected = _select_scenarios(names, every, count)
     seed = random.SystemRandom().randrange(1 << 31) if seed is None else seed
-    signal.signal(signal.SIGTERM, _terminate)
     stderr = console.console(err=True)
     directory = etcd_dir.absolute() if etcd_dir else local_etcd.find(download=download_etcd, notify=stderr.print)
     version = binaries.find([directory]).version
@@ -132,10 +129,6 @@ def _select_scenarios(names: tuple[str, ...], every: bool, members: int) -> list
             raise UsageError(f"scenario {name} requires more than {members} member", hint="rerun with `--members 3`")
         chosen += matches
     return chosen
-
-
-def _terminate(_signal: int, _frame: FrameType | None) -> None:
-    raise KeyboardInterrupt
 
 
 def _print_results(version: str, results: list[Result], output: str) -> None:

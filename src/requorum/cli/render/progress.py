@@ -1,17 +1,17 @@
 """Show a run's progress on standard error."""
 
-import signal
+import contextlib
 import sys
 import threading
 import time
 from collections.abc import Mapping
-from types import FrameType
 from typing import Self
 
 from requorum.cli import log
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console as terminal_console
 from requorum.cli.terminal import waiting
+from requorum.hosts import interrupts
 from requorum.procedures.model import Step
 
 _MARKS = {"done": ("ok", "green"), "failed": ("failed", "bold red"), "undone": ("ok", "green")}
@@ -20,7 +20,7 @@ _MARKS = {"done": ("ok", "green"), "failed": ("failed", "bold red"), "undone": (
 class TextProgress:
     """A progress display with live rows on a terminal, and plain lines elsewhere.
 
-    The first Ctrl-C asks the run to stop and report its state. The second exits immediately.
+    The first Ctrl-C, SIGTERM or SIGHUP asks the run to stop and report its state. The second exits immediately.
     """
 
     def __init__(self, console: terminal_console.Screen | None = None) -> None:
@@ -29,25 +29,24 @@ class TextProgress:
         self.transfers: dict[str, tuple[float, str]] = {}
         self.asked_to_stop = threading.Event()
         self.last_phase = 0
+        self._signals = contextlib.ExitStack()
 
     def __enter__(self) -> Self:
-        self.before = signal.signal(signal.SIGINT, self._stop)
+        self._signals.enter_context(interrupts.stopping_with(self._stop))
         waiting.DISPLAY.rows = self._lines
         return self
 
     def __exit__(self, *_: object) -> None:
         self.pause()
-        signal.signal(signal.SIGINT, self.before)
+        self._signals.close()
 
-    def _stop(self, _signal: int, _frame: FrameType | None) -> None:
-        if self.asked_to_stop.is_set():
-            raise KeyboardInterrupt
+    def _stop(self) -> None:
         self.asked_to_stop.set()
         stream = log.NoteStream() if log.is_json() else sys.stderr
         print("stopping the running commands; press Ctrl-C again to exit immediately", file=stream)
 
     def interrupted(self) -> bool:
-        """Return whether Ctrl-C was pressed."""
+        """Return whether a signal has asked the run to stop."""
         return self.asked_to_stop.is_set()
 
     def pause(self) -> None:

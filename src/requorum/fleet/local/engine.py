@@ -15,6 +15,7 @@ from requorum.fleet.local.outcomes import store_failure
 from requorum.fleet.local.pool import Pool
 from requorum.fleet.local.records import DirectoryRecords, directory_of
 from requorum.fleet.model import Fleet
+from requorum.hosts import interrupts
 from requorum.hosts.parallel import process_limit
 from requorum.hosts.ssh.logins import SLOTS
 from requorum.operations.hosts import HostSelection
@@ -99,18 +100,14 @@ class LocalEngine:
 
 @contextlib.contextmanager
 def _deferred_interrupts() -> Iterator[Callable[[], bool]]:
-    """Yield a test for SIGINT or SIGTERM. The first raises KeyboardInterrupt after the block, and the second at once."""
-    received: list[int] = []
+    """Yield a test for SIGINT or SIGTERM. The first raises KeyboardInterrupt after the block, and the second at once.
 
-    def record(number: int, _frame: object) -> None:
-        received.append(number)
-        if len(received) > 1:
-            raise KeyboardInterrupt
-
-    with contextlib.ExitStack() as handlers:
-        for number in (signal.SIGINT, signal.SIGTERM):
-            if threading.current_thread() is threading.main_thread() and signal.getsignal(number) != signal.SIG_IGN:
-                handlers.callback(signal.signal, number, signal.signal(number, record))
-        yield lambda: bool(received)
-    if received:
+    SIGHUP ends only this process, which holds no data, so that a lost terminal does not stop a recovery.
+    """
+    received = threading.Event()
+    with interrupts.stopping_with(received.set), contextlib.ExitStack() as restore:
+        if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+            restore.callback(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, signal.SIG_DFL))
+        yield received.is_set
+    if received.is_set():
         raise KeyboardInterrupt

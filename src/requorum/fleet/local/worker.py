@@ -16,6 +16,7 @@ from dataclasses import replace
 from multiprocessing.connection import Connection
 from typing import NoReturn
 
+from requorum import private_dirs
 from requorum.errors import INTERRUPTED, RequorumError
 from requorum.fleet import results
 from requorum.fleet.local import claims, messages
@@ -101,6 +102,7 @@ class _Worker:
             if self._signal == signal.SIGALRM:
                 self._send(store_failure(self._assignment.records, results.timed_out(self._task)))
             commands.kill_with_children(os.getpid())
+            private_dirs.remove_all()
             os._exit(INTERRUPTED)
 
     def _working(self, text: str) -> None:

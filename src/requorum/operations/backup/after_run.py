@@ -12,6 +12,7 @@ from dataclasses import replace
 from requorum import shellwords
 from requorum.datafiles.files import files_of
 from requorum.errors import RequorumError
+from requorum.hosts import interrupts
 from requorum.inventory.inventory import Inventory
 from requorum.operations import hosts, recovery_stores
 from requorum.operations.hosts import ClusterAccess, HostSelection
@@ -40,6 +41,7 @@ def inventory_for(plan: Plan, at: HostSelection) -> Inventory | None:
 def back_up(plan: Plan, inventory: Inventory, at: HostSelection, failed: Collection[str] = ()) -> BackupCreate:
     """Take the backup, and tell the operator the result. The stores with the URLs in ``failed`` are not asked again."""
     try:
+        interrupts.check()
         report = _create(plan, inventory, at, failed)
     except (RequorumError, OSError, KeyboardInterrupt) as err:
         error = err if isinstance(err, RequorumError) else RequorumError(str(err) or "interrupted")
@@ -67,7 +69,7 @@ def _create(plan: Plan, inventory: Inventory, at: HostSelection, failed: Collect
     absent = {*plan.powered_off, *journals.load(plan.run).left_out}
     absent |= {member.host for member in plan.members} - {member.host for member in plan.started}
     present = tuple(host for host in inventory.hosts if host.name not in absent)
-    at.tell("backing up the cluster (press Ctrl-C to skip this)")
+    at.tell("backing up the cluster")
     with hosts.connect({host.name: host.address for host in present}, replace(at, wait=0)) as connections:
         # Creating a directory that is only unmounted would hide its absence from the next recovery.
         probe = files_of(connections).stores([store for store in inventory.backups.stores if store.url not in failed])

@@ -12,14 +12,12 @@ import errno
 import io
 import json
 import os
-import shutil
 import tarfile
-import tempfile
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from requorum import shell_scripts
+from requorum import private_dirs, shell_scripts
 from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir, ownfiles
 from requorum.etcdfiles.bolt import bbolt
@@ -70,8 +68,7 @@ def read_member(
     Return the evidence for each, and an estimate of the result of replaying the WAL. The estimate is an upper bound.
     """
     remote = datadir.layout_of(data_dir, wal_dir, inner)
-    temp_dir = Path(tempfile.mkdtemp(prefix="requorum-read-"))
-    try:
+    with private_dirs.create("requorum-read-") as temp_dir:
         local = datadir.layout_of(str(temp_dir / "data"), str(temp_dir / "wal"))
         os.makedirs(local.snap_dir)
         os.makedirs(local.wal_dir)
@@ -81,8 +78,6 @@ def read_member(
         if failure is not None:
             wal = failure
         replay = _estimate_replay(db, wal)
-    finally:
-        shutil.rmtree(temp_dir, ignore_errors=True)
     if isinstance(wal, LogEvidence):
         local_wal_dir = wal.wal_dir
         wal = _with_host_paths(wal, {local.wal_dir: remote.wal_dir, local.snap_dir: remote.snap_dir})
@@ -207,7 +202,7 @@ def _read_db(host: Shell, path: str, local: Path, *, in_full: bool) -> DbEvidenc
 
 def read_user(host: Shell, path: str, name: str) -> users.User | None:
     """Read an etcd user from a db on the host, fetching only the pages that are needed."""
-    with tempfile.TemporaryDirectory(prefix="requorum-read-") as temp_dir:
+    with private_dirs.create("requorum-read-") as temp_dir:
         copy = Path(temp_dir, "db")
         if isinstance(db := _read_db(host, path, copy, in_full=False), Unknown):
             raise EtcdFileError(path, db.unknown, "failed")
@@ -323,11 +318,8 @@ def _missing_mount(host: Shell, directory: Directory) -> Obstacle | None:
 
 def read_snapshot(host: Shell, path: str, name: str, *, in_full: bool) -> SnapshotEvidence:
     """Read a snapshot file on a host without Python."""
-    temp_dir = Path(tempfile.mkdtemp(prefix="requorum-read-"))
-    try:
+    with private_dirs.create("requorum-read-") as temp_dir:
         return SnapshotEvidence(path=path, host=name, db=_read_db(host, path, temp_dir / "db", in_full=in_full))
-    finally:
-        shutil.rmtree(temp_dir, ignore_errors=True)
 
 
 def read_entries(host: Shell, wal_dir: str, first: int, last: int, max_bytes: int) -> tuple[bytes, ...]:
@@ -335,13 +327,10 @@ def read_entries(host: Shell, wal_dir: str, first: int, last: int, max_bytes: in
 
     ``max_bytes`` is ignored, because each call fetches the whole WAL.
     """
-    temp_dir = Path(tempfile.mkdtemp(prefix="requorum-read-"))
     directory, name = os.path.split(wal_dir) if waldir.is_broken_copy(wal_dir) else (wal_dir, "")
-    try:
+    with private_dirs.create("requorum-read-") as temp_dir:
         _fetch_files(host, directory, str(temp_dir), *WAL_PATTERNS)
         return wal_reader.read_entries(str(temp_dir / name), first, last, 1 << 62)
-    finally:
-        shutil.rmtree(temp_dir, ignore_errors=True)
 
 
 def register() -> None:
