@@ -2,8 +2,11 @@
 
 import codecs
 import contextlib
+import functools
 import os
+import select
 import stat
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,6 +17,8 @@ MAX_BYTES = 8 << 20
 MAX_DEPTH = 100
 TOO_DEEP = f"nested deeper than the limit of {MAX_DEPTH} levels"
 LIMITS_HINT = "check that this is the intended file; docs/reference/limits.md lists the limits"
+WRITER_SECONDS = 10
+_PIPE_LOCK = threading.Lock()
 _WIDE_ENCODINGS = {
     codecs.BOM_UTF32_LE: "UTF-32",  # first, because it starts with UTF-16's mark
     codecs.BOM_UTF32_BE: "UTF-32",
@@ -74,6 +79,28 @@ def read(path: Path, max_bytes: int = MAX_BYTES) -> bytes:
     except (OSError, ValueError) as err:
         raise UsageError(f"{path}: {getattr(err, 'strerror', None) or err}") from err
     raise LimitError(f"{path}: larger than the limit of {max_bytes >> 20} MiB", hint=LIMITS_HINT)
+
+
+def read_secret(path: Path, max_bytes: int) -> bytes:
+    """Return the contents of a file or a pipe. Raises LimitError if there is too much, and OSError."""
+    with _PIPE_LOCK:
+        raw = _read_start(path, max_bytes + 1) if path.is_file() else _read_pipe(path, max_bytes + 1)
+    if len(raw) > max_bytes:
+        raise LimitError(f"{path}: the file exceeds the limit of {max_bytes} bytes", hint=LIMITS_HINT)
+    return raw
+
+
+def _read_start(path: Path, size: int) -> bytes:
+    """Read up to ``size`` bytes. A named pipe that gets no writer counts as empty."""
+    with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
+        if stat.S_ISFIFO(os.fstat(file.fileno()).st_mode):
+            select.select([file], [], [], WRITER_SECONDS)
+        os.set_blocking(file.fileno(), True)
+        return file.read(size)
+
+
+_read_pipe = functools.cache(_read_start)
+"""A reader that caches its result, because a pipe can be read only once."""
 
 
 def encoding_of(raw: bytes) -> str:

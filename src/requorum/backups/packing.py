@@ -13,6 +13,7 @@ from requorum.backups import spool
 from requorum.backups.manifest import BackupFile
 from requorum.backups.stores.base import CHUNK_BYTES
 from requorum.errors import RequorumError, UsageError
+from requorum.inventory.backups import SECOND_KEY
 
 LEVEL = 1
 """The fastest regular zstd level, because etcd may be running on the same machine."""
@@ -120,6 +121,8 @@ def parse_recipients(recipients: Sequence[str]) -> list[Any]:
     for number, text in enumerate(recipients, 1):
         import pyrage
 
+        if SECOND_KEY.search(text):
+            raise UsageError(f"recipient {number} holds more than one key", hint="give each key its own `--recipient`")
         try:
             if "\n" in text or "AGE-SECRET-KEY-" in text.upper():  # an ssh key's comment would accept either
                 raise pyrage.RecipientError

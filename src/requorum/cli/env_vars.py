@@ -1,12 +1,15 @@
-"""Read each option from an environment variable named ``REQUORUM_COMMAND_OPTION``.
+"""Read each option as typed, or from an environment variable named ``REQUORUM_COMMAND_OPTION``.
 
 click derives variable names from Python parameter names, which often differ from the option names. Earlier releases
 accepted click's names, so both forms are supported.
 """
 
 import os
+from typing import Any
 
 import click
+
+from requorum import typed
 
 _FORMER_NAMES = {"--source": "source-id"}
 """Maps an option to its name in earlier releases, so that its old environment variable still works."""
@@ -15,6 +18,19 @@ _FORMER_NAMES = {"--source": "source-id"}
 class _Option(click.Option):
     def resolve_envvar_value(self, ctx: click.Context) -> str | None:
         return next(filter(None, map(os.environ.get, names(self, ctx))), None)
+
+    def type_cast_value(self, ctx: click.Context, value: Any) -> Any:
+        if isinstance(self.type, click.Path) and isinstance(value, str | list | tuple):
+            value = self._as_meant(value, ctx) if isinstance(value, str) else [self._as_meant(x, ctx) for x in value]
+        return super().type_cast_value(ctx, value)
+
+    def _as_meant(self, path: Any, ctx: click.Context) -> Any:
+        """Expand ``~``, which a shell leaves alone after ``=``, and reject pasted quotes. An existing file wins."""
+        if not isinstance(path, str) or os.path.lexists(path):
+            return path
+        if (problem := typed.pasting_problem(path)) and not os.path.isdir(os.path.dirname(path)):
+            raise click.BadParameter(problem, ctx, self)
+        return os.path.expanduser(path)
 
     def get_error_hint(self, ctx: click.Context | None) -> str:
         hint = super().get_error_hint(ctx)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from click.core import ParameterSource
 
+from requorum import typed
 from requorum.cli import auth_options, completion
 
 if TYPE_CHECKING:
@@ -116,14 +117,12 @@ def age(name: str, text: str) -> Callable[[F], F]:
 def _parse_seconds(
     _ctx: click.Context, _param: click.Parameter, value: str | None, *, bare_unit: str, below: float, examples: str
 ) -> float | None:
-    """Convert a duration with the unit s, m, h, d or w to seconds."""
+    """Convert a duration to seconds."""
     if value is None:
         return None
-    units = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 7 * 86400}
-    number, unit = (value[:-1], value[-1]) if value[-1:] in units else (value, bare_unit)
     try:
-        seconds = float(number) * units[unit]
-    except (ValueError, KeyError):
+        seconds = typed.parse_duration(value, bare_unit=bare_unit)
+    except ValueError:
         seconds = math.nan
     if not 0 <= seconds < below:
         raise click.BadParameter(f"invalid duration {value!r}; use a value such as {examples}")

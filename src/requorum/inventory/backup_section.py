@@ -201,6 +201,8 @@ def _keep(field: Field) -> Retention | None:
 
 def _recipient(field: Field) -> str:
     recipient = field.text().strip()
+    if backups.SECOND_KEY.search(recipient):
+        raise field.invalid("the entry holds more than one key", "separate the keys with commas, or list one per line")
     if not _RECIPIENT.fullmatch(recipient):  # the value is not quoted, because it may be a passphrase
         raise field.invalid("expected a complete public key that starts with age1, ssh-ed25519 or ssh-rsa")
     return recipient

@@ -1,19 +1,20 @@
 """The inventory's ``backups`` settings."""
 
+import contextlib
 import os
 import re
 from dataclasses import dataclass
 from pathlib import Path
 
+from requorum import typed
 from requorum.inventory.fields import CONTROL_CHARS
 
 URL_CREDENTIALS = re.compile(r"://[^/]*@|://[^/:]*:.*@|^[^/:@]*:(?!/).*@|://.*\?.*=", re.DOTALL)
 """A pattern for a password or a query in a URL. An AWS secret key can contain slashes."""
+SECOND_KEY = re.compile(r"[\s,;](?:age1[0-9a-z]{20}|ssh-[a-z0-9]+\s+AAAA)", re.IGNORECASE)
+"""A pattern for a public key that follows another. After an ssh key, it would be taken for that key's comment."""
 _STORE_FORMS = "use a directory, [USER@]HOST:/PATH or s3://BUCKET/PREFIX"
 _SSH = re.compile(r"((?:\w[\w.@-]*@)?(?:\w[\w.-]*|\[[0-9A-Fa-f:.]+\])):(/.*)")
-_UNIT_SECONDS = {"y": 365 * 86400, "w": 7 * 86400, "d": 86400, "h": 3600, "m": 60, "s": 1}
-_PERIOD_WORDS = {"hourly": "1h", "daily": "1d", "weekly": "1w"}
-_PERIOD_PART = r"([0-9]{1,9}(?:\.[0-9]{1,9})?) ?([ywdhms]) ?"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,6 +81,10 @@ def parse_store(text: str, directory: Path) -> StoreSettings:
         raise ValueError("a store's URL cannot contain credentials or a query; use AWS's variables or an ssh key")
     if not text or CONTROL_CHARS.search(text):
         raise ValueError(f"a store cannot be empty or contain control characters; {_STORE_FORMS}")
+    if problem := typed.pasting_problem(text, from_disk=os.path.isdir(directory / text)):
+        raise ValueError(problem)
+    if re.search(r",\s+(?:/|~/|s3://|\S+:/)", text):
+        raise ValueError(f"{text[:80]!r} names several stores; list each one separately")
     if text.lower().startswith("s3://"):
         bucket, *prefix = text[5:].split("/")
         if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]*", bucket) or {".", ".."} & {*prefix}:
@@ -99,12 +104,10 @@ def parse_store(text: str, directory: Path) -> StoreSettings:
 
 def parse_period(text: str) -> float:
     """Convert a positive duration such as ``30m``, ``1d12h`` or ``daily`` to seconds. Raises ValueError."""
-    period = _PERIOD_WORDS.get(text.strip().lower(), text.strip())
-    parts = re.findall(_PERIOD_PART, period) if re.fullmatch(f"(?:{_PERIOD_PART}){{1,6}}", period) else []
-    seconds = sum(float(number) * _UNIT_SECONDS[unit] for number, unit in parts)
-    if not seconds:
-        raise ValueError(f"invalid duration {text[:80]!r}; use a value such as 6h, 1d or 2w")
-    return seconds
+    with contextlib.suppress(ValueError):
+        if seconds := typed.parse_duration(text):
+            return seconds
+    raise ValueError(f"invalid duration {text[:80]!r}; use a value such as 6h, 1d or 2w")
 
 
 def parse_retention_period(text: str) -> float:
@@ -117,5 +120,5 @@ def parse_retention_period(text: str) -> float:
 
 def format_period(seconds: float) -> str:
     """Format a duration in the largest unit that divides it."""
-    unit = next((unit for unit in "dhm" if seconds % _UNIT_SECONDS[unit] == 0), "s")
-    return f"{seconds / _UNIT_SECONDS[unit]:.12g}{unit}"
+    unit = next((unit for unit in "dhm" if seconds % typed.UNIT_SECONDS[unit] == 0), "s")
+    return f"{seconds / typed.UNIT_SECONDS[unit]:.12g}{unit}"

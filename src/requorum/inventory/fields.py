@@ -7,6 +7,8 @@ import re
 from collections.abc import Collection
 from dataclasses import dataclass
 
+from requorum import typed
+
 Keys = tuple[str | int, ...]
 CONTROL_CHARS = re.compile("[\0-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 """Control characters, line separators, text direction overrides and undecodable bytes."""
@@ -96,6 +98,8 @@ class Field:
         for name, entry in entries.items():
             if not name.strip() or CONTROL_CHARS.search(name):
                 raise entry.invalid("a name cannot be empty or contain control characters")
+            if problem := typed.pasting_problem(name):
+                raise entry.invalid(problem)
         return entries
 
     def entries(self, hint: str = "write a list as [A, B]") -> list["Field"]:
@@ -113,7 +117,7 @@ class Field:
         return "" if self.value is None else str(self.value)
 
     def name(self) -> str:
-        """Return the value as a name or path, rejecting control characters.
+        """Return the value as a name or path, rejecting control characters, invisible ones and curly quotes.
 
         An unquoted boolean is rejected too, because ``key: false`` is unlikely to mean a file named "false".
         """
@@ -122,6 +126,8 @@ class Field:
             raise self.wrong_type("a string", "put the value in quotes, or remove the key to use the default")
         if CONTROL_CHARS.search(text):
             raise self.invalid(f"{text[:80]!r} contains a control character")
+        if problem := typed.pasting_problem(text, from_disk=True):
+            raise self.invalid(problem)
         return text
 
     def argument(self) -> str:

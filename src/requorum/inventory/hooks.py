@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from requorum import typed
 from requorum.inventory.fields import Field, Unquoted
 
 KEY = "after_recovery"
@@ -14,8 +15,6 @@ LOCAL, CONTROL_PLANE = "local", "control-plane"
 DEFAULT_SECONDS, MAX_SECONDS = 300, 3600
 _KEYS = ("command", "name", "run_on", "timeout", "cluster")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
-_DURATION = re.compile(r"([0-9]{1,9})([smh]?)")
-_UNIT_SECONDS = {"": 1, "s": 1, "m": 60, "h": 3600}
 _EXAMPLE = "example: - {command: [kubectl, apply, -k, clusters/prod], run_on: local, timeout: 5m}"
 
 
@@ -124,12 +123,12 @@ def parse_command(command: Field) -> tuple[str, ...]:
 def _seconds(timeout: Field) -> int:
     if timeout.unset:
         return DEFAULT_SECONDS
-    if match := _DURATION.fullmatch(timeout.text()):
-        seconds = int(match[1]) * _UNIT_SECONDS[match[2]]
-    else:
+    try:
+        seconds = typed.parse_duration(timeout.text(), bare_unit="s")
+    except ValueError:
         seconds = timeout.integer() if isinstance(timeout.value, Unquoted) else 0
-    if not 0 < seconds <= MAX_SECONDS:
+    if not 1 <= seconds <= MAX_SECONDS:
         raise timeout.invalid(
             f"{timeout.text()[:80]!r} is not a duration between 1s and 1h", "use a value such as 90s, 10m or 1h"
         )
-    return seconds
+    return round(seconds)

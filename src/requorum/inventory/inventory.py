@@ -18,14 +18,13 @@ Member names, URLs, directories and certificates are read from each member's own
 Paths are relative to the directory of the inventory file.
 """
 
-import datetime
 import os
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from requorum import input_files
+from requorum import input_files, typed
 from requorum.deployments.values import SPEC_TYPES, AnySpec
 from requorum.errors import UsageError
 from requorum.hosts.location import parse_location
@@ -186,7 +185,7 @@ def parse_accepted(accepted: Field) -> tuple[Accepted, ...]:
         raw_date, reason = entry["date"].text(), entry["reason"].text()
         entry.allow("date", "reason")
         try:
-            date = datetime.date.fromisoformat(raw_date)
+            date = typed.parse_date(raw_date)
         except ValueError as err:
             raise entry["date"].invalid("expected a date in the form YYYY-MM-DD") from err
         if not reason:

@@ -5,6 +5,7 @@ import sys
 
 import yaml
 
+from requorum import typed
 from requorum.input_files import Malformed, OverLimit
 from requorum.inventory import yaml_tree
 from requorum.inventory.fields import Keys, Unquoted, describe
@@ -13,6 +14,7 @@ from requorum.inventory.yaml_tree import CORE, ListNode, MapNode, Node, ScalarNo
 _MAX_SLOW_CHARACTERS = 512 << 10
 _MISREAD_BY_1_1 = re.compile(r"[\[{,]\s*:\S|(?<!\S)&[\w-]+[:?%@`]")
 """A pattern for punctuation that is syntax in YAML 1.1, but part of a scalar or an anchor in YAML 1.2."""
+_ODD_SPACE = re.compile("(?:^ *+-?|:)([\u00a0\u2000-\u200b\u202f\u3000])")
 _NULL = ("", "~", "null", "Null", "NULL")
 _NOT_A_STRING = re.compile(
     r"true|True|TRUE|false|False|FALSE|\.(?:nan|NaN|NAN)"
@@ -28,17 +30,25 @@ def parse(text: str) -> Node | None:
     Raises Malformed if the text is invalid.
     """
     if len(text) > _MAX_SLOW_CHARACTERS:
-        return yaml_tree.parse(text)
+        return yaml_tree.parse(text, skip_empty=True)
     try:
-        tree = yaml_tree.parse(text)
+        tree = yaml_tree.parse(text, skip_empty=True)
     except OverLimit:
         raise
     except Malformed as first:
         try:
             return yaml_tree.parse_1_2(text)
         except Malformed as second:
-            raise (second if second.line >= first.line else first) from None
+            raise _odd_space(text) or (second if second.line >= first.line else first) from None
     return yaml_tree.parse_1_2(text) if _MISREAD_BY_1_1.search(text) else tree
+
+
+def _odd_space(text: str) -> Malformed | None:
+    """Return an error for a character that only looks like a space, in an indentation or after a colon or hyphen."""
+    for number, line in enumerate(text.split("\n"), 1):
+        if match := _ODD_SPACE.search(line.partition("#")[0]):
+            return Malformed(f"invalid YAML: replace {typed.name_of(match[1])} with an ordinary space", number)
+    return None
 
 
 def value_of(node: Node | None, keys: Keys = ()) -> object:

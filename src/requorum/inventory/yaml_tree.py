@@ -49,10 +49,13 @@ class MapNode:
 Node = ScalarNode | ListNode | MapNode
 
 
-def parse(text: str) -> Node | None:
-    """Parse one document with PyYAML, as Ansible does. Return None if it is empty, and raise Malformed if invalid."""
+def parse(text: str, *, skip_empty: bool = False) -> Node | None:
+    """Parse one document with PyYAML, as Ansible does. Return None if it is empty, and raise Malformed if invalid.
+
+    With ``skip_empty``, empty documents around it are ignored, which Ansible does not do.
+    """
     try:
-        return _Composer(yaml.parse(text, _LOADER), unique_anchors=True).document()
+        return _Composer(yaml.parse(text, _LOADER), unique_anchors=True).document(skip_empty=skip_empty)
     except yaml.reader.ReaderError as err:
         character = chr(err.character)
         line = text.count("\n", 0, text.find(character)) + 1
@@ -69,7 +72,7 @@ def parse_1_2(text: str) -> Node | None:
     from ruamel.yaml.error import YAMLError
 
     try:
-        return _Composer(YAML(typ="safe", pure=True).parse(text), unique_anchors=False).document()
+        return _Composer(YAML(typ="safe", pure=True).parse(text), unique_anchors=False).document(skip_empty=True)
     except Malformed:
         raise
     except (YAMLError, ValueError, OverflowError, AssertionError) as err:  # ruamel asserts the %YAML version
@@ -110,13 +113,16 @@ class _Composer:
         self.anchors: dict[str, tuple[Node, int, int] | None] = {}
         """The node, nesting depth and value count for each YAML anchor, or None while its node is being parsed."""
 
-    def document(self) -> Node | None:
+    def document(self, *, skip_empty: bool) -> Node | None:
         root = None
         for event in self.events:
             if type(event).__name__ == "DocumentStartEvent":
+                first = next(self.events)
+                if skip_empty and type(first).__name__ == "ScalarEvent" and first.implicit[0] and not first.value:
+                    continue
                 if root is not None:
                     raise Malformed("found a second YAML document; only one is allowed", event.start_mark.line + 1)
-                root, _ = self.node(next(self.events), 0)
+                root, _ = self.node(first, 0)
         return root
 
     def node(self, event: Any, depth: int) -> tuple[Node, int]:

@@ -1,12 +1,11 @@
 """Read the operator's etcd credentials from options, files, etcdctl's environment variables or a prompt."""
 
-import codecs
-import functools
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from requorum import input_files
 from requorum.errors import UsageError
 from requorum.hosts.credentials import Credentials
 
@@ -92,8 +91,8 @@ def read_password(path: Path) -> str:
     """
     raw = _read(path, MAX_PASSWORD_BYTES)
     try:
-        text = raw.decode("utf-16" if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
-    except UnicodeDecodeError:
+        text = input_files.decode(raw)
+    except input_files.Malformed:
         raise UsageError(f"{path}: the password file is not UTF-8 text") from None
     password = text.rstrip("\r\n")
     if not password or any(character in password for character in "\r\n\0"):
@@ -103,21 +102,9 @@ def read_password(path: Path) -> str:
 
 def _read(path: Path, limit: int) -> bytes:
     try:
-        raw = _read_start(path, limit + 1) if path.is_file() else _read_pipe(path, limit + 1)
+        return input_files.read_secret(path, limit)
     except OSError as err:
         raise UsageError(f"{path}: {err.strerror}") from err
-    if len(raw) > limit:
-        raise UsageError(f"{path}: the file exceeds the limit of {limit} bytes")
-    return raw
-
-
-def _read_start(path: Path, size: int) -> bytes:
-    with path.open("rb") as file:
-        return file.read(size)
-
-
-_read_pipe = functools.cache(_read_start)
-"""A reader that caches its result, because a pipe can be read only once and credentials may be needed repeatedly."""
 
 
 def _certificate(cert: str, key: str, *, optional: bool) -> Credentials:

@@ -7,6 +7,7 @@ import ssl
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from requorum import input_files
 from requorum.errors import RequorumError
 from requorum.inventory.backups import StoreSettings
 
@@ -90,7 +91,10 @@ def bucket_endpoint(settings: StoreSettings, config: AwsConfig, bucket: str) -> 
 def read_text(path: str) -> str:
     """Return the content of a file that the configuration names. Raises ConfigError."""
     try:
-        return Path(path).read_text(encoding="utf-8-sig", errors="replace")
+        raw = input_files.read_secret(Path(path), input_files.MAX_BYTES)
+        return raw.decode(input_files.encoding_of(raw), "replace").removeprefix("\ufeff").replace("\r\n", "\n")
+    except input_files.LimitError as err:
+        raise ConfigError(err.message, hint=err.hint) from None
     except OSError as err:
         raise ConfigError(f"cannot read {path}: {err.strerror}", hint="check the file's path and mode") from None
 

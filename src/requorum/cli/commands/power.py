@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum import errors, typed
 from requorum.cli import confirm as cli_confirm
 from requorum.cli import options
 from requorum.errors import UsageError
@@ -41,7 +41,7 @@ _take_over = click.option(
 @options.powered_off
 @click.option(
     "--back-by",
-    type=click.DateTime(["%Y-%m-%d"]),
+    type=typed.parse_date,
     metavar="DATE",
     help="The last day on which you plan to keep the cluster shut down, as YYYY-MM-DD. The shutdown is refused "
     "if an etcd, control plane or kubelet certificate expires before the end of that day. If you also "
@@ -97,7 +97,7 @@ _take_over = click.option(
 def shutdown(
     where: HostSelection,
     powered_off: tuple[str, ...],
-    back_by: datetime.datetime | None,
+    back_by: datetime.date | None,
     drain: bool,
     drain_timeout: float,
     kubeconfig: str | None,
@@ -126,7 +126,7 @@ def shutdown(
     from requorum.operations import shutdown as operation
     from requorum.procedures.model import PowerSettings
 
-    day, limit = back_by.date() if back_by else None, math.inf if within is None else within
+    day, limit = back_by, math.inf if within is None else within
     if suspend and poweroff:
         raise UsageError(
             "--suspend cannot be combined with --poweroff",

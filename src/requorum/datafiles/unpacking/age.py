@@ -1,11 +1,12 @@
 """Decrypt age files with the operator's identities. No message includes any part of a key."""
 
-import functools
-import threading
+import contextlib
+import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import IO, Any
 
+from requorum import input_files
 from requorum.datafiles import failures
 from requorum.datafiles.failures import CannotUnpack
 from requorum.datafiles.workspace import Workspace, head_of
@@ -14,7 +15,8 @@ MAX_IDENTITY_BYTES = 1 << 20
 _COMMAND = "age -d -i KEY -o backup FILE"
 _ADD_KEY = "add `--identity FILE` with the backup's private key"
 _CHANGE_KEY = "change `--identity` to the file that has the backup's private key"
-_LOCK = threading.Lock()
+_KEY = re.compile(r"""["'\u2018\u201c]?(AGE-SECRET-KEY-1[0-9A-Z]+)["'\u2019\u201d]?\s*(?:#.*)?$""")
+"""A line with a key, perhaps in quotes or before a comment."""
 
 
 def decrypt(file: IO[bytes], identities: Sequence[Path], workspace: Workspace) -> IO[bytes]:
@@ -94,29 +96,37 @@ def _load(path: Path) -> list[Any]:
     import pyrage
 
     try:
-        with _LOCK:
-            raw = _read(path) if path.is_file() else _read_pipe(path)
+        raw = input_files.read_secret(path, MAX_IDENTITY_BYTES)
     except OSError as err:
         raise CannotUnpack("wrong-identity", f"cannot read the identity {path}: {err.strerror}", _CHANGE_KEY) from None
-    lines = [line.strip() for line in raw.decode("utf-8-sig", "replace").splitlines()]
-    try:
-        if b"PRIVATE KEY-----" in raw:
-            return [pyrage.ssh.Identity.from_buffer(raw)]
-        if keys := [pyrage.x25519.Identity.from_str(line) for line in lines if line.startswith("AGE-SECRET-KEY-1")]:
+    text = raw.decode(input_files.encoding_of(raw), "replace").removeprefix("\ufeff")
+    lines = [line.strip() for line in text.splitlines() if line.strip()]
+    with contextlib.suppress(pyrage.IdentityError):
+        if "PRIVATE KEY-----" in text:
+            begin = next((number for number, line in enumerate(lines) if line.startswith("-----BEGIN")), 0)
+            encrypted = "Proc-Type:" in text  # its headers end at an empty line
+            return [pyrage.ssh.Identity.from_buffer(raw if encrypted else "\n".join([*lines[begin:], ""]).encode())]
+        if keys := [pyrage.x25519.Identity.from_str(match[1]) for line in lines if (match := _KEY.match(line))]:
             return keys
-    except pyrage.IdentityError:
-        pass
-    raise CannotUnpack(
-        "wrong-identity",
-        f"the identity {path} is not an unencrypted X25519 or ssh private key",
-        f"{_CHANGE_KEY}; for other kinds of key, run `{_COMMAND}` {failures.SUPPLY_RESULT}",
-    )
+    problem, advice = _diagnose(text)
+    raise CannotUnpack("wrong-identity", f"the identity {path} {problem}", advice)
 
 
-def _read(path: Path) -> bytes:
-    with path.open("rb") as file:
-        return file.read(MAX_IDENTITY_BYTES)
-
-
-_read_pipe = functools.cache(_read)
-"""A reader that caches its result, because a pipe can be read only once."""
+def _diagnose(text: str) -> tuple[str, str]:
+    """Return why a file gave no key, and what to do."""
+    by_hand = f"run `{_COMMAND}` {failures.SUPPLY_RESULT}"
+    if not text.strip():
+        return "is empty", _CHANGE_KEY
+    if "\0" in text[:8]:
+        return "is not UTF-8 text, and has no byte order mark", "save it as UTF-8"
+    if text.lstrip().startswith(("age-encryption.org/", "-----BEGIN AGE ENCRYPTED")):
+        return "is itself encrypted", "pass it decrypted, as in `--identity <(age -d KEY)`"
+    if "AGE-PLUGIN-" in text or "AGE-SECRET-KEY-PQ-" in text:
+        return "is a plugin or post-quantum key, which is not supported", by_hand
+    if "AGE-SECRET-KEY-" in text.upper():
+        return "has an age key that is incomplete, mistyped or commented out", "copy the whole key again"
+    if "PRIVATE KEY-----" in text or text.startswith("PuTTY-"):
+        return "is not an ssh-ed25519 or ssh-rsa key in OpenSSH's format without a passphrase", by_hand
+    if re.search(r"age1[0-9a-z]{20}|ssh-[a-z0-9]+ AAAA|PUBLIC KEY", text):
+        return "has only a public key", _CHANGE_KEY
+    return "has no private key", _CHANGE_KEY

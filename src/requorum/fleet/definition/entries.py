@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum import typed
 from requorum.abridge import abridged
 from requorum.errors import Refused, UsageError
 from requorum.fleet.definition import globs, names
@@ -136,8 +137,10 @@ def _labels(section: Field) -> dict[str, str]:
             )
         if max(len(key), len(label.text())) > names.MAX_LENGTH:
             raise label.invalid(f"a label's key or value cannot be longer than {names.MAX_LENGTH} characters")
+        if problem := typed.pasting_problem(label.text().strip()):
+            raise label.invalid(problem)
     # A label may be an unquoted boolean, which `name` rejects unless it is converted to text first.
-    return {key: Field(label.text(), label.keys).name() for key, label in labels.items()}
+    return {key: Field(label.text().strip(), label.keys).name() for key, label in labels.items()}
 
 
 def _distrust(inventory: Path, fleet_path: Path) -> Refused | UsageError | None:

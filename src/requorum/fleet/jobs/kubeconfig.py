@@ -11,6 +11,7 @@ from lightkube import ConfigError, KubeConfig, SingleConfig
 from lightkube.config import client_adapter
 from lightkube.config.models import User
 
+from requorum import input_files
 from requorum.errors import UsageError
 from requorum.fleet.jobs.credential_plugin import PluginAuth
 
@@ -83,7 +84,10 @@ def _merge(paths: list[Path]) -> _Settings:
 
 def _read(path: Path) -> _Settings:
     """Read one file, which may lack any section, and resolve its relative paths."""
-    content, directory = yaml.safe_load(path.read_bytes()) or {}, path.absolute().parent
+    content, directory = (
+        yaml.safe_load(input_files.read_secret(path, input_files.MAX_BYTES)) or {},
+        path.absolute().parent,
+    )
     sections = {name: content.get(name) or [] for name in _SECTIONS}
     for settings in (entry[kind] for kind in ("cluster", "user") for entry in sections[f"{kind}s"]):
         settings.update({key: str(directory / settings[key]) for key in _PATHS if settings.get(key)})
