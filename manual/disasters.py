@@ -12,6 +12,7 @@ from lab.programs import run
 from manual import errors
 from manual.pages import LANGUAGES, Bilingual, Page, join, table
 from manual.scene import Scene, temporary_scene
+from requorum.etcdfiles import server_messages
 from requorum.rehearsal import cluster, damage, wreck
 from requorum.rehearsal.gateway import RequestFailed
 
@@ -64,6 +65,48 @@ def torn_db(scene: Scene) -> None:
         "这个集群的 WAL 仍保留着全部条目，因此不需要 db。如果 etcd 已清理过旧的 WAL 文件，则需要一个 db（损坏时 requorum 会抢救）或一份备份。",
     )
     scene.record("recover")
+
+
+def db_missing(scene: Scene) -> None:
+    for member in scene.members:
+        member.config.write_text(f"{member.config.read_text()}snapshot-count: 40\n")
+    scene.start()
+    scene.kill()
+    for member in scene.members[:2]:
+        damage.db_gone(member.data_dir, Random(1))
+    scene.explain(
+        "Members exit with `failed to recover v3 backend from snapshot` and `snapshot file doesn't exist`. Their dbs "
+        "are missing, or older than their newest `.snap` file. Do not delete the `.snap` files or the WAL.",
+        "成员报错 `failed to recover v3 backend from snapshot` 和 `snapshot file doesn't exist` 后退出。它们的 db "
+        "已丢失，或比最新的 `.snap` 文件更旧。不要删除 `.snap` 文件或 WAL。",
+    )
+    scene.record(SURVEY)
+    scene.explain(
+        "requorum rebuilds the cluster from a db that is left. It can also replay the WAL onto an older db or a backup.",
+        "requorum 会用剩下的 db 重建集群。它也可以在较旧的 db 或备份上重放 WAL。",
+    )
+    scene.record("recover")
+
+
+def quorum_lost(scene: Scene) -> None:
+    scene.start()
+    scene.kill()
+    for member in scene.members[1:]:
+        shutil.rmtree(member.data_dir)
+    scene.explain(
+        "Two of three members have lost their data, so requests to the third fail with `etcdserver: no leader` or "
+        "`etcdserver: request timed out`. If the other members are only stopped or cut off, the survey says so.",
+        "三个成员中有两个丢失了数据，因此发往第三个成员的请求会报错 `etcdserver: no leader` 或 "
+        "`etcdserver: request timed out`。如果其他成员只是已停止或网络不通，survey 会指出这一点。",
+    )
+    scene.record(SURVEY)
+    scene.explain(
+        "requorum rebuilds every member from the disk that is left. That member may have lagged, so the loss is "
+        "unproven. If a host is gone for good, add `--powered-off HOST`.",
+        "requorum 会用剩下的磁盘重建所有成员。该成员可能有延迟，因此无法证明没有丢失写入。"
+        "如果某台主机已无法恢复，请加上 `--powered-off HOST`。",
+    )
+    scene.record("recover", exit_code=3)
 
 
 def one_member_broken(scene: Scene) -> None:
@@ -246,6 +289,16 @@ DISASTERS = {
         ("Every db is corrupt", "所有 db 损坏"),
         ("etcd cannot open `member/snap/db`.", "etcd 无法打开 `member/snap/db`。"),
     ),
+    "db-missing": Disaster(
+        db_missing,
+        ("A db is missing or too old", "db 丢失或过旧"),
+        ("etcd exits with `snapshot file doesn't exist`.", "etcd 报错 `snapshot file doesn't exist` 后退出。"),
+    ),
+    "quorum-lost": Disaster(
+        quorum_lost,
+        ("Most members are lost", "多数成员丢失"),
+        ("Two of three members are gone, and there is no leader.", "三个成员中有两个已丢失，集群没有 leader。"),
+    ),
     "one-member-broken": Disaster(
         one_member_broken,
         ("One member is broken", "单个成员损坏"),
@@ -287,6 +340,24 @@ DISASTERS = {
         ("Every data dir is missing or empty.", "所有数据目录都已丢失或为空。"),
     ),
 }
+GUIDES: dict[str, Bilingual] = {
+    "wrong-owner": ("Wrong owner", "属主错误"),
+    "failed-upgrade": ("Failed upgrade", "升级失败"),
+    "expired-certificate": ("Expired certificate", "证书过期"),
+    "corrupt-alarm": ("Corruption alarm", "数据损坏告警"),
+    "db-copy": ("Copied db", "复制的 db"),
+}
+"""The disasters that have a section in docs/howto/other-errors.md instead of a recording, with its heading."""
+_OTHER_SYMPTOMS = (
+    (
+        ("etcd does not start after an upgrade.", "[Failed upgrade](../howto/other-errors.md#failed-upgrade)"),
+        ("Kubernetes objects were deleted by mistake.", "[Deleted objects](../howto/deleted-objects.md)"),
+    ),
+    (
+        ("升级后 etcd 无法启动。", "[升级失败](../howto/other-errors.zh-CN.md#升级失败)"),
+        ("误删了 Kubernetes 对象。", "[找回被删除的对象](../howto/deleted-objects.zh-CN.md)"),
+    ),
+)
 _FOOTER = (
     (
         "This output is from a real run on three etcd processes, with progress omitted. On your cluster, select the hosts "
@@ -319,10 +390,9 @@ def pages(name: str, etcd_dir: Path) -> Iterator[Page]:
 def index() -> Iterator[Page]:
     """Yield the index of disasters and exit codes in each language."""
     for language, suffix in LANGUAGES.items():
-        symptoms = [
-            (disaster.symptom[language], f"[{disaster.title[language]}]({name}{suffix})")
-            for name, disaster in DISASTERS.items()
-        ]
+        symptoms = [(disaster.symptom[language], _link(name, language)) for name, disaster in DISASTERS.items()]
+        symptoms += _OTHER_SYMPTOMS[language]
+        messages = [(f"`{message}`", _link(name, language)) for message, name in server_messages.PAGES.items()]
         exit_codes = [
             (f"[{error.exit_code}](../reference/errors.md#exit-code-{error.exit_code})", advice[language])
             for error, advice in errors.ADVICE.items()
@@ -330,10 +400,20 @@ def index() -> Iterator[Page]:
         text = join(
             _INDEX_INTRODUCTION[language],
             table((("Symptom", "Disaster"), ("症状", "故障"))[language], symptoms),
+            ("## If etcd reports an error", "## 如果 etcd 报错")[language],
+            table((("Message", "Disaster"), ("报错", "故障"))[language], messages),
             ("## If requorum reports an error", "## 如果 requorum 报错")[language],
             table((("Exit code", "What to do"), ("退出码", "处理方法"))[language], exit_codes),
         )
         yield f"disasters/README{suffix}", text
+
+
+def _link(name: str, language: int) -> str:
+    suffix = LANGUAGES[language]
+    if name in DISASTERS:
+        return f"[{DISASTERS[name].title[language]}]({name}{suffix})"
+    heading = GUIDES[name][language]
+    return f"[{heading}](../howto/other-errors{suffix}#{heading.lower().replace(' ', '-')})"
 
 
 def prose(page: str) -> str:

@@ -56,7 +56,7 @@ def test_lifting_the_fence_marks_the_log_position_until_rollback(deployment: Pro
     process.lift_fence(LocalConnection(), deployment, "r1", {}, {})
     with deployment.log_file.open("a") as log:
         log.write('{"level":"fatal","msg":"now"}\n')
-    assert '"now"' in process.failure_reason(LocalConnection(), deployment, [tmp_path / "data"])
+    assert "now (" in process.failure_reason(LocalConnection(), deployment, [tmp_path / "data"])
     process.restore_config(LocalConnection(), deployment, "r1")
     assert sorted(path.name for path in tmp_path.iterdir()) == ["etcd.log", "etcd.yaml"]
     assert deployment.config_file.read_bytes() == original
@@ -98,7 +98,7 @@ class TestUnits:
         deployment = SystemdDeployment(unit=f"{directory.name}.service")
         systemd.start(LocalConnection(), deployment, Path("etcd"))
         reason = systemd.failure_reason(LocalConnection(), deployment, ())
-        assert '"now"' in reason
+        assert reason.endswith(": now")
         assert "last month" not in reason
 
     def test_pending_start_does_not_report_the_previous_failure(self, directory: Path) -> None:

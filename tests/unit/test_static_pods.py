@@ -123,9 +123,7 @@ class TestLogs:
         monkeypatch.setattr(pod_logs, "LOGS", tmp_path)
         assert pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 60) == ""
         self.log(tmp_path, 0, '{"level":"info"}', '{"level":"fatal","msg":"crc"}', "goroutine 1")
-        assert pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 60).startswith(
-            '{"level":"fatal","msg":"crc"} ('
-        )
+        assert pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 60).startswith("crc (")
         assert pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 0) == ""
 
     def test_old_fatal_line_in_a_recent_file_is_ignored(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -26,7 +26,7 @@ from typing import TypedDict
 from requorum.errors import RequorumError
 from requorum.etcd import client, output
 from requorum.etcd.binaries import Binaries
-from requorum.etcdfiles import messages
+from requorum.etcdfiles import messages, server_messages
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.faults import BadBlocks, EtcdFileError, read_tolerant
 from requorum.etcdfiles.messages import Entry, HardState, SnapshotRecord
@@ -389,16 +389,9 @@ def fail_if_fatal(log: str) -> None:
     """Check the temporary etcd's server log. Raises RequorumError if it contains a panic or a fatal error."""
     if output.is_fatal(log):
         raise RequorumError(
-            f"the temporary etcd failed to start from the recovery source: {_fatal_line(log)}",
+            f"the temporary etcd failed to start from the recovery source: {server_messages.cause_of_exit(log)}",
             hint="run `requorum plan --source ID` to try another recovery source",
         )
-
-
-def _fatal_line(log: str) -> str:
-    for line in log.splitlines():
-        if output.is_fatal(line):
-            return line.strip()[:400]
-    return commands.last_line(log)
 
 
 def _stop(process: subprocess.Popen[bytes]) -> None:

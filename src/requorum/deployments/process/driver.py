@@ -15,6 +15,7 @@ from requorum.deployments import configfile, hazards, hostfile, name_resolution,
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.process.values import ProcessDeployment, ProcessSpec
 from requorum.errors import RequorumError
+from requorum.etcdfiles import server_messages
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files, processes
 
@@ -217,8 +218,7 @@ def failure_reason(host: Connection, deployment: ProcessDeployment, directories:
     output = tail[-new_bytes:].decode(errors="replace") if new_bytes else ""
     if not output.strip():
         return f"etcd has written nothing to {deployment.log} since it was started"
-    lines = [line for line in output.splitlines() if '"level":"fatal"' in line or "panic" in line]
-    return f"{lines[-1][:400] if lines else commands.last_line(output)} ({deployment.log})"
+    return f"{server_messages.cause_of_exit(output)} ({deployment.log})"
 
 
 def remove_set_aside(host: Connection, deployment: ProcessDeployment, run: str) -> None:

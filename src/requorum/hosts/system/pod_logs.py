@@ -8,6 +8,7 @@ import re
 import time
 from pathlib import Path
 
+from requorum.etcdfiles import server_messages
 from requorum.hosts.system import files, systemd
 from requorum.shellwords import quote
 
@@ -55,8 +56,8 @@ def read_fatal_error(namespace: str, pod: str, container: str, seconds: float, r
         text = read_log_tail(path, time.time() - seconds)
     except OSError:
         return ""
-    lines = _fatal_lines(text)
-    return f"{lines[-1][:400]} ({path})" if lines else ""
+    error = server_messages.fatal_error(text)
+    return f"{error} ({path})" if error else ""
 
 
 def read_log_tail(path: Path, since: float = 0.0) -> str:
@@ -118,13 +119,9 @@ def diagnose_restarts(namespace: str, pod: str, container: str, seconds: float, 
         return ""  # the last restart is too old to be relevant
     for log in (path, previous):
         with contextlib.suppress(OSError):
-            if _fatal_lines(read_log_tail(log)):
+            if server_messages.fatal_error(read_log_tail(log)):
                 return ""
     return (
         f"kubelet has restarted {pod} {int(path.stem)} times, but etcd logged no fatal error: either the "
         "liveness or startup probe in the manifest is failing, or the pod has too little memory"
     )
-
-
-def _fatal_lines(text: str) -> list[str]:
-    return [line for line in text.splitlines() if '"level":"fatal"' in line or "panic:" in line]

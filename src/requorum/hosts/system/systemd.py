@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from requorum.errors import RequorumError
+from requorum.etcdfiles import server_messages
 from requorum.hosts.system import commands, files
 from requorum.hosts.timeouts import composite, time_limit
 from requorum.shellwords import quote
@@ -514,5 +515,4 @@ def read_failure_reason(name: str) -> str:
     if unit.invocation == _recorded_invocation(name):
         return f"systemd has not tried to start the unit yet (run `systemctl status {quote(name)}` to see why)"
     text = read_log_or_error(name, 200, invocation=unit.invocation)
-    lines = [line for line in text.splitlines() if '"level":"fatal"' in line or "panic" in line]
-    return lines[-1][:400] if lines else commands.last_line(text)
+    return server_messages.cause_of_exit(text)
