@@ -214,6 +214,9 @@ def _warnings(
     warnings += salvage.warnings(source.salvage)
     if source.revision < survey.seen_revision:
         warnings.append(seen_revision_warning(survey.seen_revision, source.revision))
+    for alarm in source.alarms:
+        text = f"the snapshot keeps an alarm ({alarm}), so etcd will reject writes until you run `etcdctl alarm disarm`"
+        warnings.append(Reason(code="alarm-active", text=text))
     if keys := leftovers.describe_v2_keys(survey):
         warnings.append(Reason(code="v2-keys-dropped", text=f"the snapshot does not include {keys}"))
     return (
