@@ -204,11 +204,11 @@ def test_pod_start_problems_are_reported_before_any_data_is_moved(pods: World) -
     manifest = pods.lab.host("node2").root / MANIFESTS / "etcd.yaml"
     context = "  securityContext:\n"
     manifest.write_text(manifest.read_text().replace(context, f"{context}    runAsUser: 999\n"))
-    ended = pods.requorum("recover", *yes, codes=(MIDWAY,))
-    assert "node2 would fail to start: the pod runs as user 999, which cannot write to /var/lib/etcd" in ended.err
+    ended = pods.requorum("recover", *yes, codes=(4,))
+    assert "node2: etcd runs as user 999, which is denied access to /var/lib/etcd" in " ".join(ended.err.split())
     assert pods.fingerprints() == before
     pods.lab.ssh("node2", "chown -R 999 /var/lib/etcd /etc/kubernetes/pki/etcd")
-    child = pods.start("resume", pods.run_name(), *yes, "-o", "json")
+    child = pods.start("recover", *yes, "-o", "json")
     _interrupt_runtime(pods, child, "node2")
     pods.assert_recovered(pods.end(child).answer)
     assert (pods.disk("node2").db.stat().st_uid, pods.disk("node1").db.stat().st_uid) == (999, 0)

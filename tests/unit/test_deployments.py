@@ -94,6 +94,7 @@ class ToyDeployment:
     box: str
     kind: str = "toy"
     supervised: ClassVar[bool] = True
+    user: ClassVar[str] = ""
     units: ClassVar[tuple[str, ...]] = ()
     takes_variables: ClassVar[bool] = False
 

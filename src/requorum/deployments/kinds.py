@@ -21,6 +21,7 @@ from requorum.deployments.systemd import manual_commands as _systemd_commands
 from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
 from requorum.deployments.values import AnySpec, Deployment
 from requorum.hosts.connection import Connection
+from requorum.hosts.system import ownership
 from requorum.shellwords import Line
 
 D = TypeVar("D", bound=Deployment)
@@ -143,3 +144,10 @@ def not_found_message(spec: AnySpec) -> str:
     """Return the message for a host on which :func:`find` found no deployment."""
     unit = f"{spec.unit} is not installed and " if isinstance(spec, UnitSpec) else ""
     return f"etcd was not found: {unit}no static pod manifest runs etcd; check that this is an etcd host"
+
+
+def denied_paths(host: Connection, deployment: Deployment, config: MemberConfig) -> list[str]:
+    """Return the first of a member's paths that etcd needs, but that its user cannot use."""
+    if deployment.user in ("", "root", "0"):
+        return []
+    return host.call(ownership.find_denied, Path(config.data_dir), Path(config.wal_dir), deployment.user)

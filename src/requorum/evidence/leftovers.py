@@ -160,3 +160,5 @@ class Leftovers:
     unread: tuple[UnreadPath, ...] = ()
     written: ServerLogMarks = ServerLogMarks()
     created: float = 0.0
+    v2_requests: int = 0
+    """The number of clients' v2 API requests that etcd would replay at its next start."""

@@ -512,6 +512,8 @@ class MemberEvidence:
     power_off_here: ShutdownRecord | Unknown = Unknown(code="absent", unknown="")
     distribution: str = ""
     distribution_data: str = ""
+    denied_paths: tuple[str, ...] = ()
+    """The first of the member's paths that etcd needs, but that its user cannot use."""
 
     @property
     def wal(self) -> LogEvidence | None:

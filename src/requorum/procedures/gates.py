@@ -41,7 +41,9 @@ def check_all(
     refusal = refusals.for_snapshot(survey, snapshot, without) if snapshot else None
     if refusal:
         raise Refused(refusal.text, code=refusal.code, hint=refusal.hint)
-    if verdict.refusal and not (snapshot and verdict.refusal_code == "version-mismatch"):
+    # A rebuild gives its files to etcd's user, and one from a snapshot does not depend on the members' version.
+    avoided = {"files-denied": source_id, "version-mismatch": snapshot}.get(verdict.refusal_code)
+    if verdict.refusal and not avoided:
         raise Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.refusal_hint)
     if source_id and verdict.rebuild_refusal and not snapshot:
         raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
@@ -68,7 +70,7 @@ def check_restore(
     """Run the safety checks for a restore, which accepts any verdict. Raises Refused at the first one that fails."""
     if refusal := refusals.for_snapshot(survey, snapshot, without):
         raise Refused(refusal.text, code=refusal.code, changed="nothing was changed", hint=refusal.hint)
-    if verdict.refusal and verdict.refusal_code != "version-mismatch":
+    if verdict.refusal and verdict.refusal_code not in ("version-mismatch", "files-denied"):
         raise Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.refusal_hint)
     _check_hosts(survey, verdict, powered_off, without)
 

@@ -13,6 +13,7 @@ from requorum.proof import advice, backup_age
 from requorum.proof.prove import Proof
 from requorum.reasons import reasons_of
 from requorum.verdict.cluster import shutdown_record
+from requorum.verdict.cluster.identity import listed_members, stale_members
 from requorum.verdict.cluster.wal_checks import is_running, majority
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.decide import decide
@@ -81,8 +82,7 @@ def _unstarted_hint(survey: Survey, verdict: Verdict, peer: Peer) -> str:
 
 
 def _member_list(survey: Survey) -> tuple[Peer, ...]:
-    statuses = [member.status for member in survey.members if is_serving_voter(member) and member.status]
-    return max((status.members for status in statuses), key=len, default=())
+    return max((listed_members(member) for member in survey.members if is_serving_voter(member)), key=len, default=())
 
 
 def _serving_ids(survey: Survey) -> set[int]:
@@ -147,12 +147,13 @@ def _membership_mismatch(member: MemberEvidence, listed: Sequence[Peer]) -> str:
             f"etcd is running as member {disk_id:x}, which is not in the cluster's member list; run "
             "`requorum survey` to see whether to replace it"
         )
-    if status and status.leader and member.readable_db:
-        for peer in (peer for peer in member.readable_db.peers if peer.id not in ids):
-            return (
-                f"the db still lists the removed member {peer.name} ({peer.id:x}), which would reappear after "
-                "an upgrade to etcd 3.6; upgrade to the latest 3.5 release first, then rerun `requorum check`"
-            )
+    in_db = member.readable_db.peers if member.readable_db and not stale_members(member) else ()
+    removed = [f"{peer.name} ({peer.id:x})" for peer in in_db if peer.id not in ids]
+    if status and status.leader and removed:
+        return (
+            f"the db still lists the removed member{'s' * (len(removed) > 1)} {', '.join(removed)}, which would reappear "
+            "after an upgrade to etcd 3.6; upgrade to the latest 3.5 release first, then rerun `requorum check`"
+        )
     return ""
 
 

@@ -308,6 +308,7 @@ def survey_member(
         return dataclasses.replace(
             shutdown_record.with_records(connection, member),
             hindrance="" if running else kinds.driver_for(deployment).supervisor_problem(connection, deployment),
+            denied_paths=tuple(kinds.denied_paths(connection, deployment, config)),
             certificates=_read_certificates(connection, config),
             clock=connection.call(net.read_clock),
             unresolved=name_resolution.unresolved_names(connection, config),

@@ -115,6 +115,9 @@ FindingCode = Literal[
     "leftovers-not-read",
     "server-log-not-read",
     "v2-keys",
+    "v2-data-rejected",
+    "files-denied",
+    "stale-members",
     "shutdown-mismatch",
     "disks-swapped",
     "shutdown-covers-truncation",
@@ -271,6 +274,9 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     ),
     "server-log-not-read": "etcd's server log could not be read, so it was not checked for signs of lost writes.",
     "v2-keys": "The cluster has v2 keys. These are not stored in any db or snapshot.",
+    "v2-data-rejected": "The member has v2 API requests or keys, on which etcd 3.6 and later do not start.",
+    "files-denied": "The user that etcd runs as cannot use the member's files.",
+    "stale-members": "etcd lists former members that are not in raft's configuration (etcd#20967).",
     "shutdown-mismatch": "The member's data differs from what `requorum shutdown` recorded.",
     "disks-swapped": "Disks were swapped between members.",
     "shutdown-covers-truncation": (
@@ -340,6 +346,7 @@ RefusalCode = Literal[
     "hazardous-setting",
     "unknown-flag",
     "version-mismatch",
+    "files-denied",
 ]
 """The reason why requorum refuses to act on a verdict."""
 
@@ -350,6 +357,7 @@ REFUSALS: Final[Mapping[RefusalCode, str]] = {
     "hazardous-setting": "A setting makes it unsafe to start etcd.",
     "unknown-flag": "etcd does not recognize a configured flag and would refuse to start.",
     "version-mismatch": "The minor version of the available etcd binaries is incompatible with the data.",
+    "files-denied": "The user that etcd runs as cannot use a member's files.",
 }
 
 

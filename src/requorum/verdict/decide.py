@@ -9,7 +9,7 @@ from requorum.evidence.model import (
     Unknown,
 )
 from requorum.verdict import model
-from requorum.verdict.checks import leftovers, packing
+from requorum.verdict.checks import failed_start, leftovers, packing
 from requorum.verdict.checks.live_cluster import LiveState, check_live_cluster, describe_down_members, startable_members
 from requorum.verdict.checks.members import is_inaccessible, is_not_located, member_findings
 from requorum.verdict.checks.refusals import find_refusals
@@ -103,6 +103,8 @@ def decide(survey: Survey, *, keep_source: str = "", only_set_aside: Doubt | Non
     set_aside = rolled_back.writes_missing_from(survey, observed.sources[0] if from_source else None)
     summary, proof = _explain_rule(rule, observed, survey, cluster, quorum_proof, rolled_back.format_caveat(set_aside))
     refusal, rebuild_refusal = find_refusals(survey, cluster, rule.outcome)
+    if rule.outcome == model.START_AS_IS and observed.start and not refusal.text:
+        refusal = failed_start.refusal(survey, observed.start.members, observed.sources) or refusal
     candidates = observed.candidates
     if observed.disagreement and rule.outcome == model.UNDECIDED:
         candidates = ranking.with_cross_check(survey, cluster, candidates, observed.disagreement)

@@ -137,11 +137,8 @@ def start(host: Connection, deployment: ContainerDeployment, etcd: Path) -> None
 
 
 def start_blocker(host: Connection, deployment: ContainerDeployment) -> str:
-    """Return a permission or DNS problem that would prevent the member from starting, or an empty string."""
-    config = read_config(host, deployment)
-    if not host.call(files.check_writable, Path(config.data_dir), deployment.user):
-        return f"the container runs as user {deployment.user}, which cannot write to {config.data_dir}"
-    return name_resolution.resolution_problem(host, config)
+    """Return a DNS problem that would prevent the member from starting, or an empty string."""
+    return name_resolution.resolution_problem(host, read_config(host, deployment))
 
 
 def failure_reason(host: Connection, deployment: ContainerDeployment, directories: Sequence[Path]) -> str:

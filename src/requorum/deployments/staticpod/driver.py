@@ -356,7 +356,7 @@ def ensure_runtime(host: Connection, socket: str) -> None:
 
 
 def start_blocker(host: Connection, deployment: StaticPodDeployment) -> str:
-    """Return a kubelet, permission, image or DNS problem that would prevent the pod from starting, or an empty string."""
+    """Return a kubelet, image or DNS problem that would prevent the pod from starting, or an empty string."""
     if (
         problem := kubelet.foreign_fence_problem(host, Path(deployment.manifest), deployment.fenced_by)
         or kubelet.read(host).error
@@ -364,12 +364,6 @@ def start_blocker(host: Connection, deployment: StaticPodDeployment) -> str:
         return problem
     ensure_runtime(host, deployment.socket)
     config = read_config(host, deployment)
-    data_dir = Path(config.data_dir)
-    if host.call(files.check_exists, data_dir) and not host.call(files.check_writable, data_dir, deployment.user):
-        return (
-            f"the pod runs as user {deployment.user}, which cannot write to {data_dir} (fix the ownership with "
-            "`chown -R`)"
-        )
     return kubelet.missing_image_problem(host, deployment.image) or name_resolution.resolution_problem(host, config)
 
 

@@ -7,6 +7,7 @@ dir}. etcd 3.6 removed the v2 API.
 
 import json
 import os
+import re
 from dataclasses import dataclass
 from typing import Any, List, Set, Tuple
 
@@ -19,7 +20,9 @@ from requorum.etcdfiles.replay import requests
 from requorum.etcdfiles.wal import waldir
 
 PREFIX = "/1"
-_NEEDLES = tuple(b"\x12" + bytes([len(method)]) + method + b"\x1a" for method in (b"PUT", b"POST", b"DELETE"))
+_NEEDLES = tuple(b"\x12" + bytes([len(method)]) + method + b"\x1a" for method in (b"PUT", b"POST", b"DELETE", b"QGET"))
+_CLIENT_PATH = re.compile(rb"[\x80-\xff]{0,3}[\x01-\x7f]/[12]")
+"""The length and start of a path among the keys or the users."""
 _BLOCK = 4 << 20
 _ZEROES = bytes(_BLOCK)
 _OVERLAP = 64
@@ -27,11 +30,15 @@ _OVERLAP = 64
 
 @dataclass(frozen=True)
 class V2Keys:
-    """The number of v2 keys found, and the first few of them. ``read_error`` is set if the search was incomplete."""
+    """The number of v2 keys found, and the first few of them. ``read_error`` is set if the search was incomplete.
+
+    ``requests`` counts the clients' v2 requests that etcd would replay at its next start. etcd 3.6 panics on them.
+    """
 
     count: int
     examples: Tuple[str, ...]
     read_error: str = ""
+    requests: int = 0
 
 
 def read(snap_dir: str, wal_dir: str) -> V2Keys:
@@ -41,7 +48,7 @@ def read(snap_dir: str, wal_dir: str) -> V2Keys:
     except EtcdFileError:
         snaps = ()
     keys: Set[str] = set()
-    after, read_error = 0, ""
+    after, read_error, count = 0, "", 0
     if snaps:
         after = snaps[0].index
         try:
@@ -52,10 +59,10 @@ def read(snap_dir: str, wal_dir: str) -> V2Keys:
         if os.path.isdir(wal_dir) and _may_have_v2_writes(wal_dir, after):
             wal = waldir.read_log(wal_dir, from_index=after, keep_after=after)
             for index in sorted(wal.entries):
-                _apply(wal.entries[index], keys)
+                count += _apply(wal.entries[index], keys)
     except (EtcdFileError, OSError) as err:
         read_error = read_error or str(err)
-    return V2Keys(len(keys), tuple(sorted(keys)[:3]), read_error)
+    return V2Keys(len(keys), tuple(sorted(keys)[:3]), read_error, count)
 
 
 def _read_store(path: str) -> bytes:
@@ -111,19 +118,19 @@ def _segment_may_have_v2_writes(path: str) -> bool:
             for needle in _NEEDLES:
                 position = raw.find(needle)
                 while position >= 0:
-                    if PREFIX.encode() + b"/" in raw[position + len(needle) : position + len(needle) + 6]:
+                    if _CLIENT_PATH.match(raw, position + len(needle)):
                         return True
                     position = raw.find(needle, position + 1)
             overlap = raw[-_OVERLAP:]
     return False
 
 
-def _apply(entry: Entry, keys: Set[str]) -> None:
-    """Apply a v2 request to the set of keys, ignoring conditions and TTLs."""
+def _apply(entry: Entry, keys: Set[str]) -> bool:
+    """Apply a v2 request to the set of keys, ignoring conditions and TTLs. Return whether a client sent one."""
     try:
         request = requests.request_of(entry)
         if not (isinstance(request, requests.Other) and request.kind == "v2 request"):
-            return
+            return False
         method = path = ""
         is_directory = False
         for number, _, value in protowire.fields(entry.data):
@@ -134,9 +141,9 @@ def _apply(entry: Entry, keys: Set[str]) -> None:
             elif number == 5:
                 is_directory = bool(messages.as_int(value))
     except WireError:
-        return
+        return False
     if not path.startswith(f"{PREFIX}/"):
-        return
+        return not path.startswith("/0/")
     path = os.path.normpath(path[len(PREFIX) :])
     if method == "DELETE":
         keys -= {key for key in keys if key == path or key.startswith(f"{path}/")}
@@ -144,3 +151,4 @@ def _apply(entry: Entry, keys: Set[str]) -> None:
         keys.add(f"{path}/{entry.index:020}")
     elif method == "PUT" and not is_directory:
         keys.add(path)
+    return True

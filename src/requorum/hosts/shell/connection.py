@@ -36,6 +36,7 @@ from requorum.hosts.system import (
     member_files,
     mounts,
     net,
+    ownership,
     processes,
 )
 from requorum.hosts.system.commands import Completed
@@ -390,6 +391,12 @@ SHELL_FALLBACKS: dict[Callable[..., Any], Callable[..., Any]] = {
         _script("probe_set_aside"), directory, aside_dir, size, seconds=600
     ).strip(),
     mounts.copy_ownership: lambda host, path, reference: host.check_output(_script("copy_ownership"), path, reference),
+    ownership.find_denied: lambda host, data_dir, _wal_dir, user: (
+        []
+        if not host.call(files.check_exists, data_dir) or host.call(files.check_writable, data_dir, user)
+        else [str(data_dir)]
+    ),
+    ownership.give_to_user: lambda host, *args: host.check_output(_script("give_to_user"), *args),
     mounts.sync_tree: lambda host, path: host.check_output('exec sync -f -- "$1"', path, seconds=600),
     files.compute_sha256: lambda host, path: host.check_output(
         'sha256sum -- "$1" | cut -d" " -f1', path, seconds=1800

@@ -95,6 +95,7 @@ def scan(
         held=find_displaced_files(layout, pids),
         v2_keys=keys.count,
         v2_some=keys.examples,
+        v2_requests=keys.requests,
         unread=tuple(scanner.unread),
         written=server_log.read(log_of),
         created=_member_dir_time(layout),

@@ -192,6 +192,8 @@ def _find_data_conflict(serving: Sequence[MemberEvidence]) -> Reason[Conflict] |
     """
     for member in serving:
         db, wal = member.readable_db, member.wal
+        if isinstance(member.log, Unknown) and member.log.code == "invalid" and db:
+            return Reason("db contradicts wal", f"{member.name} is serving without a usable WAL: {member.log.unknown}")
         if wal and db and db.alignment:
             if db.alignment.kind in ("moved", "unclear", "refuted"):
                 return Reason(

@@ -15,7 +15,7 @@ from requorum.evidence.model import (
 )
 from requorum.evidence.revision_bumps import may_include_bump
 from requorum.grammar import format_count
-from requorum.verdict.checks import clocks, leftovers, settings, versions
+from requorum.verdict.checks import clocks, failed_start, leftovers, settings, versions
 from requorum.verdict.checks.stopped_disk import describe_ignored_db
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.view import ClusterView
@@ -158,6 +158,7 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
     """Return the findings about all hosts and members, including their settings, versions and leftover files."""
     findings = [*_host_findings(survey), *leftovers.findings(survey), *shutdown_record.findings(survey)]
     findings += [*settings.findings(survey), *versions.upgrade_findings(survey, cluster.counted)]
+    findings += failed_start.findings(survey)
     if faults := serious_bugs(survey.etcd_version):
         version = survey.etcd_version
         text = (

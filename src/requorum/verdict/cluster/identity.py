@@ -8,6 +8,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from requorum.etcd.versions import parse
 from requorum.evidence.model import MemberEvidence, Peer, Survey
 from requorum.verdict.model import Finding
 
@@ -164,3 +165,23 @@ def _find_copies(
             )
         )
     return copies, frozenset(extra_copies)
+
+
+def stale_members(member: MemberEvidence) -> list[Peer]:
+    """Return the members that a running etcd lists, but that neither its WAL nor its db has in raft's configuration.
+
+    From 3.6 on, etcd reads its member list from the db, where earlier releases left removed members behind.
+    """
+    status, db, wal = member.status, member.readable_db, member.wal
+    if not (status and db and wal and wal.voter_sets and db.configuration[0]) or parse(status.version) < (3, 6):
+        return []
+    last = wal.voter_sets[-1]
+    in_raft = {*last.voters, *last.learners, *db.configuration[0], *db.configuration[1]}
+    in_db = {peer.id for peer in db.peers}  # a member that was added after the disk was read is in neither
+    return [peer for peer in status.members if peer.id in in_db - in_raft]
+
+
+def listed_members(member: MemberEvidence) -> tuple[Peer, ...]:
+    """Return the member list of a running etcd, without its stale members."""
+    stale = stale_members(member)
+    return tuple(peer for peer in member.status.members if peer not in stale) if member.status else ()

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from requorum.evidence.model import LogEvidence, MemberEvidence, VoterSet
 from requorum.evidence.timelines import known_commit
-from requorum.verdict.cluster.identity import member_id
+from requorum.verdict.cluster.identity import listed_members, member_id
 from requorum.verdict.cluster.wal_checks import WalChecks
 from requorum.verdict.model import Finding
 
@@ -158,10 +158,10 @@ def drop_replaced_sets(sets: Sequence[VoterSet], counted: Sequence[MemberEvidenc
 def _live_voter_set(counted: Sequence[MemberEvidence]) -> VoterSet | None:
     """Return the voter set reported by a running member that has a leader, or None if no member reports one."""
     for member in counted:
-        if member.status and member.status.leader and member.status.members:
+        if member.status and member.status.leader and (listed := listed_members(member)):
             return VoterSet(
                 index=member.status.raft_index,
-                voters=tuple(sorted(peer.id for peer in member.status.members if not peer.learner)),
-                learners=tuple(sorted(peer.id for peer in member.status.members if peer.learner)),
+                voters=tuple(sorted(peer.id for peer in listed if not peer.learner)),
+                learners=tuple(sorted(peer.id for peer in listed if peer.learner)),
             )
     return None

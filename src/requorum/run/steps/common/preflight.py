@@ -13,7 +13,7 @@ from requorum.run.steps.restore import copy_aside
 from requorum.run.support.context import Context, require_fenced
 from requorum.run.support.disk_probe import START_BYTES, probe_disk
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, comment, line
+from requorum.shellwords import Line, comment, join, line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,6 +44,12 @@ def do(context: Context, member: PlanMember) -> PreflightResult:
     pin_images.renew(context, context.plan.host(member.host))
     if fault := kinds.driver_for(member.deployment).start_blocker(host, member.deployment):
         raise RequorumError(f"{member.name} would fail to start: {fault}", hint="fix the problem, then resume the run")
+    if member.role in ("start", "replace") and (denied := kinds.denied_paths(host, member.deployment, member.config)):
+        command = join(["chown", "-R", member.deployment.user, f"{member.place.data_dir}/", f"{member.place.wal_dir}/"])
+        raise RequorumError(
+            f"{member.name} would fail to start: user {member.deployment.user} is denied access to {denied[0]}",
+            hint=f"on {member.host}, run `{command}`, then resume the run",
+        )
     if member.role == "replace":
         _require_writable_wal_parent(host, member)
     return PreflightResult(free=host.call(files.measure_free_space, Path(member.place.data_dir)))

@@ -3,8 +3,9 @@
 from dataclasses import dataclass
 from pathlib import Path
 
+from requorum.deployments import kinds
 from requorum.errors import RequorumError
-from requorum.hosts.system import files
+from requorum.hosts.system import files, ownership
 from requorum.procedures.model import Plan, PlanMember, dir_pairs
 from requorum.run.steps.restore.stage import chown_and_sync, restored_db
 from requorum.run.support.context import Context, move_in, require_fenced, set_aside_new_data
@@ -22,9 +23,11 @@ class Installed:
 
 def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     wal, db = dir_pairs(member, plan.run, "new")
+    user, trees = member.deployment.user, (f"{member.place.data_dir}/", f"{member.place.wal_dir}/")
     return (
         line("chown", "-R", f"--reference={member.place.data_dir}", db.kept, wal.kept),
         *move_commands((db, wal), back=True),
+        *(() if user in ("", "root", "0") else (line("chown", "-R", user, *trees, note="if root owns them"),)),
     )
 
 
@@ -37,6 +40,8 @@ def do(context: Context, member: PlanMember) -> Installed:
     move_in(context, member, "new")
     if not host.call(files.check_exists, data_dir / "member" / "snap" / "db"):
         raise RequorumError(f"{member.name}: the restored db is missing from {data_dir}")
+    if kinds.denied_paths(host, member.deployment, member.config):  # root may have made the data dir
+        host.call(ownership.give_to_user, data_dir, Path(member.place.wal_dir), member.deployment.user)
     return Installed(data_dir=str(data_dir))
 
 

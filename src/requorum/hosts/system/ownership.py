@@ -1,0 +1,69 @@
+"""Check that etcd's user can use a member's files, and give the files to that user."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pwd
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+
+from requorum.hosts.system.files import xattr_names
+
+MAX_REPORTED = 5
+_READ, _WRITE, _ENTER = 4, 2, 1
+_DYNAMIC_UIDS = range(61184, 65520)
+"""The IDs that systemd lends to a unit with DynamicUser=. It corrects the owners itself."""
+
+
+def find_denied(data_dir: Path, wal_dir: Path, user: str) -> list[str]:
+    """Return the first paths that etcd needs, but whose owner and mode deny ``user``, a name or uid.
+
+    This errs on the side of access. An ACL, or a group other than root's, may admit the user, because a unit or a pod can
+    add groups.
+    """
+    account = _account(user)
+    if account is None or account[0] == 0 or account[0] in _DYNAMIC_UIDS:
+        return []
+    uid, groups = account[0], account[1:]
+    denied = []
+    for path in _used_paths(data_dir, wal_dir):
+        with contextlib.suppress(OSError):
+            info = path.stat()
+            needed = _READ if path.suffix == ".snap" else _READ | _WRITE | (_ENTER * stat.S_ISDIR(info.st_mode))
+            if info.st_uid == uid:
+                granted = info.st_mode >> 6
+            else:
+                granted = info.st_mode | (info.st_mode >> 3 if info.st_gid or 0 in groups else 0)
+            if granted & needed != needed and "system.posix_acl_access" not in xattr_names(path):
+                denied.append(str(path))
+    return denied[:MAX_REPORTED]
+
+
+def give_to_user(data_dir: Path, wal_dir: Path, user: str) -> None:
+    """Make ``user`` the owner of the paths that etcd needs, with full access. Nothing else in them is changed."""
+    if (account := _account(user)) is None:
+        return
+    for path in _used_paths(data_dir, wal_dir):
+        if path.exists():
+            os.chown(path, account[0], account[1] if len(account) > 1 else -1)
+            path.chmod(stat.S_IMODE(path.stat().st_mode) | (0o700 if path.is_dir() else 0o600))
+
+
+def _account(user: str) -> tuple[int, ...] | None:
+    """Return a user's ID, followed by the IDs of any groups with the primary one first. Return None if unknown."""
+    if user.isdigit():
+        return (int(user),)
+    try:
+        account = pwd.getpwnam(user)
+    except KeyError:
+        return None
+    return account.pw_uid, account.pw_gid, *os.getgrouplist(user, account.pw_gid)
+
+
+def _used_paths(data_dir: Path, wal_dir: Path) -> Iterator[Path]:
+    snap_dir = data_dir / "member/snap"
+    yield from (data_dir, snap_dir.parent, snap_dir, wal_dir)
+    for directory, pattern in ((snap_dir, "db"), (snap_dir, "*.snap"), (wal_dir, "*.wal")):
+        yield from (path for path in sorted(directory.glob(pattern)) if not path.is_symlink())

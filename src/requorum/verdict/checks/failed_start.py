@@ -1,0 +1,96 @@
+"""Predict a start that must fail although the data is intact: wrong file owners, or v2 data after an upgrade."""
+
+from collections.abc import Sequence
+
+from requorum import shellwords
+from requorum.abridge import abridged
+from requorum.etcd.versions import parse
+from requorum.evidence.model import MemberEvidence, Survey
+from requorum.shellwords import AND
+from requorum.verdict.checks.versions import binary_version
+from requorum.verdict.cluster.identity import stale_members
+from requorum.verdict.codes import Refusal
+from requorum.verdict.model import BARE_DB, Finding, Source
+
+_WITHOUT_V2 = (3, 6)
+_SNAPSHOT_FIRST = "restart each member once with `--snapshot-count=1` on etcd 3.5, and write a few keys"
+
+
+def findings(survey: Survey) -> list[Finding]:
+    """Return a finding for each member whose next start would fail, and for members that etcd lists by mistake."""
+    results = []
+    for member in survey.members:
+        if member.denied_paths:
+            text = f"{_describe_denied(member)}; to correct the owners, run `{_chown_command(member)}` on {member.host}"
+            results.append(Finding(code="files-denied", level="danger", subject=member.name, text=text))
+        if _has_v2_data(member) and _rejects_v2(member, survey):
+            results.append(
+                Finding(code="v2-data-rejected", level="danger", subject=member.name, text=_describe_v2(member, survey))
+            )
+        elif member.leftovers and member.leftovers.v2_requests:
+            text = f"the WAL has v2 API requests, on which etcd 3.6 does not start; before upgrading, {_SNAPSHOT_FIRST}"
+            results.append(Finding(code="v2-data-rejected", level="info", subject=member.name, text=text))
+    stale = {peer.id: peer for member in survey.members for peer in stale_members(member)}
+    if stale:
+        names = abridged([peer.name or f"{peer.id:x}" for peer in stale.values()])
+        commands = ", ".join(f"`etcdctl member remove {peer_id:x}`" for peer_id in stale)
+        text = f"etcd lists former members that do not vote: {names} (etcd#20967); to remove them, run {commands}"
+        results.append(Finding(code="stale-members", level="warning", subject="cluster", text=text, name="strangers"))
+    return results
+
+
+def refusal(survey: Survey, started: Sequence[str], sources: Sequence[Source]) -> Refusal | None:
+    """Return why the members in ``started`` cannot start from their own files, or None."""
+    members = [member for member in survey.members if member.name in started]
+    if denied := [member for member in members if member.denied_paths]:
+        commands = "; ".join(f"on {member.host}, run `{_chown_command(member)}`" for member in denied)
+        text = f"{denied[0].name}: {_describe_denied(denied[0])}"
+        return Refusal(code="files-denied", text=text, hint=f"{commands}; then rerun the command")
+    for member in members:
+        if _has_v2_data(member) and _rejects_v2(member, survey):
+            text = f"{member.name}: {_describe_v2(member, survey)}"
+            return Refusal(code="version-mismatch", text=text, hint=_way_past_v2(survey, sources))
+    return None
+
+
+def _describe_denied(member: MemberEvidence) -> str:
+    user = member.known_deployment.user if member.known_deployment else ""
+    return f"etcd runs as user {user}, which is denied access to {abridged(member.denied_paths)}, so it cannot start"
+
+
+def _chown_command(member: MemberEvidence) -> str:
+    user = member.known_deployment.user if member.known_deployment else ""
+    inside = member.wal_dir.startswith(f"{member.data_dir}/")
+    trees = [f"{directory}/" for directory in ([member.data_dir] if inside else [member.data_dir, member.wal_dir])]
+    return shellwords.join(["chown", "-R", user, *trees, AND, "chmod", "-R", "u+rwX", *trees])
+
+
+def _has_v2_data(member: MemberEvidence) -> bool:
+    return bool(member.leftovers and (member.leftovers.v2_requests or member.leftovers.v2_keys))
+
+
+def _rejects_v2(member: MemberEvidence, survey: Survey) -> bool:
+    if member.known_deployment is None or (member.status and parse(member.status.version) >= _WITHOUT_V2):
+        return False
+    settings = member.known_config.settings if member.known_config else ()
+    skips_check = any("write-only-skip-check" in setting.spelled for setting in settings)
+    if skips_check and member.leftovers and not member.leftovers.v2_requests:
+        return False
+    return parse(binary_version(member, survey)) >= _WITHOUT_V2
+
+
+def _describe_v2(member: MemberEvidence, survey: Survey) -> str:
+    what = "requests in the WAL" if member.leftovers and member.leftovers.v2_requests else "keys in the .snap file"
+    return f"etcd {binary_version(member, survey)} does not start, because of the v2 API {what}"
+
+
+def _way_past_v2(survey: Survey, sources: Sequence[Source]) -> str:
+    """Offer a restore of a member's db if that loses nothing. A db has no v2 data, and only etcd 3.5 can replay the WAL."""
+    go_back = "install etcd 3.5 again and rerun the command"
+    if any(member.leftovers and member.leftovers.v2_keys for member in survey.members):
+        return f"{go_back}; before the next upgrade, move or delete the v2 keys, then {_SNAPSHOT_FIRST}"
+    complete = next((source for source in sources if source.kind == BARE_DB and source.loss.proven_none), None)
+    if complete is None:
+        return f"{go_back}; before the next upgrade, {_SNAPSHOT_FIRST}"
+    command = shellwords.requorum("restore", f"{complete.host}:{complete.db}")
+    return f"run `{command}`, because that db has every write and no v2 data; or {go_back}"

@@ -1,0 +1,43 @@
+"""The prediction of a denied file agrees with the kernel."""
+
+import os
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from requorum.hosts.system import ownership
+
+pytestmark = pytest.mark.root
+NOBODY = 65534
+PATHS = (".", "member", "member/snap", "member/wal", "member/snap/db", "member/snap/1.snap", "member/wal/0.wal")
+USE = "cat member/snap/1.snap && exec 3<>member/snap/db 4<>member/wal/0.wal && touch a member/a member/snap/a member/wal/a"
+
+
+@pytest.fixture
+def data():
+    root = Path(tempfile.mkdtemp(dir="/tmp"))
+    for name in PATHS:
+        (root / name).touch(0o600) if name.count("/") == 2 else (root / name).mkdir(0o700, exist_ok=True)
+        os.chown(root / name, NOBODY, NOBODY)
+    yield root
+    shutil.rmtree(root)
+
+
+def usable(data):
+    command = ["sh", "-c", f'cd "$0" && {USE}', data]
+    return not subprocess.run(command, user=NOBODY, group=NOBODY, extra_groups=[], capture_output=True).returncode
+
+
+@pytest.mark.parametrize("name", PATHS)
+@pytest.mark.parametrize(("owner", "mode"), [(0, 0o700), (0, 0o755), (0, 0o777), (NOBODY, 0o500)], ids=str)
+def test_denied_path_is_found_and_corrected(data, name, owner, mode):
+    os.chown(data / name, owner, owner)
+    (data / name).chmod(mode)
+    denied = ownership.find_denied(data, data / "member/wal", "nobody")
+    assert denied == ([] if usable(data) else [str(data / name)])
+    ownership.give_to_user(data, data / "member/wal", "nobody")
+    assert usable(data)
+    assert not ownership.find_denied(data, data / "member/wal", str(NOBODY))

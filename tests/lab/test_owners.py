@@ -1,0 +1,23 @@
+"""etcd runs as an ordinary user, and root has touched its files."""
+
+import pytest
+
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
+
+
+def test_files_of_root_refuse_a_start_and_a_restore_gives_them_to_etcd(up):
+    world = up(user="etcd", no_python=("node3",))
+    world.write_until_cut()
+    world.no_autostart()
+    world.lab.boot()
+    world.lab.ssh("node2", "chown root /var/lib/etcd/member/snap/db")
+    yes = world.yes
+    world.lab.ssh("node2", world.fails("files-denied", "recover", *yes).err.split("`")[1])
+    backup = world.recover(codes=(0, 3))["snapshot"]
+
+    world.requorum("fence", *yes)
+    for name in world.disks:
+        world.lab.ssh(name, "rm -rf /var/lib/etcd && mkdir -m 700 /var/lib/etcd")
+    world.requorum("restore", f"{backup['host']}:{backup['path']}", *world.yes, codes=(0, 3))
+    world.lab.wait_healthy()
+    world.audit_writes()
