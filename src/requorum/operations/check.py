@@ -4,10 +4,11 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from requorum.datafiles.files import files_of
 from requorum.errors import RequorumError
 from requorum.evidence.model import Certificate, Survey, is_power_run
 from requorum.hosts.parallel import Task, parallel_map
-from requorum.operations import cron, ready, ups
+from requorum.operations import cron, ready, recovery_stores, ups
 from requorum.operations import survey as surveys
 from requorum.operations.backup import monitor
 from requorum.operations.blockers import Blockers
@@ -20,6 +21,8 @@ from requorum.proof.check import Check
 from requorum.proof.prove import DataMismatch, Proof, compare
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.survey.member.endpoint import Denied, Endpoint
+from requorum.survey.snapshots.disks import Disks
+from requorum.survey.snapshots.stored import StoredBackups
 from requorum.verdict.model import Finding, Level
 
 __all__ = [
@@ -55,7 +58,8 @@ def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revisio
 
     Raises Unreachable if no host responds.
     """
-    assessment = surveys.assess(surveys.survey_hosts(world, (), powered_off, in_full=False), seen_revision)
+    survey = surveys.survey_hosts(world, (), powered_off, in_full=False)
+    assessment = surveys.assess(_with_missed_backup(world, survey), seen_revision)
     backups = Task(lambda: monitor.read_stores(world, assessment.survey), daemon=True)
     proof, fault, level, differ = compare_members(world, assessment.survey)
     report = checks.evaluate(
@@ -78,6 +82,15 @@ def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revisio
     if last := ready.last_report(world.inventory):
         report = replace(report, ready_at=last.at, ready_state=last.state)
     return CheckResult(report=report, proof=proof, judged=assessment)
+
+
+def _with_missed_backup(world: ClusterAccess, survey: Survey) -> Survey:
+    """Add a stored backup that has writes which a serving cluster lacks, as in a survey. Nothing is downloaded."""
+    search = recovery_stores.search_for(world.inventory, world.where.stores)
+    if not (search.stores and any(map(is_serving_voter, survey.members))):
+        return survey
+    listed = StoredBackups(search, files_of(world.connections), refresh=True)
+    return replace(survey, stores=replace(survey.stores, missed=listed.evidence(Disks.of(survey.members)).missed))
 
 
 def comparison_summary(world: ClusterAccess, survey: Survey) -> tuple[Proof | None, str, Level]:
