@@ -86,7 +86,7 @@ def test_member_that_serves_over_a_recreated_wal_is_not_healthy(sites):
     site = sites()
     site.write(150)
     stop(site)
-    shutil.rmtree(site.cluster.wal)
+    shutil.rmtree(site.cluster.wal.parent)
     site.cluster.start()
     assert site.json("survey")["verdict"]["rule_code"] == "live-db-contradicts-wal"
 

@@ -53,6 +53,7 @@ def test_chromium_shows_hostile_names_as_text_and_filters_by_state(site):
         "title": f"Fleet {hostile().fleet}",
         "names": [*map(printable, HOSTILE), "fine"],
         "commands": [cluster.next_command for cluster in hostile().clusters[:-1]],
+        "stale": True,
         "active": 0,
         "overflows": False,
         "filtered": ["fine"],

@@ -153,3 +153,19 @@ def test_suggested_commands_select_the_same_cluster(tmp_path):
     quoted = replace(result, summary=result.hint, details=(result.hint,))
     row = table.row(scope, cluster, quoted, [quoted])
     assert row.summary == row.results[0].summary == row.results[0].details[0] == row.results[0].hint
+
+
+def test_health_backup_and_approval_are_separate_facts_and_outages_come_first(tmp_path):
+    scope = scope_of(tmp_path, "a", "b", "c", check_every=0, backup_every=0)
+    histories = {"a": "backup:failed check:ok", "b": "backup:failed check:critical", "c": "plan:needs-approval"}
+    for index, history in enumerate(histories.values()):
+        for position, event in enumerate(history.split()):
+            put(scope, *event.split(":"), hours=5 - position, index=index)
+    rows = [
+        (row.name, row.state, row.down, row.needs_approval, bool(row.backup_problem)) for row in status(scope).clusters
+    ]
+    assert rows == [
+        ("c", "needs-approval", True, True, False),
+        ("a", "failed", False, False, True),
+        ("b", "critical", False, False, True),
+    ]

@@ -43,6 +43,10 @@ class Choices:
 
 
 NO_CHOICES = Choices()
+MISSING_INPUT_CODES = ("backup-not-unpacked", "store-not-read")
+"""The refusals that a key or a store would lift. Choosing another source instead would lose writes."""
+KEY_NEEDED = ("--identity", "FILE")
+"""The last words of a next command that cannot work without a backup's private key."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

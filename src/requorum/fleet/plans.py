@@ -9,7 +9,7 @@ import msgspec
 from requorum.errors import UsageError
 from requorum.evidence import codec
 from requorum.fleet import results
-from requorum.fleet.engine import NO_CHOICES, Choices, Records
+from requorum.fleet.engine import KEY_NEEDED, NO_CHOICES, Choices, Records
 from requorum.fleet.fingerprint import Fingerprint
 from requorum.procedures.model import Plan
 from requorum.reports.fleet import Approval, PlanSummary
@@ -32,6 +32,7 @@ class Proposal:
     - ``resources``: IDs of the machines and files that no other recovery may use at the same time
     - ``choices``: the operator's decisions
     - ``unreachable``: the hosts that were declared powered off, and did not respond
+    - ``needs_key``: whether a backup was decrypted for the plan, so that running it needs the same key
     """
 
     schema: Literal["requorum/FleetPlan/v1"] = "requorum/FleetPlan/v1"
@@ -43,6 +44,7 @@ class Proposal:
     resources: tuple[str, ...]
     choices: Choices = NO_CHOICES
     unreachable: tuple[str, ...] = ()
+    needs_key: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,7 +80,8 @@ class SavedPlan:
 
     def command(self, name: str) -> tuple[str, ...]:
         """Return the arguments of the command that starts or resumes this plan for the named cluster."""
-        return "fleet", "recover" if self.summary.automatic else "approve", name
+        key = KEY_NEEDED if self.proposal.needs_key else ()
+        return "fleet", "recover" if self.summary.automatic else "approve", name, *key
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -63,6 +63,8 @@ class ClusterResult:
     - ``finished``: empty while the operation runs
     - ``succeeded``: when this operation last did its job for the cluster, in this or an earlier batch
     - ``backup_seen``: for a check, when the newest backup that it found in the stores was taken
+    - ``down``: whether no member had a leader, in a state that does not say so by itself
+    - ``disks``: for a check or survey, IDs of the members' dbs that are unique until their hosts restart
     """
 
     schema: Literal["requorum/FleetResult/v1"] = "requorum/FleetResult/v1"
@@ -84,11 +86,20 @@ class ClusterResult:
     revision: int | None = None
     plan: PlanSummary | None = None
     approval: Approval | None = None
+    down: bool = False
+    disks: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FleetRow:
-    """One cluster's state, and the ``results`` that it comes from. ``next_command`` can be run as printed."""
+    """One cluster's state, and the ``results`` that it comes from. ``next_command`` can be run as printed.
+
+    ``state`` names what to attend to first. These facts are given whatever it is:
+
+    - ``down``: whether the cluster is known to have no leader
+    - ``needs_approval``: whether a saved plan waits for ``fleet approve``
+    - ``backup_problem``: why the latest backup attempt failed, if no backup has been taken since
+    """
 
     name: str
     labels: dict[str, str]
@@ -101,6 +112,9 @@ class FleetRow:
     last_backup: str = ""
     overdue: tuple[Operation, ...] = ()
     results: tuple[ClusterResult, ...] = ()
+    down: bool = False
+    needs_approval: bool = False
+    backup_problem: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -53,6 +53,13 @@ def age(time: str, now: str) -> str:
     return "future" if seconds < -60 else format_duration(max(seconds, 0))
 
 
+def facts(row: FleetRow) -> list[tuple[str, str]]:
+    """Return labeled lines for an outage or a failed backup that the row's state and summary do not show."""
+    lines = [("health", "down")] if row.down and row.state != "down" else []
+    shown = row.backup_problem in row.summary
+    return lines if shown else [*lines, ("backup", f"the last attempt failed: {row.backup_problem}")]
+
+
 def hint(row: FleetRow) -> str:
     """Return the hint of the latest result that has the row's state."""
     return next((result.hint for result in reversed(row.results) if result.state == row.state), "")

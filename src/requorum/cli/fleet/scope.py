@@ -11,10 +11,11 @@ import click
 from click.core import ParameterSource
 
 from requorum.cli import auth_options, options
-from requorum.cli.fleet import metrics
+from requorum.cli.fleet import metrics, page
 from requorum.cli.fleet.progress import FleetProgress
+from requorum.cli.terminal import console
 from requorum.cli.terminal.failures import print_error
-from requorum.errors import INTERRUPTED, UsageError
+from requorum.errors import INTERRUPTED, RequorumError, UsageError
 from requorum.fleet.definition import fleet_file, job_settings, selection
 from requorum.fleet.engine import Engine, Scope
 from requorum.fleet.local import matches, records
@@ -86,7 +87,7 @@ def open_scope(values: Values, *, runs_tasks: bool = True) -> Iterator[Scope]:
 
     Without ``runs_tasks``, the connection options only go into suggested commands, and no password is requested.
     """
-    with metrics.recording_failure(values["textfile"]), contextlib.ExitStack() as stack:
+    with metrics.recording_failure(values["textfile"]), _error_page(values), contextlib.ExitStack() as stack:
         engine: Engine
         login_args: tuple[str, ...] = ()
         fleet, clusters, unusable = _select_usable(values)
@@ -126,6 +127,17 @@ def open_scope(values: Values, *, runs_tasks: bool = True) -> Iterator[Scope]:
             changed = "any Jobs that were created keep running" if values["engine"] == "kubernetes" else ""
             print_error("interrupted", "interrupted", changed, "run the same command to continue")
             raise click.exceptions.Exit(INTERRUPTED) from None
+
+
+@contextlib.contextmanager
+def _error_page(values: Values) -> Iterator[None]:
+    """If the block fails, print the error as the page that ``-o html`` asks for."""
+    try:
+        yield
+    except RequorumError as err:
+        if values["output"] == "html":
+            console.print_document(page.render_error(err))
+        raise
 
 
 def _reject(flags: tuple[str, ...], engine: str, hint: str) -> None:

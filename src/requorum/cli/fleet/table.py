@@ -24,6 +24,8 @@ def print_report(report: FleetReport, *, wide: bool) -> None:
         screen.print(f"note: {note}")
     states = [row.state for row in report.clusters]
     totals = f"fleet {report.fleet}, {format_count(len(states), 'cluster')}: {rows.format_states(states)}"
+    if (down := sum(row.down for row in report.clusters)) > states.count("down"):
+        totals += f" ({down} down in all)"
     screen.print(console.styled((totals, "bold")))
     if len(states) > _SCREEN_ROWS and report.exit_code:  # the first rows may have scrolled away
         screen.print(f"{states[0]}: {abridged([row.name for row in report.clusters if row.state == states[0]])}")
@@ -89,4 +91,4 @@ def _extra_lines(row: FleetRow, report: FleetReport, *, wide: bool) -> list[tupl
             ("note", detail) for result in row.results if result.operation == "recover" for detail in result.details
         ]
     hint = rows.hint(row) if wide or row.exit_code or len(report.clusters) == 1 else ""
-    return [line for line in (*lines, ("hint", hint), ("next", row.next_command)) if line[1]]
+    return [line for line in (*rows.facts(row), *lines, ("hint", hint), ("next", row.next_command)) if line[1]]

@@ -4,8 +4,10 @@ from collections.abc import Collection
 from functools import partial
 from pathlib import Path
 
+from requorum.error_codes import ErrorCode
 from requorum.errors import Locked, Refused, RequorumError, Unreachable
 from requorum.evidence.model import Survey
+from requorum.fleet.engine import MISSING_INPUT_CODES
 from requorum.fleet.plans import Proposal
 from requorum.fleet.tasks import proposals
 from requorum.hosts.system import files
@@ -29,8 +31,10 @@ from requorum.run.state.journal import Journal
 from requorum.run.steps.common import resurvey, verify
 from requorum.run.steps.common.lock import require_binaries_and_image
 from requorum.run.support import disk_probe, member_api, space
+from requorum.verdict.checks import packing
 from requorum.verdict.decide import decide
 from requorum.verdict.model import START_AS_IS
+from requorum.verdict.recovery import stores
 
 ELECTION_SECONDS = 10.0
 
@@ -124,6 +128,11 @@ def _require_startable(proposal: Proposal, journal: Journal, cluster: ClusterAcc
     except NothingToRecover:
         raise
     except RequorumError as err:
+        if err.code in MISSING_INPUT_CODES or (proposal.needs_key and packing.lacks_key(survey)):
+            text = "; ".join([*packing.describe_openable(survey), *stores.unread(survey)]) or err.message
+            code: ErrorCode = "store-not-read" if err.code == "store-not-read" else "backup-not-unpacked"
+            hint = "the plan is kept; approve it again once the backup can be read"
+            raise Refused(f"the plan cannot be checked: {text}", code=code, changed=err.changed, hint=hint) from err
         raise outdated(f"the cluster has changed since the plan was made: {err.message}") from err
     _require_still_off(proposal, survey, cluster)
     if not proposals.same_setup(plan, current):

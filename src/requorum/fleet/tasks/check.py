@@ -40,4 +40,5 @@ def run(
         backup_seen=max((store.newest.time for store in stores if store.newest), default=""),
         verdict=judged.verdict.kind,
         revision=report.revision or None,
+        disks=diagnosis.disk_ids(judged),
     )

@@ -16,6 +16,11 @@ def is_down(judged: SurveyAndVerdict) -> bool:
     return judged.verdict.kind != model.HEALTHY and not gates.members_with_leader(judged.survey)
 
 
+def disk_ids(judged: SurveyAndVerdict) -> tuple[str, ...]:
+    """Return an ID for each member's db, which is the same through any inventory."""
+    return tuple(member.disk[0] for member in judged.survey.members if member.disk)
+
+
 def headline(judged: SurveyAndVerdict) -> str:
     """Return the verdict in one line. A loss is always given with its confidence."""
     summary = summarize(judged.survey, judged.verdict)

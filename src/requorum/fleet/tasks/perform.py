@@ -2,6 +2,7 @@
 
 import contextlib
 import importlib
+import os
 import traceback
 from collections.abc import Callable
 from dataclasses import replace
@@ -56,6 +57,7 @@ def perform(
         mention_others=False,
     )
     try:
+        _require_inventory(task)
         result = _runner(task.operation)(task, records, where, working, interrupted)
     except RequorumError as err:
         result = results.from_error(task, err)
@@ -64,6 +66,13 @@ def perform(
     except Exception as err:
         result = _bug(task, err)
     return _save(records, replace(result, started=running.started))
+
+
+def _require_inventory(task: Task) -> None:
+    """Raise UsageError if the inventory is missing. The usual hint names an option that fleet commands lack."""
+    if not os.path.exists(task.cluster.inventory):
+        hint = f"put the file back, or correct the `inventory` of {task.cluster.name} in the fleet file"
+        raise errors.UsageError(f"{task.cluster.inventory}: No such file or directory", hint=hint)
 
 
 def _runner(operation: Operation) -> _Runner:

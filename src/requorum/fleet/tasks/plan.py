@@ -7,7 +7,7 @@ from dataclasses import replace
 from requorum import errors, shellwords
 from requorum.errors import RequorumError
 from requorum.fleet import fingerprint, plans, results
-from requorum.fleet.engine import NO_CHOICES, Choices, Records, Task
+from requorum.fleet.engine import KEY_NEEDED, MISSING_INPUT_CODES, NO_CHOICES, Choices, Records, Task
 from requorum.fleet.plans import Proposal, SavedPlan
 from requorum.fleet.tasks import alternatives, diagnosis, proposals
 from requorum.operations.blockers import Blockers
@@ -20,6 +20,7 @@ from requorum.reports.fleet import ClusterResult
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import journal as journals
 from requorum.verdict import model
+from requorum.verdict.checks import packing
 from requorum.verdict.cluster import shutdown_record
 
 _SERVING = (model.HEALTHY, model.REPLACE_MEMBERS)
@@ -32,7 +33,7 @@ def run(
     working("surveying")
     choices = task.choices or NO_CHOICES
     with open_cluster(where, choices.powered_off) as cluster:
-        judged = assess(survey_hosts(cluster, powered_off=choices.powered_off, in_full=False))
+        judged = assess(survey_hosts(cluster, powered_off=choices.powered_off, in_full=False, stores=True))
         if judged.verdict.kind not in _SERVING:
             working("reading the disks in full")
             judged, choices = _survey(cluster, choices)
@@ -168,6 +169,12 @@ def _without_plan(
     # The next command never declares a host off, because only the operator can know that.
     if any(not member.reachable for member in judged.survey.members):
         next_args = ("fleet", "recover", task.cluster.name, *given.args, "--wait", "10m")
+    elif err.code in MISSING_INPUT_CODES and packing.lacks_key(judged.survey):
+        next_args = ("fleet", "recover", task.cluster.name, *given.args, *KEY_NEEDED)
+    elif err.code == "store-not-read":
+        next_args = ("backup", "list")
+    elif err.code in MISSING_INPUT_CODES or judged.verdict.rule_code == "data-moved":
+        next_args = ("survey", "--verify")  # the best data only has to be made readable
     elif best and best.powered_off == given.powered_off:
         next_args = ("fleet", "recover", task.cluster.name, *(best.args or ["--dry-run"]))
     else:
@@ -181,6 +188,7 @@ def _without_plan(
         hint="; ".join(filter(None, [*options[1:], err.hint, advice])),
         next_args=next_args,
         verdict=judged.verdict.kind,
+        down=diagnosis.is_down(judged),
     )
 
 

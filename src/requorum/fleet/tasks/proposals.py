@@ -15,6 +15,7 @@ from requorum.procedures.regressions import find_regressions
 from requorum.reasons import reasons_of
 from requorum.reports.plan import PlanReport
 from requorum.run.hooks import origin
+from requorum.verdict.checks import packing
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.model import Source
 
@@ -30,6 +31,7 @@ def propose(planned: PlanReport, inventory: Inventory, choices: Choices, unreach
         resources=tuple(sorted(set(_resources(planned.survey)))),
         choices=choices,
         unreachable=tuple(sorted(unreachable)),
+        needs_key=packing.used_key(planned.survey),
     )
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from requorum import errors
 from requorum.errors import RequorumError
 from requorum.fleet import plans, results
-from requorum.fleet.engine import Records, Task
+from requorum.fleet.engine import MISSING_INPUT_CODES, Records, Task
 from requorum.fleet.plans import SavedPlan
 from requorum.fleet.tasks import approved_run, proposals
 from requorum.operations import after_recovery, recover
@@ -79,6 +79,11 @@ def _failure(task: Task, saved: SavedPlan, journal: Journal, err: RequorumError)
         advice = "the next command also resumes the run" if isinstance(err, errors.StoppedMidway) else ""
         return replace(
             result, hint="; ".join(filter(None, [err.hint, advice])), next_args=saved.command(task.cluster.name)
+        )
+    if err.code in MISSING_INPUT_CODES:
+        needs_key = saved.proposal.needs_key and err.code == "backup-not-unpacked"
+        return replace(
+            result, down=True, next_args=saved.command(task.cluster.name) if needs_key else ("backup", "list")
         )
     if journal.state == journals.FINISHED or not hints.has_changed(journal):
         return _plan_again(task, err)

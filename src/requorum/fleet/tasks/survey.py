@@ -41,6 +41,8 @@ def run(
         next_args=diagnosis.remedy(judged, task.cluster.name),
         succeeded=results.now(),
         verdict=verdict.kind,
+        down=diagnosis.is_down(judged),
+        disks=diagnosis.disk_ids(judged),
     )
     return _blocked(result, blockers[0]) if blockers else result
 

@@ -47,7 +47,7 @@ def approve(
         "needs-approval",
         errors.Refused.exit_code,
         saved.headline,
-        next_args=("fleet", "approve", cluster.name, "--digest", saved.digest),
+        next_args=("fleet", "approve", cluster.name, "--digest", saved.digest, *saved.command(cluster.name)[3:]),
         verdict=saved.plan.kind,
         plan=saved.summary,
     )
@@ -95,6 +95,8 @@ def _require_plan(scope: Scope, cluster: Cluster, saved: SavedPlan | None, prefi
     command, purpose = "recover", "make a plan if the cluster is down"
     if saved is None:
         problem = f"{cluster.name} has no saved plan"
+        if scope.engine.name == "local":
+            problem += " for this account and this path of the fleet file"
     elif not saved.digest.startswith(prefix):
         problem = f"the saved plan of {cluster.name} has a different digest, {saved.digest}"
         command, purpose = "approve", "review it"

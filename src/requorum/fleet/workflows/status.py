@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from requorum import errors
 from requorum.fleet import results
-from requorum.fleet.engine import Scope, Task
+from requorum.fleet.engine import MISSING_INPUT_CODES, Scope, Task
 from requorum.fleet.model import DAY_SECONDS, Cluster, key_of
 from requorum.fleet.workflows import table
 from requorum.fleet.workflows.table import RANK
@@ -116,7 +116,9 @@ def _update(known: ClusterResult, newer: ClusterResult) -> ClusterResult:
         still_down = newer.state == "down" and newer.operation in ("check", "survey")
         if known.state == "unfinished" and (still_down or newer.state in _NO_EVIDENCE):
             return known
-        if known.state in _PLANNED and still_down:
+        # A call that lacks an input or a key has not looked at the cluster.
+        unaware = newer.code in ("usage", *MISSING_INPUT_CODES)
+        if known.state in _PLANNED and (still_down or (unaware and known.plan)):
             return known
     # Only a check examines hashes, quota and backups, so a survey cannot clear its findings.
     has_findings = known.operation == "check" and known.state in ("critical", "warning")
@@ -138,8 +140,7 @@ def _with_backup(health: ClusterResult, backup: ClusterResult, last_backup: str)
         )
     if stored:
         return backup if backup.state == "warning" and not health.exit_code else health
-    if RANK[health.state] <= RANK["down"] or results.seconds(last_backup) > _time(backup):
+    if RANK[health.state] <= RANK["critical"] or results.seconds(last_backup) > _time(backup):
         return health
-    return replace(
-        backup, summary=f"the backup failed: {backup.summary}", next_args=("fleet", "backup", backup.cluster)
-    )
+    again = () if backup.state == "refused" else ("fleet", "backup", backup.cluster)
+    return replace(backup, summary=f"the backup failed: {backup.summary}", next_args=again)

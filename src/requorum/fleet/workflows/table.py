@@ -6,12 +6,12 @@ import re
 import time
 import typing
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from requorum import errors, shellwords
 from requorum.abridge import abridged
-from requorum.fleet.engine import Scope, Task
+from requorum.fleet.engine import KEY_NEEDED, Scope, Task
 from requorum.fleet.model import Cluster, Fleet
 from requorum.fleet.results import bounded, from_error, load_many, now, seconds
 from requorum.grammar import format_duration
@@ -50,9 +50,11 @@ def report(scope: Scope, command: str, results: Iterable[ClusterResult], notes: 
 
 
 def of_rows(scope: Scope, command: str, rows: Iterable[FleetRow], notes: Iterable[str] = ()) -> FleetReport:
-    """Sort rows into a report. Its exit code is that of the worst row that failed, or else 3 or 0."""
-    ordered = sorted([*rows, *_unusable_rows(scope)], key=lambda row: (RANK[row.state], -row.priority, row.name))
+    """Sort rows into a report, with outages first. Its exit code is that of the worst row that failed, or 3 or 0."""
+    rows = [*_with_duplicates(scope, [*rows]), *_unusable_rows(scope)]
+    ordered = sorted(rows, key=lambda row: (RANK[row.state], -row.priority, row.name))
     codes = [row.exit_code for row in ordered if row.exit_code]
+    ordered.sort(key=lambda row: not (row.down or row.state == "unfinished"))
     return FleetReport(
         fleet=scope.fleet.name,
         command=command,
@@ -63,6 +65,28 @@ def of_rows(scope: Scope, command: str, rows: Iterable[FleetRow], notes: Iterabl
         clusters=tuple(ordered),
         notes=tuple(dict.fromkeys((*scope.fleet.notes, *notes))),
     )
+
+
+def _with_duplicates(scope: Scope, rows: Sequence[FleetRow]) -> Iterator[FleetRow]:
+    """Yield the rows, with an error in each that reads the same disks as another. One of them is not what it claims.
+
+    Cluster IDs would not do, because sites that are built alike have the same ones.
+    """
+    disks = {row.name: next((result.disks for result in reversed(row.results) if result.disks), ()) for row in rows}
+    readers = defaultdict(list)
+    for name, ids in disks.items():
+        for disk in ids:
+            readers[disk].append(name)
+    inventories = {cluster.name: cluster.inventory for cluster in scope.clusters}
+    for item in rows:
+        others = sorted({name for disk in disks[item.name] for name in readers[disk]} - {item.name})
+        problem = f"this is the same cluster as {abridged(others)}; check the hosts in {inventories[item.name]}"
+        if not others:
+            yield item
+        elif RANK[item.state] <= RANK["critical"]:
+            yield replace(item, summary=f"{item.summary}; {problem}")
+        else:
+            yield replace(item, state="critical", exit_code=errors.RequorumError.exit_code, summary=problem)
 
 
 def _unusable_rows(scope: Scope) -> list[FleetRow]:
@@ -103,6 +127,8 @@ def row(scope: Scope, cluster: Cluster, deciding: ClusterResult, results: Sequen
         exit_code=deciding.exit_code,
         summary=complete(deciding.summary),
         next_command=command_line(scope, cluster, deciding.next_args or _default_args(deciding)),
+        down=deciding.down or deciding.state in ("down", "needs-approval", "not-started"),
+        needs_approval=deciding.state == "needs-approval",
         results=tuple(
             replace(
                 result,
@@ -116,14 +142,17 @@ def row(scope: Scope, cluster: Cluster, deciding: ClusterResult, results: Sequen
 
 
 def with_dates(row: FleetRow, fleet: Fleet, history: Sequence[ClusterResult]) -> FleetRow:
-    """Add the times of the last check and backup to a row, and which of them are overdue."""
+    """Add the times of the last check and backup to a row, which of them are overdue, and any failed backup."""
     last = {operation: last_success(history, operation) for operation in periods(fleet)}
     overdue = tuple(
         operation
         for operation, period in periods(fleet).items()
         if period and time.time() - seconds(last[operation]) > OVERDUE_PERIODS * period
     )
-    return replace(row, last_check=last["check"], last_backup=last["backup"], overdue=overdue)
+    attempts = [result for result in history if result.operation == "backup" and result.finished][-1:]
+    failed = [result for result in attempts if result.state not in ("ok", "warning")]
+    problem = failed[0].summary if failed and seconds(failed[0].finished) > seconds(last["backup"]) else ""
+    return replace(row, last_check=last["check"], last_backup=last["backup"], overdue=overdue, backup_problem=problem)
 
 
 def last_success(history: Sequence[ClusterResult], operation: Operation) -> str:
@@ -155,6 +184,8 @@ def command_line(scope: Scope, cluster: Cluster, args: Sequence[str]) -> str:
     if args[0] != "fleet":
         return shellwords.requorum(*args, *_cluster_args(scope, cluster))
     words = [word for word in args if word != "--"]
+    if tuple(words[-2:]) == KEY_NEEDED and ("--identity" in scope.args or scope.engine.name != "local"):
+        del words[-2:]  # the command has its key already, or Jobs take it from a Secret
     if cluster.name.startswith("-") and cluster.name in words:
         words.remove(cluster.name)
         return shellwords.requorum(*words, *scope.args, "--", cluster.name)
@@ -196,6 +227,8 @@ def _default_args(result: ClusterResult) -> tuple[str, ...]:
             return ("check", "--ready")
         case "failed" | "refused" if result.operation == "backup" and result.code in _CLUSTER_FAULTS:
             return ("fleet", "check", result.cluster)
+        case "refused" if result.code == "store-other-cluster":
+            return ("backup", "list")
         case "failed" | "timed-out" | "unfinished" | "not-started":
             return ("fleet", "recover" if result.operation == "plan" else result.operation, result.cluster)
         case _:

@@ -56,3 +56,13 @@ def unread_reason(survey: Survey) -> Reason[Literal["not disks"]] | None:
     """Return why a survey without a source must not conclude that the data is gone, or None."""
     backups = _unopened(survey)
     return Reason("not disks", f"cannot open the backup {'; '.join(backups)}") if backups else None
+
+
+def lacks_key(survey: Survey) -> bool:
+    """Return whether a backup was not opened because its private key was not given."""
+    return bool(_unopened(survey, {"no-identity", "wrong-identity"}))
+
+
+def used_key(survey: Survey) -> bool:
+    """Return whether a backup was decrypted."""
+    return any(snapshot.packing and "age" in snapshot.packing.layers for snapshot in survey.snapshots)

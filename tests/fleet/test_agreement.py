@@ -1,0 +1,65 @@
+"""The fleet's commands agree with each other, and following their next commands loses nothing."""
+
+import json
+import shlex
+import shutil
+
+import pytest
+
+from tests.backup import recovery_site
+from tests.backup.recovery_site import new_key
+from tests.cli.process import finding_codes
+
+pytestmark = pytest.mark.etcd
+sites = recovery_site.sites
+
+
+def fleet_of(site, tmp_path, **inventories):
+    entries = [{"name": name, "inventory": str(path)} for name, path in inventories.items()]
+    (path := tmp_path / "fleet.yaml").write_text(json.dumps({"fleet": "test", "clusters": entries}))
+
+    def run(*words):
+        result = site.requorum("fleet", *words, "-f", path, "-o", "json", code=tuple(range(9)), answers=True)
+        return json.loads(result.out)["clusters"]
+
+    return run
+
+
+def test_no_command_passes_a_cluster_that_came_back_empty(sites, tmp_path):
+    site = sites()
+    site.configure(stores=[tmp_path / "store"])
+    fleet = fleet_of(site, tmp_path, prod=site.cluster.inventory)
+    site.back_up()
+    site.wipe()
+    site.cluster.start()
+    assert "backup-not-on-disks" in finding_codes(site.requorum.json("check", *site.hosts, code=1, answers=True))
+    for words in (["survey"], ["recover", "--yes", "--confirm", "test"], ["status"], ["check"], ["status"]):
+        (row,) = fleet(*words)
+        assert (row["exit_code"] in (1, 4), row["down"]) == (True, False), row
+        assert "--source" not in row["next_command"]
+
+
+def test_next_commands_ask_for_the_key_instead_of_choosing_an_older_backup(sites, tmp_path):
+    site, (encrypt, key) = sites(), new_key(tmp_path / "key")
+    site.configure(stores=[tmp_path / "store"])
+    fleet = fleet_of(site, tmp_path, prod=site.cluster.inventory)
+    site.back_up()
+    _, keys = site.back_up(*encrypt)
+    site.wipe()
+    (planned,) = fleet("recover", "--dry-run", *key)
+    assert (planned["down"], planned["needs_approval"], "FILE" in planned["next_command"]) == (True, True, False)
+    for words in (["approve", "prod", "--yes", "--confirm", "prod"], ["recover", "--dry-run"], ["status"]):
+        (row,) = fleet(*words)
+        assert (row["down"], "--identity FILE" in row["next_command"]) == (True, True), row
+    for name in ("test", "prod"):  # plan again, then approve
+        words = shlex.split(row["next_command"].replace("FILE", str(key[1])))[2:]
+        (row,) = fleet(*words, "--yes", "--confirm", name)
+    assert site.served() == keys
+
+
+def test_two_rows_for_one_cluster_are_critical(sites, tmp_path):
+    site, other = sites(), sites()
+    copy = shutil.copy(site.cluster.inventory, tmp_path / "paris.yaml")
+    fleet = fleet_of(site, tmp_path, berlin=site.cluster.inventory, paris=copy, rome=other.cluster.inventory)
+    for command in ("check", "survey", "status"):
+        assert [row["name"] for row in fleet(command) if row["state"] == "critical"] == ["berlin", "paris"]
