@@ -29,7 +29,9 @@ case "${0##*/} $*" in
     "k0s restore"*) mkdir unpacked; tar -xzf "$4" -C unpacked; restore unpacked/etcd-snapshot.db ;;
     "systemctl cat"*) cat unit ;;
     "talosctl -n node copy"*) tar -cz -C "$4" . ;;
-    "talosctl -n node reset"*) rm -r "$DATA" ;;
+    "talosctl -n node get"*) test ! -e own-partition || echo "    type: partition" ;;
+    "talosctl -n node reset"*=EPHEMERAL) test -e own-partition || rm -r "$DATA" ;;
+    "talosctl -n node reset"*=ETCD) test -e own-partition; rm -r "$DATA" ;;
     "talosctl -n node bootstrap"*) restore "${4#*=}" ;;
     cluster-restore.sh*)
         tar -xzf "$1"/static_kuberesources*.tar.gz static-pod-resources
@@ -64,9 +66,10 @@ class Server:
 
     def run(self, step: dict) -> bool:
         for program in PROGRAMS.split():
-            self.write(f"usr/local/bin/{program}", STAND_IN).chmod(0o755)
+            directory = "opt/rke2/bin" if program.startswith("rke2") else "usr/local/bin"
+            self.write(f"{directory}/{program}", STAND_IN).chmod(0o755)
         command = re.sub(
-            r"(?<=[ =.'])/(?=var/lib/|etc/|usr/local/)", f"{self.root}/", " " + " &&\n ".join(step["commands"])
+            r"(?<=[ =.':])/(?=var/lib/|etc/|usr/local/|opt/)", f"{self.root}/", " " + " &&\n ".join(step["commands"])
         )
         env = {"PATH": f"{self.root}/usr/local/bin:{os.defpath}", "TALOS_NODE": "node", "TALOS_RESTORE_NODE": "node"}
         env |= {"DATA": str(self.data), "ETCDUTL": str(self.etcd_dir / "etcdutl")}
@@ -137,6 +140,10 @@ def test_printed_commands_restore_every_write(requorum: Requorum, three: Cluster
     assert [first.run(step) for step in steps] == [True] * (len(steps) - 1) + [not rejoins]
     assert_restored(run_alone, three, first.data, report["snapshot"]["revision"])
     assert any(first.root.rglob("etcd-node-*.tar.gz" if name == "talos" else "etcd-old-requorum-*/member/wal"))
+    if name == "talos":
+        other.write("own-partition")
+        assert other.run(steps[0])
+        assert not other.data.exists()
     if rejoins:
         other.write(f"etc/rancher/{name}/config.yaml", "server: https://first:6443\n")
         other.write("unit", f"ExecStart=k0s controller --token-file={other.write('etc/k0s/rejoin-token')}")

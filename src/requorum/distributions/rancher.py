@@ -5,7 +5,7 @@ Sources: docs/cli/etcd-snapshot.md in k3s-io/docs, and docs/datastore/backup_res
 
 from requorum.distributions.shell import require, require_intact, set_aside
 from requorum.distributions.values import Output, RestoreStep
-from requorum.shellwords import chain, line, quote
+from requorum.shellwords import Line, chain, line, quote
 
 
 def steps(program: str, unit: str, output: Output) -> tuple[RestoreStep, ...]:
@@ -13,7 +13,8 @@ def steps(program: str, unit: str, output: Output) -> tuple[RestoreStep, ...]:
     server, config = f"{output.root}/server", f"/etc/rancher/{program}/config.yaml"
     stop, start = line("systemctl", "stop", unit), line("systemctl", "start", unit)
     if program == "rke2":  # stopping the unit leaves etcd's container running
-        stop = chain(stop, line("rke2-killall.sh"))
+        # The installer uses /opt/rke2 if /usr/local is read-only or a mount point. The reset needs this path too.
+        stop = chain(Line('PATH="$PATH:/usr/local/bin:/opt/rke2/bin"'), stop, line("rke2-killall.sh"))
     setting = quote(f'^ *"?server"?:.*https|^[^#]*(--server|{program.upper()}_URL=.?https)')
     service = f"/etc/systemd/system/{unit}.service"
     joins = f"grep -Eqs {setting} {config} {config}.d/*.yaml {service} {service}.env"

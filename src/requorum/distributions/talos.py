@@ -5,6 +5,8 @@ from requorum.distributions.values import Output, RestoreStep
 from requorum.shellwords import Line, quote
 
 _TALOSCTL = 'talosctl -n "${TALOS_NODE:?}"'
+_HAS_OWN_PARTITION = f"{_TALOSCTL} get volumestatus ETCD -o yaml 2>/dev/null | grep -Eq '^ *type: partition$'"
+"""A test for the layout that Talos 1.14 allows. Wiping EPHEMERAL would then keep etcd's data."""
 
 
 def steps(output: Output) -> tuple[RestoreStep, ...]:
@@ -12,14 +14,16 @@ def steps(output: Output) -> tuple[RestoreStep, ...]:
     return (
         RestoreStep(
             "On this machine, set TALOS_NODE to each control plane node's address in turn, then download and wipe its "
-            "etcd data. This ERASES the whole EPHEMERAL partition (/var), so first save any volumes stored there. "
+            "etcd data. Unless etcd has a partition of its own, this ERASES the whole EPHEMERAL partition (/var), so "
+            "first save any volumes stored there. "
             "Skip a newly installed node.",
             (
                 require_intact(output),
                 Line(f'saved="etcd-${{TALOS_NODE:?}}-"{NOW}.tar.gz'),
                 Line(f'(umask 077 && {_TALOSCTL} copy /var/lib/etcd - > "$saved")'),
                 Line('gzip -t "$saved"'),
-                Line(f"{_TALOSCTL} reset --graceful=false --reboot --system-labels-to-wipe=EPHEMERAL"),
+                Line(f"label=$({_HAS_OWN_PARTITION} && echo ETCD || echo EPHEMERAL)"),
+                Line(f'{_TALOSCTL} reset --graceful=false --reboot --system-labels-to-wipe="$label"'),
             ),
         ),
         RestoreStep(
