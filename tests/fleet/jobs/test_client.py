@@ -10,14 +10,17 @@ import pytest
 
 from lab import certificates
 from requorum.errors import RequorumError, Unreachable, UsageError
-from requorum.fleet.jobs.client import Api, Target
+from requorum.fleet.jobs.client import Api, Rejected, Target
 
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         self.server.token = self.headers["Authorization"]
-        status, body = self.server.answers.pop(0)
+        self.server.connection = self.headers["Connection"]
+        status, body, *retry_after = self.server.answers.pop(0)
         self.send_response(status)
+        for seconds in retry_after:
+            self.send_header("Retry-After", seconds)
         self.end_headers()
         self.wfile.write(body.encode())
 
@@ -129,7 +132,7 @@ def test_plugin_supplies_a_client_certificate(server, tmp_path):
     (tmp_path / "answer").write_text(json.dumps({"status": status}))
     write_user(tmp_path, exec=plugin(f"cat {tmp_path}/answer"))
     edit_cluster(tmp_path, {"server": f"https://127.0.0.1:{server.server_port}", "certificate-authority": "pki/ca.pem"})
-    assert (get(), server.token) == ({}, None)
+    assert (get(), server.token, server.connection) == ({}, None, "close")
 
 
 def test_proxy_is_used_or_refused(server, tmp_path):
@@ -150,3 +153,15 @@ def test_malformed_token_is_not_quoted(server, tmp_path):
     with pytest.raises(RequorumError) as raised:
         get()
     assert "hunter2" not in raised.value.message
+
+
+def test_busy_server_is_asked_again_although_there_is_no_patience_for_an_outage(server):
+    server.answers = [(429, "{}", "1"), (200, '{"a": 1}')]
+    assert get() == {"a": 1}
+
+
+def test_exceeded_quota_is_not_taken_for_a_missing_permission(server):
+    server.answers = [(403, '{"message": "jobs.batch is forbidden: exceeded quota: jobs"}')]
+    with pytest.raises(Rejected) as raised:
+        get()
+    assert (raised.value.over_quota, "quota" in raised.value.hint) == (True, True)

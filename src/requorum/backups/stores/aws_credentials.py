@@ -152,6 +152,7 @@ def _request(
     """Return the body of a response. Redirects are not followed, because they would pass a token on."""
     try:
         context = ssl.create_default_context()
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 would reject CAs that the store's client accepts
         if ca_file:
             context.load_verify_locations(ca_file)
         opener = urllib.request.OpenerDirector()

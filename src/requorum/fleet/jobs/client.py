@@ -3,11 +3,12 @@
 lightkube supplies the connection. Its typed client is not used, because its watches cannot time out.
 """
 
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from requorum import decoding, shellwords
 from requorum.errors import RequorumError, Unreachable
@@ -17,9 +18,12 @@ from requorum.polling import attempts
 Object = dict[str, Any]
 T = TypeVar("T")
 R = TypeVar("R")
+if TYPE_CHECKING:
+    import httpx2
 
 CONCURRENT_REQUESTS = 16
 PAGE_SIZE = 500
+_MAX_BUSY_SECONDS = 120
 _RBAC = "apis/rbac.authorization.k8s.io/v1"
 _GROUPS = {
     "Job": "apis/batch/v1",
@@ -48,8 +52,10 @@ class Rejected(RequorumError):
     """The API server rejected a request with the HTTP code ``status``."""
 
     def __init__(self, status: int, reason: str) -> None:
-        super().__init__(f"the management cluster rejected a request: {reason}", hint=_HINTS.get(status, ""))
-        self.status = status
+        # The API server tells an exceeded quota from a missing permission only by its message.
+        self.status, self.over_quota = status, status == HTTPStatus.FORBIDDEN and "exceeded quota" in reason
+        hint = "raise the namespace's quota, or lower `--parallel`" if self.over_quota else _HINTS.get(status, "")
+        super().__init__(f"the management cluster rejected a request: {reason}", hint=hint)
 
 
 class Api:
@@ -158,7 +164,7 @@ class Api:
             if repeated:
                 self.on_outage()
             try:
-                response = self._http.request(method, path, **options)
+                response = self._request(method, path, options)
             except httpx2.LocalProtocolError:  # its message would quote the token
                 message = "the credentials for the management cluster contain a line break or another invalid character"
                 raise RequorumError(message, hint=_HINTS[HTTPStatus.UNAUTHORIZED]) from None
@@ -178,6 +184,17 @@ class Api:
             f"cannot reach the management cluster at {self._http.base_url.netloc.decode()}: {reason}",
             hint="run the command again when it is back, or use `--engine local` to work from this machine",
         )
+
+    def _request(self, method: str, path: str, options: Mapping[str, Any]) -> "httpx2.Response":
+        """Send a request, and again after each pause that a busy server asks for. Such a server is not out of reach."""
+        waited = 0
+        while True:
+            response = self._http.request(method, path, **options)
+            asked = response.headers.get("Retry-After", "")
+            pause = max(int(asked), 1) if asked.isdecimal() and len(asked) < 9 else _MAX_BUSY_SECONDS + 1
+            if response.status_code != HTTPStatus.TOO_MANY_REQUESTS or (waited := waited + pause) > _MAX_BUSY_SECONDS:
+                return response
+            time.sleep(pause)
 
 
 def _parse(documents: Iterable[bytes]) -> tuple[Object, ...] | None:

@@ -49,12 +49,14 @@ class PluginAuth(httpx2.Auth):
         ended = subprocess.run(self._argv, env=os.environ | self._env, stdin=stdin, stdout=subprocess.PIPE, check=False)
         if ended.returncode:
             raise ConfigError(f"{self._argv[0]} exited with status {ended.returncode}")
+        headers = {}
         try:
             status = dict(json.loads(ended.stdout)["status"])
             if status.get("clientCertificateData") or not status.get("token"):
                 with tempfile.NamedTemporaryFile(buffering=0) as pem:  # ssl reads keys only from files
                     pem.write(f"{status['clientCertificateData']}\n{status['clientKeyData']}".encode())
                     self._tls.load_cert_chain(pem.name)
+                headers["Connection"] = "close"  # an open connection would keep its certificate after a renewal
         except (KeyError, TypeError, ValueError):
             raise ConfigError(f"{self._argv[0]} printed no token or client certificate") from None
-        return {"Authorization": f"Bearer {status['token']}"} if status.get("token") else {}
+        return headers | ({"Authorization": f"Bearer {status['token']}"} if status.get("token") else {})

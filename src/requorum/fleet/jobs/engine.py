@@ -116,7 +116,7 @@ class JobEngine:
         except Locked as err:
             return results.from_error(task, err)  # not stored, as the record belongs to the other Job
         except Rejected as err:
-            if err.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+            if err.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN) and not err.over_quota:
                 raise
             return outcomes.not_run(self.records, task, err)
 

@@ -1,6 +1,7 @@
 """Connect to an API server with the configuration that kubectl would use. Importing lightkube takes 0.4 s."""
 
 import os
+import ssl
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -55,6 +56,7 @@ def _client(config: SingleConfig, cluster: _Settings, user: _Settings) -> httpx2
         raise ConfigError("proxy-url supports only http:// and https://")
     connection = client_adapter.ConnectionParams(timeout=TIMEOUT, proxy=proxy)
     options = connection.httpx_params(config._replace(user=config.user or User()))
+    options["verify"].verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 would reject CAs that kubectl accepts
     if isinstance(options["auth"], client_adapter.ExecAuth):
         options["auth"] = PluginAuth(user["exec"], cluster, options["verify"])
     if name := cluster.get("tls-server-name"):
