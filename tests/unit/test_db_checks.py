@@ -5,10 +5,18 @@ from typing import Literal
 
 import pytest
 
-from requorum.evidence.model import Comparison, DbEvidence, LogEvidence, MemberEvidence, MemberValue, WalAlignment
+from requorum.evidence.model import (
+    Comparison,
+    DbEvidence,
+    LogEvidence,
+    MemberEvidence,
+    MemberValue,
+    MergedWal,
+    WalAlignment,
+)
 from requorum.verdict.cluster.db_checks import check_dbs
 
-from .evidence import db, log, member, peers, sound, voters
+from .evidence import GONE, db, log, member, peers, replay_result, sound, voters
 
 
 def compacted(
@@ -94,3 +102,14 @@ def test_restored_db_with_its_old_wal_is_usable_but_cannot_start(kind: Literal["
     disk = dataclasses.replace(disk, db=dataclasses.replace(disk.db, footing=WalAlignment(kind=kind, index=209)))
     checks = check_dbs([disk])
     assert ("m1" in checks.rejected, "m1" in checks.unstartable) == (False, True)
+
+
+def test_index_past_every_wal_is_refuted_by_a_merged_wal():
+    """The member with the longest WAL has no db, and the member with a sound db lags."""
+    members = [
+        sound(1, 60, at=50),
+        member(2, db(90 + (1 << 61), revision=90), log(2, 95)),
+        member(3, GONE, log(3, 100)),
+    ]
+    merged = MergedWal(follows="m3", base="m1", pieces=(), tail=replay_result(members[0].db, members[2].wal))
+    assert (check_dbs(members).rejected.keys(), check_dbs(members, merged=[merged]).rejected.keys()) == (set(), {"m2"})

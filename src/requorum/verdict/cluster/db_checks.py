@@ -9,7 +9,15 @@ from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Sequence
 from dataclasses import dataclass, field
 
-from requorum.evidence.model import MAX_COMPACTIONS, Comparison, DbEvidence, LogEvidence, MemberEvidence, Unknown
+from requorum.evidence.model import (
+    MAX_COMPACTIONS,
+    Comparison,
+    DbEvidence,
+    LogEvidence,
+    MemberEvidence,
+    MergedWal,
+    Unknown,
+)
 from requorum.evidence.timelines import count_bootstrap_entries, member_restore_revision, wiped_after_restore
 from requorum.grammar import join_names
 from requorum.verdict.cluster.restore_points import describe_later_restore
@@ -95,7 +103,10 @@ class DbChecks:
 
 
 def check_dbs(
-    members: Sequence[MemberEvidence], compared: Sequence[Comparison] = (), removed: Sequence[str] = ()
+    members: Sequence[MemberEvidence],
+    compared: Sequence[Comparison] = (),
+    removed: Sequence[str] = (),
+    merged: Sequence[MergedWal] = (),
 ) -> DbChecks:
     """Check the dbs of ``members`` against their WALs, their own records and each other.
 
@@ -130,7 +141,7 @@ def check_dbs(
                 f"at entry {alignment.index} or at a later entry that wrote the same values ({alignment.why})"
             )
         elif not (alignment is not None and alignment.kind in ("records", "start")):
-            reason = check_index_beyond_wals(member, db, members)
+            reason = check_index_beyond_wals(member, db, members, merged)
             if reason:
                 rejected[member.name] = reason
             elif reason := _check_unconfirmed_index(member.wal, db):
@@ -336,13 +347,15 @@ def _check_separate_restore(member: MemberEvidence, members: Sequence[MemberEvid
     return ""
 
 
-def check_index_beyond_wals(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence]) -> str:
+def check_index_beyond_wals(
+    member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence], merged: Sequence[MergedWal] = ()
+) -> str:
     """Return a message if the db's consistent index is implausibly high, or else an empty string.
 
     The index is implausible if both of the following are true:
 
     - It is past the end of every WAL.
-    - Another member reaches the db's revision at an index that is not past the end of every WAL.
+    - Another member's db, with its own or a ``merged`` WAL, reaches the db's revision before the WALs end.
     """
     ends = [max(other.wal.end_index, other.wal.commit) for other in members if other.wal]
     if not ends or db.consistent_index <= max(ends):
@@ -357,6 +370,8 @@ def check_index_beyond_wals(member: MemberEvidence, db: DbEvidence, members: Seq
         for other in members
         if other.replay and other is not member and other.replay.to_index <= max(ends)
     ]
+    others = {other.name for other in members} - {member.name}
+    revisions += [wal.tail.revision for wal in merged if wal.base in others and not wal.tail.doubts]
     if not revisions or db.revision > max(revisions):
         return ""
     return (

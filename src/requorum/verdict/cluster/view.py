@@ -143,7 +143,8 @@ def _build_view(
     in_other_cluster = _members_in_other_clusters(survey, cluster_members, sets[-1].voters if sets else ())
     wal_checks = check_wals(counted, head, sets, member_identities, in_other_cluster)
     former_members = tuple(member for member in agreeing if member not in counted)
-    db_checks = check_dbs(counted, survey.compared, [member.name for member in _with_verified_dbs(former_members)])
+    verified = [member.name for member in _with_verified_dbs(former_members)]
+    db_checks = check_dbs(counted, survey.compared, verified, survey.merged)
     findings += [*wal_checks.findings, *db_checks.findings()]
     names = {member.name for member in counted} - set(db_checks.rejected)
     if not _with_verified_dbs(counted):
