@@ -1,7 +1,9 @@
 """A salvaged db as a recovery source, checked against the writes that a real etcd acknowledged."""
 
 import gzip
+import os
 import shutil
+import time
 from contextlib import closing
 from pathlib import Path
 from random import Random
@@ -281,3 +283,22 @@ def test_write_that_a_forced_start_discarded_is_not_taken_from_another_db(tmp_pa
     combine([data / DB, other], [data / "member/wal"], target, primary=data / DB, with_tail=True)
     keys = {item.key for item in rawdisk.read_keys(target)}
     assert keys & {"/discarded", "/forced", "/old/199"} == {"/forced", "/old/199"}
+
+
+def test_salvage_of_an_abandoned_backup_follows_a_newer_one_that_shows_no_restore(tmp_path_factory, tmp_path, etcd_dir):
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        for name, count in (("origin", 5), ("abandoned", 60)):
+            etcd.puts(name, count)
+            etcd.save(name)
+        etcd.restore("origin")
+        for _ in range(10):  # entries without writes hide that the index started again
+            etcd.call("lease/grant", TTL=3600)
+        etcd.puts("current", 20)
+        etcd.save("current")
+    scene = Scene(tmp_path, etcd_dir)
+    damaged = Path(scene.backup(etcd.moments["abandoned"]).partition(" ")[2])
+    damage.write_at(damaged, 0, bytes(2 * os.sysconf("SC_PAGE_SIZE")))
+    os.utime(damaged, (time.time() - 30 * 86400,) * 2)
+    current = scene.backup(etcd.moments["current"])
+    verdict = scene.assess().verdict
+    assert (verdict.kind, [source.id == current for source in verdict.sources]) == ("undecided", [True, False])

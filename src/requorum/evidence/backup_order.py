@@ -55,6 +55,16 @@ def was_restored_since(db: DbEvidence, other: DbEvidence) -> bool:
     return db.revision - db.consistent_index > max(other.revision - other.consistent_index, 1)
 
 
+def replaces(later: SnapshotEvidence, earlier: SnapshotEvidence) -> bool:
+    """Return whether the timeline of ``later`` has probably replaced that of ``earlier``, given that the two differ.
+
+    Copying a file changes its date, so a sign of a restore counts for more. Entries without writes erase that sign.
+    """
+    if was_restored_since(db_of(earlier), db_of(later)):
+        return False
+    return was_restored_since(db_of(later), db_of(earlier)) or is_newer(later, earlier)
+
+
 def group(ordered: Sequence[SnapshotEvidence], compare: CompareRecords) -> list[SnapshotTimeline]:
     """Group snapshots, given highest revision first. Each joins the first timeline that continues it."""
     groups: list[list[SnapshotEvidence]] = []

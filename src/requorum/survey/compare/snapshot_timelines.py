@@ -36,11 +36,10 @@ def group(snapshots: Sequence[SnapshotEvidence], open_path: OpenPath, *, needed:
 
 
 def find_successor(backup: SnapshotEvidence, snapshots: Sequence[SnapshotEvidence], open_path: OpenPath) -> str:
-    """Name a snapshot that shows a restore which abandoned some of a backup's revisions, or return an empty string."""
+    """Name a snapshot that follows a restore which abandoned some of a backup's revisions, or return an empty string."""
     db = backup_order.db_of(backup)
     for other in backup_order.by_revision(snapshots):
-        other_db = backup_order.db_of(other)
-        restored = other_db.revision < db.revision and backup_order.was_restored_since(other_db, db)
+        restored = backup_order.db_of(other).revision < db.revision and backup_order.replaces(other, backup)
         if restored and not backup_order.is_newer(backup, other) and _compare(other, backup, open_path)[1]:
             return other.name
     return ""

@@ -124,19 +124,13 @@ def describe_choice(survey: Survey, cluster: ClusterView, sources: Sequence[Sour
 
 
 def likely_abandoned(survey: Survey) -> set[str]:
-    """Return the snapshots of each timeline that another has probably replaced. This only orders an operator's choices.
-
-    Copying a file changes its date, so a sign of a restore counts for more. Entries without writes erase that sign.
-    """
+    """Return the snapshots of each timeline that another has probably replaced. This only orders an operator's choices."""
     groups = [snapshots for timeline in survey.snapshot_timelines if (snapshots := _snapshots_of(timeline, survey))]
-
-    def replaces(later: SnapshotEvidence, earlier: SnapshotEvidence) -> bool:
-        if backup_order.was_restored_since(db_of(earlier), db_of(later)):
-            return False
-        return backup_order.was_restored_since(db_of(later), db_of(earlier)) or backup_order.is_newer(later, earlier)
-
     return {
-        snapshot.name for group in groups if any(replaces(other[0], group[0]) for other in groups) for snapshot in group
+        snapshot.name
+        for group in groups
+        if any(backup_order.replaces(other[0], group[0]) for other in groups)
+        for snapshot in group
     }
 
 
