@@ -15,7 +15,7 @@ SSH = """#!/bin/sh
 cd "${0%/*}"
 read -r command; read -r password; echo "$password" > password
 echo $$ $PPID >> logins
-while [ ! -e released ]; do sleep 0.1; done
+while [ -e logins ] && [ ! -e released ]; do sleep 0.1; done
 echo "Permission denied (publickey)." >&2
 exit 255
 """
