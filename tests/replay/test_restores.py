@@ -352,3 +352,19 @@ def test_longer_wal_of_the_abandoned_timeline_does_not_hide_the_members_replay(s
     backup = scene.backup(shelf["origin"], days_old=30)
     verdict = scene.assess().verdict
     assert (verdict.kind, verdict.sources[0].id) == ("undecided", f"{backup} + WAL")
+
+
+def test_copied_backup_does_not_supersede_a_later_one_of_a_cluster_that_was_once_restored(
+    scene, tmp_path_factory, etcd_dir
+):
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        etcd.puts("origin", 40)
+        etcd.save("origin")
+        etcd.restore("origin")
+        for name in ("earlier", "later"):
+            etcd.puts(name, 20)
+            etcd.call("lease/grant", TTL=3600)
+            etcd.save(name)
+    scene.backup(etcd.moments["earlier"])
+    later = scene.backup(etcd.moments["later"], days_old=3)
+    assert scene.assess().verdict.sources[0].id == later

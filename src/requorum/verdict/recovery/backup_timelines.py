@@ -6,10 +6,14 @@ from dataclasses import replace
 from requorum.evidence import backup_dates, backup_order, revision_bumps
 from requorum.evidence.backup_order import db_of
 from requorum.evidence.model import BaseFit, Comparison, SnapshotEvidence, SnapshotTimeline, Survey
+from requorum.evidence.stores import is_stored
 from requorum.grammar import format_duration
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.model import Source
+
+MAX_STARTUP_ENTRIES = 16
+"""An allowance for the elections and announcements with which a restored cluster starts."""
 
 
 def wal_fit(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> BaseFit | None:
@@ -95,9 +99,7 @@ def _find_later_restore(snapshot: SnapshotEvidence, survey: Survey, cluster: Clu
             continue  # the disks have some of its later writes
         other_is_current = any(peer.id in current_ids for peer in other_db.peers)
         replaced_members = other_is_current and not is_current
-        restored = replaced_members or (
-            other_is_current == is_current and backup_order.was_restored_since(other_db, db)
-        )
+        restored = replaced_members or (other_is_current == is_current and _looks_just_restored(other, snapshot))
         if restored and backup_order.is_newer(other, snapshot):
             return Reason(
                 "snapshot-superseded",
@@ -111,6 +113,18 @@ def _find_later_restore(snapshot: SnapshotEvidence, survey: Survey, cluster: Clu
                 f"which {other.path} has",
             )
     return None
+
+
+def _looks_just_restored(lower: SnapshotEvidence, higher: SnapshotEvidence) -> bool:
+    """Return whether a snapshot that ``higher`` contains is more likely from after a restore than an earlier backup.
+
+    Any backup of a cluster that was once restored shows that restore more than a later db does, and copying it gives it
+    a new date. So it also needs other member IDs, hardly any entries, or a date from its manifest.
+    """
+    db, higher_db = db_of(lower), db_of(higher)
+    other_ids = {peer.id for peer in db.peers}.isdisjoint(peer.id for peer in higher_db.peers)
+    fresh = db.consistent_index <= len(db.peers) + MAX_STARTUP_ENTRIES
+    return backup_order.was_restored_since(db, higher_db) and (other_ids or fresh or is_stored(lower.path))
 
 
 def describe_choice(survey: Survey, cluster: ClusterView, sources: Sequence[Source]) -> str:
