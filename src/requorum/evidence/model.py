@@ -468,6 +468,8 @@ class LiveEvidence:
     next_at: str = ""
     denied: str = ""
     """The authentication error, if the member denied the status or hash request."""
+    bad_page: str = ""
+    """The page of its db on which it would crash. Such a member must not be asked to hash or list its keys."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -519,6 +521,11 @@ class MemberEvidence:
     def wal(self) -> LogEvidence | None:
         """The WAL, or None if it could not be read."""
         return known(self.log)
+
+    @property
+    def bad_page(self) -> str:
+        """Why the running member will crash, or an empty string."""
+        return self.status.bad_page if self.status else ""
 
     @property
     def readable_db(self) -> DbEvidence | None:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from requorum.datafiles.files import files_of
 from requorum.errors import RequorumError
 from requorum.evidence.model import Certificate, Survey, is_power_run
+from requorum.grammar import join_names
 from requorum.hosts.parallel import Task, parallel_map
 from requorum.operations import cron, ready, recovery_stores, ups
 from requorum.operations import survey as surveys
@@ -107,6 +108,8 @@ def compare_members(world: ClusterAccess, survey: Survey) -> tuple[Proof | None,
     clients = serving_clients(world, survey)
     if not clients:
         return None, "", "info", False
+    if damaged := [member.name for member in survey.members if member.bad_page]:
+        return None, f"the members were not compared, because that would crash {join_names(damaged)}", "warning", False
     learners = [member.status.member_id for member in survey.members if member.status and member.status.learner]
     try:
         return compare(clients, joining_later=learners), "", "info", False

@@ -380,7 +380,7 @@ def read_dir(
 ) -> MemberEvidence:
     """Survey one data dir. ``inner`` is its subdirectory that contains ``snap`` and ``wal``.
 
-    A db that a running etcd has open is never read in full.
+    Of a db that a running etcd has open, only the pages are checked, not the records.
     """
     layout = datadir.layout_of(path, wal_dir or None, inner)
     port = _port_of(config.endpoint) if config else 0
@@ -396,6 +396,9 @@ def read_dir(
         live = status.query(connection, config, binaries)
         if isinstance(live, LiveEvidence) and config.endpoint != configured_endpoint:
             live = dataclasses.replace(live, next_at=configured_endpoint)
+        if isinstance(live, LiveEvidence):
+            bad_page = Endpoint(host=connection, binaries=binaries, config=config).find_bad_page()
+            live = dataclasses.replace(live, bad_page=bad_page)
     db, wal, replay = (reader or connection).call(
         data_dir.read_member,
         layout.data_dir,

@@ -602,6 +602,7 @@ RuleCode = Literal[
     "snapshot-ahead-of-live",
     "seen-revision-ahead-of-live",
     "live-db-contradicts-wal",
+    "live-db-damaged",
     "live-data-differs",
     "two-clusters-running",
     "healthy",

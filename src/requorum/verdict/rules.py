@@ -25,6 +25,7 @@ Conflict = Literal[
     "snapshot ahead",
     "revision ahead",
     "db contradicts wal",
+    "bad page",
     "different data",
     "two clusters",
 ]
@@ -212,6 +213,15 @@ RULES = (
         clusters="one",
         alive=_HAS_LEADER,
         conflict="db contradicts wal",
+    ),
+    Rule(
+        letter="C",
+        code="live-db-damaged",
+        outcome=model.UNDECIDED,
+        why="a running member's db has a bad page, and the member crashes when it reads that page",
+        clusters="one",
+        alive=_HAS_LEADER,
+        conflict="bad page",
     ),
     Rule(
         letter="C",
@@ -513,6 +523,7 @@ _FACT_DESCRIPTIONS = {
         "snapshot ahead": "a snapshot is ahead of the live cluster",
         "revision ahead": "--seen-revision is higher than the live cluster's revision",
         "db contradicts wal": "a running member's db contradicts its WAL",
+        "bad page": "a running member's db has a bad page",
         "two clusters": "the members are running as two separate clusters",
         "different data": "the running members have different data",
     },

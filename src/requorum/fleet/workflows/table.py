@@ -21,7 +21,7 @@ RANK: dict[ClusterState, int] = {state: rank for rank, state in enumerate(typing
 """The position of each state, worst first."""
 OVERDUE_PERIODS = 2
 CLOCK_SKEW_SECONDS = 900
-_CLUSTER_FAULTS = ("failed", "no-quorum", "member-diverged")
+_CLUSTER_FAULTS = ("failed", "no-quorum", "member-diverged", "member-db-damaged")
 _HINTED_COMMAND = re.compile(
     r"(?<=`)requorum (backup|check|cleanup|evidence|fence|harden|hooks|maintain|member|plan|recover|restore|resume"
     r"|rollback|runs|shutdown|startup|status|survey)\b[^`]*?(?= -- |`)"

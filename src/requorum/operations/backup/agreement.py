@@ -59,13 +59,18 @@ def check(
     votes = {member: False for member in others if member.revision > revision}
     if (len(others) + 1) * 2 <= len(voters):
         others += _through_source(source, [p for p in peers if p.id in voters - {member.id for member in running}])
+    damaged = _with_bad_pages(source, [member for member in others if member in running])
+    others = [member for member in others if member not in damaged]
     keys = Task(lambda: _count_keys(source, revision), daemon=True)
     own, compared = _compare(source, [member for member in others if member not in votes], revision, compacted)
     votes |= compared
     agreeing = sorted([source.name, *(member.name for member, same in votes.items() if same)])
     differing = sorted(member.name for member, same in votes.items() if not same)
     confirmed = len(agreeing) * 2 > len(voters)
-    warnings = []
+    warnings = [
+        Reason(code="member-db-damaged", subject=member.name, text=f"{text}; {members.SURVEY_HINT}")
+        for member, text in damaged.items()
+    ]
     if differing:
         text = f"{source.name}'s data differs from that of {join_names(differing)}"
         if len(differing) * 2 > len(voters):
@@ -79,6 +84,16 @@ def check(
         warnings.append(Reason(code="members-not-compared", subject=source.name, text=text))
     value = own.value if own and own.compacted == compacted else None
     return Agreement(hash=value, keys=keys.result(), agreeing=tuple(agreeing), problems=tuple(warnings))
+
+
+def _with_bad_pages(source: Member, others: Sequence[Member]) -> dict[Member, str]:
+    """Describe the members that a hash request would crash. Raises Refused if the source is one of them."""
+    asked = [source, *others]
+    pages = parallel_map(lambda member: member.client.find_bad_page(), asked, abandon=True)
+    damaged = {member: f"{member.name} {page}" for member, page in zip(asked, pages, strict=True) if page}
+    if source in damaged:
+        raise Refused(damaged[source], code="member-db-damaged", hint=members.SURVEY_HINT)
+    return damaged
 
 
 def _compare(

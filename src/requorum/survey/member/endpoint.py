@@ -5,6 +5,7 @@ credentials, so they are not sent to clusters that do not need them. This also a
 a login requires quorum, adds a raft entry and fails on a learner.
 """
 
+import contextlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
@@ -13,6 +14,8 @@ from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
 from requorum.etcd import client, output
 from requorum.etcd.binaries import Binaries
+from requorum.etcdfiles import datadir
+from requorum.etcdfiles.bolt import live_pages
 from requorum.hosts.connection import Connection
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.system import commands
@@ -49,6 +52,13 @@ class Endpoint:
     def flags(self) -> list[str]:
         """The etcdctl flags for the member's endpoint and TLS files."""
         return client.client_flags(self.config.endpoint, self.config.ca, self.config.cert, self.config.key)
+
+    def find_bad_page(self) -> str:
+        """Describe a page on which a hash request would crash the member. Return "" if none is known."""
+        if self.host.has_python:
+            with contextlib.suppress(RequorumError, OSError):  # the request that follows reports a lost host
+                return self.host.call(live_pages.find_bad_page, datadir.layout_of(self.config.data_dir).db)
+        return ""
 
     def json(self, words: Sequence[str], seconds: float = CALL_SECONDS, *, log_in: bool = True) -> Any:
         """Run etcdctl and return its parsed JSON output. See :meth:`call` for ``log_in`` and the exceptions raised."""

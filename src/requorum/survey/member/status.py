@@ -187,7 +187,7 @@ def with_hashes(
     diverged, which a health check does not detect.
     """
     serving = [member for member in members if member.status and member.status.leader and not member.status.learner]
-    queried = [member for member in serving if member.known_config and member.binaries]
+    queried = [member for member in serving if member.known_config and member.binaries and not member.bad_page]
     if len(queried) < 2:
         return list(members)
     revision = min(member.status.revision for member in queried if member.status)

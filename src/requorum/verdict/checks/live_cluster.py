@@ -24,7 +24,7 @@ from requorum.verdict.recovery import stores
 from requorum.verdict.recovery.start_as_is import start_blocker
 from requorum.verdict.rules import Conflict, Liveness
 
-_DATA_CONFLICTS = ("db contradicts wal", "different data", "two clusters")
+_DATA_CONFLICTS = ("db contradicts wal", "bad page", "different data", "two clusters")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -191,6 +191,8 @@ def _find_data_conflict(serving: Sequence[MemberEvidence]) -> Reason[Conflict] |
     Return None if no inconsistency is found.
     """
     for member in serving:
+        if member.bad_page:
+            return Reason("bad page", f"{member.name} {member.bad_page}")
         db, wal = member.readable_db, member.wal
         if isinstance(member.log, Unknown) and member.log.code == "invalid" and db:
             return Reason("db contradicts wal", f"{member.name} is serving without a usable WAL: {member.log.unknown}")
