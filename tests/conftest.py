@@ -23,6 +23,8 @@ settings.load_profile("fresh" if "REQUORUM_SEED" in os.environ else "fixed")
 
 signal.signal(signal.SIGINT, signal.default_int_handler)
 """A suite started in the background inherits an ignored SIGINT, and would pass that on to its child processes."""
+if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:  # under nohup; unlike SIG_IGN, a handler is not inherited
+    signal.signal(signal.SIGHUP, lambda *_: None)
 os.environ["PYTHONFAULTHANDLER"] = "1"
 """Make child interpreters print a traceback if they crash."""
 for _name in [name for name in os.environ if name.startswith("AWS_")]:
