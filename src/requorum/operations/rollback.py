@@ -15,7 +15,7 @@ from requorum.errors import Locked, Refused, RequorumError, UsageError
 from requorum.etcdfiles import datadir
 from requorum.history.losses.model import LostWrites, suffix
 from requorum.hosts.parallel import parallel_map
-from requorum.hosts.system import files, net, processes
+from requorum.hosts.system import files, net
 from requorum.operations import hosts, recover
 from requorum.operations.backup import after_run
 from requorum.operations.hosts import HostSelection
@@ -31,7 +31,7 @@ from requorum.run.state import journal as journals
 from requorum.run.state import lock
 from requorum.run.state.journal import Journal
 from requorum.run.support import member_api
-from requorum.run.support.context import Context, is_running, member_directories
+from requorum.run.support.context import Context, is_running
 from requorum.state import state_directory
 from requorum.survey.readers import leftovers
 from requorum.verdict.checks.leftovers import displaced_refusal
@@ -222,10 +222,7 @@ def _require_files_in_place(context: Context) -> None:
 def _has_displaced_files(context: Context, member: PlanMember) -> bool:
     host, layout = context.host(member), datadir.layout_of(member.place.data_dir, member.place.wal_dir)
     try:
-        if not host.has_python:
-            return False
-        pids = tuple(holder.pid for holder in host.call(processes.find_holders, member_directories(member)))
-        return bool(host.call(leftovers.find_displaced_files, layout, pids))
+        return host.has_python and host.call(leftovers.has_displaced_files, layout)
     except data_extent.READ_ERRORS:
         return False  # a failed host must not block the rollback of the others
 

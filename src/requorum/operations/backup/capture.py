@@ -10,7 +10,8 @@ from typing import IO, Generic, TypeVar
 
 from requorum.backups import spool
 from requorum.backups.stores.base import CHUNK_BYTES
-from requorum.errors import RequorumError
+from requorum.errors import Refused, RequorumError
+from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
@@ -110,6 +111,7 @@ def capture(
     member: Member, directory: Path, preferred: Path | None, examine: Callable[[DbFacts], T]
 ) -> Iterator[Capture[T]]:
     """Start a snapshot for the spool ``directory``. A remote host uses the directory ``preferred`` if it has it."""
+    _require_db_in_place(member)
     with contextlib.ExitStack() as cleanup:
         host_directory = directory
         # etcdctl cannot be stopped when space runs low, so leave room for the snapshots of concurrent backups.
@@ -123,6 +125,22 @@ def capture(
             snapshot.saving.wait()
             raise
         snapshot.saving.wait()
+
+
+def _require_db_in_place(member: Member) -> None:
+    """Raise Refused if the member's db was deleted or moved. etcd opens it again by name, so a snapshot would hang."""
+    host, config = member.client.host, member.client.config
+    layout = datadir.layout_of(config.data_dir, config.wal_dir)
+    with contextlib.suppress(OSError):  # an account that only takes backups may be unable to look
+        if host.has_python and not host.call(files.check_exists, Path(layout.db)):
+            from requorum.survey.readers import leftovers  # slow to import
+
+            if host.call(leftovers.has_displaced_files, layout):
+                raise Refused(
+                    f"{member.name}: etcd's db was deleted or moved, and can be lost when etcd stops",
+                    code="open-files-displaced",
+                    hint="do not stop etcd; run `requorum survey` now to see how to save its open files",
+                )
 
 
 def clear_hosts(access: ClusterAccess, running: Sequence[Member], preferred: Path | None) -> None:

@@ -227,6 +227,12 @@ def _describe_directory(directory: LeftoverDir, scanner: Scanner) -> LeftoverDir
     return LeftoverDir(**fields)
 
 
+def has_displaced_files(layout: datadir.Layout) -> bool:
+    """Return whether an etcd that was started on the data dir has files open that were deleted or moved."""
+    holders = processes.find_holders([Path(layout.data_dir), Path(layout.wal_dir)])
+    return bool(find_displaced_files(layout, [holder.pid for holder in holders]))
+
+
 def find_displaced_files(layout: datadir.Layout, pids: Sequence[int]) -> tuple[DisplacedFile, ...]:
     """Return the etcd files that the processes still have open but that were deleted or moved out of the data dir."""
     if not any(pids):
