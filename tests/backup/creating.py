@@ -10,6 +10,7 @@ from pathlib import Path
 
 from requorum.backups import catalog
 from requorum.backups.stores.directory import DirectoryStore
+from requorum.etcdfiles.bolt.bbolt import Bolt
 from requorum.rehearsal import cluster
 from tests.limits import scaled_timeout
 
@@ -45,6 +46,21 @@ class Live:
 
     def status(self, member=0):
         return json.loads(self.ctl("endpoint", "status", member=member))[0]["Status"]
+
+    def spoil(self, member, offset=0, content=bytes(4096)):
+        """Overwrite part of a running member's oldest leaf page, which etcd does not read again by itself."""
+        for number in range(12):
+            self.ctl("put", f"/large/{number}", "x" * 1500)
+        self.stop(member)
+        self.restart(member)
+        with Bolt(str(self.db(member))) as bolt:
+            start = next(bolt.leaves(bolt.bucket(b"key"))).pgid * bolt.meta.page_size
+        with self.db(member).open("r+b") as db:
+            db.seek(start + offset)
+            db.write(content)
+
+    def db(self, member):
+        return self.members[member].data_dir / "member/snap/db"
 
     def stop(self, member):
         self.processes[member].terminate()

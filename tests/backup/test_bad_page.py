@@ -1,4 +1,4 @@
-"""A serving member with a bad page is reported by every command, and crashed by none."""
+"""A serving member with a bad page is reported, and no command crashes it."""
 
 import json
 import subprocess
@@ -6,26 +6,8 @@ import threading
 
 import pytest
 
-from requorum.etcdfiles.bolt.bbolt import Bolt
 from requorum.etcdfiles.bolt.live_pages import find_bad_page
 from tests.backup.creating import finish, running, warning_codes
-
-
-def db_of(live, member):
-    return live.members[member].data_dir / "member/snap/db"
-
-
-def spoil(live, member, offset, content):
-    """Overwrite part of the oldest leaf, which etcd does not read again by itself."""
-    for number in range(12):
-        live.ctl("put", f"/large/{number}", "x" * 1500)
-    live.stop(member)
-    live.restart(member)
-    with Bolt(str(db_of(live, member))) as bolt:
-        start = next(bolt.leaves(bolt.bucket(b"key"))).pgid * bolt.meta.page_size
-    with db_of(live, member).open("r+b") as db:
-        db.seek(start + offset)
-        db.write(content)
 
 
 def report(live, *command, code):
@@ -34,7 +16,7 @@ def report(live, *command, code):
 
 def test_the_other_members_are_backed_up(tmp_path, etcd_dir):
     with running(tmp_path, etcd_dir, 3) as live:
-        spoil(live, 0, 0, bytes(4096))
+        live.spoil(0)
         verdict = report(live, "survey", code=0)["verdict"]
         assert verdict["rule_code"] == "live-db-damaged"
         assert "member replace m1" in json.dumps(verdict)
@@ -53,7 +35,7 @@ def test_the_other_members_are_backed_up(tmp_path, etcd_dir):
 
 def test_a_sole_member_with_a_bad_element_keeps_serving(tmp_path, etcd_dir):
     with running(tmp_path, etcd_dir, 1) as live:
-        spoil(live, 0, 20, b"\xff\xff\xff\x3f")
+        live.spoil(0, 20, b"\xff\xff\xff\x3f")
         assert report(live, "check", code=1)["state"] == "critical"
         assert live.create(code=4)["error"]["code"] == "member-db-damaged"
         assert "m1 will crash" in finish(live.start("--yes", command=["recover"]), 4)[1]
@@ -73,6 +55,6 @@ def test_pages_that_a_busy_member_reuses_are_not_bad(tmp_path, etcd_dir):
         writer.start()
         found = set()
         while writer.is_alive():
-            found.add(find_bad_page(str(db_of(live, 0))))
+            found.add(find_bad_page(str(live.db(0))))
         assert found == {""}
         assert live.status()["header"]["revision"] == 62

@@ -326,6 +326,12 @@ class Verdict:
     since: Origin | None = None
 
     @property
+    def hazards(self) -> tuple[str, ...]:
+        """The dangers and alarms. No command may call a cluster fine while it has one, even if it is ``healthy``."""
+        urgent = [finding for finding in self.findings if finding.level == "danger" or finding.code == "alarm-active"]
+        return tuple(f"{finding.subject}: {finding.text}" for finding in urgent)
+
+    @property
     def source(self) -> Source | None:
         """The best recovery source, or None if there is none."""
         return self.sources[0] if self.sources else None

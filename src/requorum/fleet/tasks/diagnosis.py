@@ -2,8 +2,10 @@
 
 from collections.abc import Sequence
 
+from requorum import errors
 from requorum.procedures import gates
 from requorum.proof import advice
+from requorum.reports.fleet import ClusterState
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.verdict import model
 from requorum.verdict.cluster import shutdown_record
@@ -14,6 +16,18 @@ from requorum.verdict.model import Finding
 def is_down(judged: SurveyAndVerdict) -> bool:
     """Return whether no member was found to have a leader."""
     return judged.verdict.kind != model.HEALTHY and not gates.members_with_leader(judged.survey)
+
+
+def grade(judged: SurveyAndVerdict) -> tuple[ClusterState, int]:
+    """Return a cluster's state and exit code."""
+    verdict = judged.verdict
+    if is_down(judged):
+        return "down", errors.RequorumError.exit_code
+    if verdict.kind == model.REPLACE_MEMBERS:
+        return "warning", errors.DONE_WITH_WARNINGS
+    if verdict.kind != model.HEALTHY or verdict.hazards:
+        return "critical", errors.RequorumError.exit_code
+    return "ok", errors.DONE
 
 
 def disk_ids(judged: SurveyAndVerdict) -> tuple[str, ...]:

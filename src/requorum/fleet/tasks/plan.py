@@ -194,18 +194,18 @@ def _without_plan(
 
 def _serving(task: Task, judged: SurveyAndVerdict, blockers: Blockers) -> ClusterResult:
     """Report a cluster that has quorum, and so needs no recovery."""
-    problems = [
-        f"{finding.subject}: {finding.text}" for finding in judged.verdict.findings if finding.level == "danger"
-    ]
+    hazards = judged.verdict.hazards
     leftovers = [f"{item.host}: {item.what}" for item in blockers.items()]
-    result = results.of_task(task, "ok", errors.DONE, diagnosis.headline(judged), verdict=judged.verdict.kind)
-    if judged.verdict.kind == model.HEALTHY and not (problems or leftovers):
-        return result
-    return replace(
-        result,
-        state="warning",
-        exit_code=errors.DONE_WITH_WARNINGS,
-        summary="; ".join([result.summary, *(leftovers or problems)[:1]]),
-        details=(*leftovers, *problems),
-        next_args=("status",) if leftovers else diagnosis.remedy(judged, task.cluster.name),
+    state, exit_code = diagnosis.grade(judged)
+    if leftovers:  # the verdict must not be acted on until they are resolved
+        state, exit_code = "warning", errors.DONE_WITH_WARNINGS
+    remedy = diagnosis.remedy(judged, task.cluster.name) or (("check",) if hazards else ())
+    return results.of_task(
+        task,
+        state,
+        exit_code,
+        "; ".join([diagnosis.headline(judged), *(leftovers or hazards)[:1]]),
+        verdict=judged.verdict.kind,
+        details=(*leftovers, *hazards),
+        next_args=("status",) if leftovers else remedy,
     )

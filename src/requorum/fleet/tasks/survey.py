@@ -10,9 +10,8 @@ from requorum.fleet.tasks import diagnosis
 from requorum.operations.blockers import Blockers
 from requorum.operations.hosts import HostSelection, open_cluster
 from requorum.operations.survey import assess, survey_hosts
-from requorum.reports.fleet import ClusterResult, ClusterState
+from requorum.reports.fleet import ClusterResult
 from requorum.reports.status import Item
-from requorum.reports.survey import SurveyAndVerdict
 from requorum.verdict import model
 
 
@@ -29,33 +28,22 @@ def run(
         judged = assess(survey_hosts(access, in_full=False, stores=True))
         blockers = Blockers(access, judged).items()
     verdict = judged.verdict
-    state, exit_code = _grade(judged)
+    state, exit_code = diagnosis.grade(judged)
     details = (*filter(None, [verdict.refusal]), *diagnosis.problems(verdict.findings))
     result = results.of_task(
         task,
         state,
         exit_code,
-        details[0] if state != "ok" and verdict.kind == model.HEALTHY else diagnosis.headline(judged),
+        verdict.hazards[0] if state != "ok" and verdict.kind == model.HEALTHY else diagnosis.headline(judged),
         details=details,
         hint=verdict.refusal_hint,
-        next_args=diagnosis.remedy(judged, task.cluster.name),
+        next_args=diagnosis.remedy(judged, task.cluster.name) or (("check",) if verdict.hazards else ()),
         succeeded=results.now(),
         verdict=verdict.kind,
         down=diagnosis.is_down(judged),
         disks=diagnosis.disk_ids(judged),
     )
     return _blocked(result, blockers[0]) if blockers else result
-
-
-def _grade(judged: SurveyAndVerdict) -> tuple[ClusterState, int]:
-    verdict = judged.verdict
-    if diagnosis.is_down(judged):
-        return "down", errors.RequorumError.exit_code
-    if verdict.kind == model.REPLACE_MEMBERS:
-        return "warning", errors.DONE_WITH_WARNINGS
-    if verdict.kind != model.HEALTHY or any(finding.level == "danger" for finding in verdict.findings):
-        return "critical", errors.RequorumError.exit_code
-    return "ok", errors.DONE
 
 
 def _blocked(result: ClusterResult, item: Item) -> ClusterResult:

@@ -1,0 +1,75 @@
+"""Every command that judges a serving cluster reports each hazard. Add a new hazard or command to these tables."""
+
+import json
+import shutil
+import urllib.request
+
+import pytest
+
+from tests.backup.creating import finish, running
+
+FLEET = "--fleet=fleet.yaml"
+COMMANDS = {
+    ("survey",): 0,
+    ("check",): 1,
+    ("plan",): 4,
+    ("recover", "--yes"): 4,
+    ("fleet", "survey", FLEET): 1,
+    ("fleet", "check", FLEET): 1,
+    ("fleet", "status", FLEET): 1,
+}
+
+
+def post(live, path, **body):
+    urllib.request.urlopen(f"{live.members[0].client_url}/v3/{path}", json.dumps(body).encode(), timeout=60).close()
+
+
+def come_back_empty(live):
+    live.create("--no-verify")
+    live.stop(0)
+    shutil.rmtree(live.members[0].data_dir)
+    live.restart(0)
+
+
+def lose_wal(live):
+    for _ in range(120):
+        post(live, "kv/put", key="YQ==")
+    live.stop(0)
+    shutil.rmtree(live.members[0].data_dir / "member/wal")
+    live.restart(0)
+
+
+def raise_alarm(live):
+    post(live, "maintenance/alarm", action="ACTIVATE", alarm="NOSPACE")
+    live.stop(0)
+    live.restart(0)
+
+
+# The cause, the words that name it, and the exit codes of `fleet recover` and of a backup.
+HAZARDS = [
+    pytest.param(come_back_empty, "backup", 4, 4, id="came back empty", marks=pytest.mark.slow),
+    pytest.param(
+        lose_wal, "usable WAL", 4, 0, id="WAL re-created", marks=pytest.mark.slow
+    ),  # its data is still worth a backup
+    pytest.param(lambda live: live.spoil(0), "will crash", 4, 4, id="bad page"),
+    pytest.param(lambda live: live.db(0).unlink(), "deleted", 1, 4, id="db deleted"),
+    pytest.param(raise_alarm, "NOSPACE", 1, 3, id="alarm"),
+]
+
+
+@pytest.mark.parametrize(("cause", "words", "recovery", "backup"), HAZARDS)
+def test_each_command_reports_the_hazard(tmp_path, etcd_dir, cause, words, recovery, backup):
+    commands = COMMANDS | {("fleet", "recover", FLEET, "--dry-run"): recovery}
+    if backup:
+        commands |= {("backup", "create"): backup, ("fleet", "backup", FLEET): backup}
+    with running(tmp_path, etcd_dir, 1) as live:
+        live.configure(stores=[str(tmp_path / "store")])
+        (tmp_path / "fleet.yaml").write_text("clusters:\n- {name: prod, inventory: requorum.yaml}\n")
+        cause(live)
+        seen = {}
+        for command in commands:
+            child = live.start(command=command)
+            text = "".join(finish(child, *range(9))).replace(str(tmp_path), "")
+            seen[command] = (child.returncode, words in text)
+        assert seen == {command: (code, True) for command, code in commands.items()}
+        assert live.processes[0].poll() is None
