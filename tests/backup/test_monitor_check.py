@@ -135,3 +135,8 @@ def test_promtool_fires_each_backup_alert_on_real_metrics(one, store, ours, chec
     subprocess.run([promtool.binary(), "check", "metrics"], input=metrics, text=True, check=True)
     (tmp_path / "case.yaml").write_text(json.dumps({"rule_files": [str(CONTRIB / "alerts.yaml")], "tests": cases}))
     run([promtool.binary(), "test", "rules", tmp_path / "case.yaml"])
+
+
+def test_a_mistyped_recipient_is_reported_before_a_backup_needs_it(one, check):
+    configure(one, recipients=["age1" + "q" * 58])
+    assert backup_warnings(check()[0]) == ["backup-settings-invalid"]

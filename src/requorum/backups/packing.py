@@ -115,6 +115,15 @@ def read_blocks(path: Path) -> Iterator[bytes]:
             yield block
 
 
+def require_encryptable(recipients: Sequence[str], *, secrets: bool) -> None:
+    """Raise UsageError if a recipient is invalid, or if a backup with ``secrets`` has none."""
+    if not parse_recipients([text.strip() for text in recipients]) and secrets:
+        raise UsageError(
+            "certificates and keys can be included only in an encrypted backup",
+            hint="add `--recipient KEY`, or set `backups.recipients` in the inventory",
+        )
+
+
 def parse_recipients(recipients: Sequence[str]) -> list[Any]:
     """Parse public keys. Raises UsageError, which never quotes the text, because it may be a private key."""
     keys = []

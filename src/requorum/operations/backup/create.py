@@ -95,13 +95,8 @@ def _with_settings(options: CreateOptions, settings: BackupSettings) -> CreateOp
     """Add the inventory's settings to the options. Raises UsageError for an invalid combination."""
     require_valid_settings(settings)  # even with --store, because the settings may ask for encryption
     recipients = tuple(dict.fromkeys(text.strip() for text in options.recipients or settings.recipients))
-    packing.parse_recipients(recipients)
     secrets = options.include_secrets or settings.include_secrets
-    if secrets and not recipients:
-        raise UsageError(
-            "certificates and keys can be included only in an encrypted backup",
-            hint="add `--recipient KEY`, or set `backups.recipients` in the inventory",
-        )
+    packing.require_encryptable(recipients, secrets=secrets)
     if options.prune and not settings.keep and not options.if_due:  # removing `keep` must not stop a schedule
         raise UsageError("--prune needs a retention policy", hint="set `backups.keep` in the inventory")
     if options.if_due and not settings.every:

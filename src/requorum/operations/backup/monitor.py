@@ -9,11 +9,11 @@ from requorum.backups import freshness
 from requorum.backups.freshness import BackupFreshness, StoreFreshness
 from requorum.backups.manifest import Manifest
 from requorum.backups.stores.opening import open_stores
-from requorum.errors import RequorumError
+from requorum.errors import RequorumError, UsageError
 from requorum.evidence.model import Survey
 from requorum.hosts import activity
 from requorum.hosts.parallel import call_with_timeout, parallel_map
-from requorum.inventory.backups import StoreSettings
+from requorum.inventory.backups import BackupSettings, StoreSettings
 from requorum.operations.backup import ownership, targets
 from requorum.operations.hosts import ClusterAccess
 from requorum.proof import backup_age
@@ -27,9 +27,9 @@ def read_stores(access: ClusterAccess, survey: Survey) -> BackupFreshness | None
     report = BackupFreshness(
         configured=bool(settings.stores or settings.every or settings.problem),
         max_age_seconds=backup_age.max_age(settings.every),
-        problem=settings.problem,
+        problem=settings.problem or _encryption_problem(settings),
     )
-    if settings.problem:
+    if report.problem:
         return report
     wanted = targets.store_settings(inventory)
     if not report.configured and not os.path.isdir(os.path.join(wanted[0].url, inventory.backup_name)):
@@ -38,6 +38,17 @@ def read_stores(access: ClusterAccess, survey: Survey) -> BackupFreshness | None
     stores = parallel_map(lambda store: _read_store(access, store, is_ours), wanted, abandon=True)
     verified = [store.verified for store in stores if store.verified]
     return replace(report, stores=tuple(stores), verified=max(verified, key=lambda backup: backup.time, default=None))
+
+
+def _encryption_problem(settings: BackupSettings) -> str:
+    try:
+        if settings.recipients or settings.include_secrets:
+            from requorum.backups import packing  # slow to import
+
+            packing.require_encryptable(settings.recipients, secrets=settings.include_secrets)
+    except UsageError as err:
+        return f"{err.message}; {err.hint}"
+    return ""
 
 
 def _read_store(access: ClusterAccess, settings: StoreSettings, is_ours: Callable[[Manifest], bool]) -> StoreFreshness:
