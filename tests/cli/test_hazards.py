@@ -73,3 +73,17 @@ def test_each_command_reports_the_hazard(tmp_path, etcd_dir, cause, words, recov
             seen[command] = (child.returncode, words in text)
         assert seen == {command: (code, True) for command, code in commands.items()}
         assert live.processes[0].poll() is None
+
+
+def test_check_finds_the_hooks_that_cannot_start(tmp_path, etcd_dir):
+    (tmp_path / "own.sh").touch(0o755)
+    commands = {"spaced": ["echo done"], "missing": ["no-such-program"], "own": ["./own.sh"], "fine": ["echo", "a b"]}
+    with running(tmp_path, etcd_dir, 1) as live:
+        with (tmp_path / "requorum.yaml").open("a") as inventory:
+            print(
+                "after_recovery:", json.dumps([{"name": n, "command": c} for n, c in commands.items()]), file=inventory
+            )
+        findings = json.loads(finish(live.start(command=["check"]), 3)[0])["findings"]
+    spaced, missing = (finding["text"] for finding in findings if finding["code"] == "hook-misconfigured")
+    assert "commas" in spaced
+    assert "no-such-program was not found" in missing

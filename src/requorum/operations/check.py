@@ -1,5 +1,7 @@
 """Check whether a cluster is healthy and could be recovered right now. All checks are read-only."""
 
+import contextlib
+import os
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -8,7 +10,11 @@ from requorum.datafiles.files import files_of
 from requorum.errors import RequorumError
 from requorum.evidence.model import Certificate, Survey, is_power_run
 from requorum.grammar import join_names
+from requorum.hosts import launchers
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.parallel import Task, parallel_map
+from requorum.hosts.system import commands
+from requorum.inventory import hooks
 from requorum.operations import cron, ready, recovery_stores, ups
 from requorum.operations import survey as surveys
 from requorum.operations.backup import monitor
@@ -74,6 +80,7 @@ def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revisio
             *_blocker_findings(world, assessment),
             *ups.findings(world, assessment),
             *cron.findings(),
+            *_hook_findings(world),
             *_trend_findings(world, assessment.survey, proof),
             *_kubernetes_certificates(world, assessment.survey),
         ],
@@ -170,6 +177,22 @@ def _blocker_findings(cluster_access: ClusterAccess, assessment: SurveyAndVerdic
         elif item.kind == "lock" and item.run not in explained and (item.host, item.run) not in fenced:
             text = f"{item.run}: {item.what}; {advice}".removeprefix(": ")
             yield Finding(code="lock-left", level="warning", subject=item.host, text=text)
+
+
+def _hook_findings(cluster_access: ClusterAccess) -> Iterator[Finding]:
+    """Yield a finding for each hook on this machine whose program is missing, even from the standard directories."""
+    inventory = cluster_access.inventory
+    directory = inventory.path if inventory.path.is_dir() else inventory.path.parent
+    search_path = os.pathsep.join([*os.get_exec_path(), commands.PATH])
+    for hook in (hook for hook in inventory.after_recovery.hooks if hook.run_on == hooks.LOCAL):
+        program = str(directory.absolute() / hook.command[0]) if "/" in hook.command[0] else hook.command[0]
+        with contextlib.suppress(OSError):  # a program can be executable without being readable
+            if fault := launchers.launch_error(LocalConnection(), program, search_path):
+                advice = "; separate the program and its arguments with commas" if " " in hook.command[0] else ""
+                text = f"the hook {hook.name} cannot start: {fault}{advice}"
+                yield Finding(
+                    code="hook-misconfigured", level="warning", subject="this machine", text=text, name="hook"
+                )
 
 
 def _trend_findings(cluster_access: ClusterAccess, survey: Survey, proof: Proof | None) -> Iterator[Finding]:

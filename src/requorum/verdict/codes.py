@@ -156,6 +156,7 @@ FindingCode = Literal[
     "lock-left",
     "ups-misconfigured",
     "cron-misconfigured",
+    "hook-misconfigured",
     "probe-failed",
     "lesser-etcd-bug",
     "images-at-risk",
@@ -315,6 +316,7 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "fence-left": "etcd, kubelet or the control plane is fenced by a run that is no longer active.",
     "lock-left": "A member's lock is unreadable or was left by a run that has ended.",
     "ups-misconfigured": "The UPS hook is not set up correctly, so it would not shut this cluster down during a power failure.",
+    "hook-misconfigured": "The program of a hook that runs on this machine was not found.",
     "cron-misconfigured": "A job in the user's crontab would not find the requorum executable.",
     "probe-failed": "A check could not be performed. The message gives the reason.",
     "lesser-etcd-bug": (
