@@ -96,3 +96,9 @@ def test_default_engine_points_to_configured_jobs(task, tmp_path):
     requorum = Requorum(tmp_path, in_process=True)
     assert "--engine kubernetes" in requorum("fleet", "status", "-o", "json", code=3).err
     assert requorum("fleet", "status", "--engine", "local", code=3).err == ""
+
+
+@pytest.mark.parametrize(("assigned", "ids"), [(False, {"runAsUser", "runAsGroup", "fsGroup"}), (True, set())])
+def test_the_platform_can_assign_the_user(task, assigned, ids):
+    (job,) = manifests.for_task(fleet_of(task.cluster, assigned_user=assigned), task)
+    assert job["spec"]["template"]["spec"]["securityContext"].keys() == {"runAsNonRoot", "seccompProfile", *ids}

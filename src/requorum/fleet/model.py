@@ -56,6 +56,8 @@ class JobSettings:
     node_selector: dict[str, str] = field(default_factory=dict)
     cpu: str = "100m"
     memory: str = "256Mi"
+    storage: str = "1Gi"
+    assigned_user: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

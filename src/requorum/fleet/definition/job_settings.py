@@ -15,6 +15,8 @@ _DNS_NAME = rf"{_DNS_LABEL}(?:\.{_DNS_LABEL})*"
 _LABEL = r"[A-Za-z0-9](?:[A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?"
 _NUMBER = r"(?:[0-9]{1,15}(?:\.[0-9]{1,9})?|\.[0-9]{1,9})"
 _SECRET = rf"(?=.{{,253}}$){_DNS_NAME}", "the name of a Secret, in lowercase letters, digits, hyphens and periods"
+# Kubernetes reads 256 as bytes and 256m as thousandths of a byte.
+_SIZE = rf"{_NUMBER}(?:[KMGT]i|[kMGT])|[0-9]{{7,15}}", "a quantity such as 256Mi or 1Gi"
 _FORMATS = {
     "namespace": (rf"(?=.{{,63}}$){_DNS_LABEL}", "up to 63 lowercase letters, digits and hyphens"),
     "image": (r"(?!.*://)[A-Za-z0-9\[][\]A-Za-z0-9_.:/@-]{,500}", "an image such as registry.example.com/requorum:TAG"),
@@ -23,8 +25,8 @@ _FORMATS = {
     "env_secret": _SECRET,
     "files_secret": _SECRET,
     "cpu": (rf"{_NUMBER}m?", "a quantity such as 100m or 2"),
-    # Kubernetes reads 256 as bytes and 256m as thousandths of a byte.
-    "memory": (rf"{_NUMBER}(?:[KMGT]i|[kMGT])|[0-9]{{7,15}}", "a quantity such as 256Mi or 1Gi"),
+    "memory": _SIZE,
+    "storage": _SIZE,
 }
 
 
@@ -34,6 +36,7 @@ def parse(section: Field) -> JobSettings:
     return JobSettings(
         context=section["context"].name(),
         host_network=section["host_network"].boolean(),
+        assigned_user=section["assigned_user"].boolean(),
         node_selector=_node_selector(section["node_selector"]),
         **{key: _matching(section[key], *rule) for key, rule in _FORMATS.items() if not section[key].unset},
     )

@@ -15,6 +15,11 @@ Manifest = dict[str, Any]
 Skipped = Callable[[Task, RequorumError], object]
 
 _RBAC = "rbac.authorization.k8s.io"
+_NEVER_PRUNE = {
+    "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+    "kustomize.toolkit.fluxcd.io/prune": "disabled",
+}
+"""Annotations for shared objects. Removing one fleet must not delete the Secrets and records of another."""
 _RETRIES, _RECOVERY_RETRIES = 2, 6
 _START_SECONDS = 300
 """The allowance for pulling the image and storing the result."""
@@ -28,12 +33,12 @@ def base(fleet: Fleet) -> list[Manifest]:
 
     def named(version: str, kind: str, **fields: object) -> Manifest:
         metadata = {"name": names.ACCOUNT, "namespace": namespace, "labels": {**names.MANAGED}}
-        return {"apiVersion": version, "kind": kind, "metadata": metadata, **fields}
+        return {"apiVersion": version, "kind": kind, "metadata": metadata | {"annotations": {**_NEVER_PRUNE}}, **fields}
 
     rule = {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["get", "create", "update", "delete"]}
     return [
         # A Pod Security label would also apply to the other workloads of an existing namespace.
-        {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}},
+        {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace, "annotations": {**_NEVER_PRUNE}}},
         named("v1", "ServiceAccount"),
         named(f"{_RBAC}/v1", "Role", rules=[rule]),
         named(

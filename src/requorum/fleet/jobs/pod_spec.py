@@ -44,7 +44,7 @@ def build(fleet: Fleet, task: Task) -> dict[str, Any]:
         "nodeSelector": {"kubernetes.io/os": "linux"} | settings.node_selector,
         "securityContext": {
             "runAsNonRoot": True,
-            **dict.fromkeys(("runAsUser", "runAsGroup", "fsGroup"), USER_ID),
+            **dict.fromkeys(() if settings.assigned_user else ("runAsUser", "runAsGroup", "fsGroup"), USER_ID),
             "seccompProfile": {"type": "RuntimeDefault"},
         },
         "containers": [_container(fleet, task) | {"volumeMounts": mounts}],
@@ -70,8 +70,10 @@ def _container(fleet: Fleet, task: Task) -> dict[str, Any]:
             *({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}} for name, path in _FIELDS.items()),
         ],
         **({"envFrom": [{"secretRef": {"name": settings.env_secret}}]} if settings.env_secret else {}),
-        # A memory limit could kill every attempt to recover a large cluster.
-        "resources": {"requests": {"cpu": settings.cpu, "memory": settings.memory}},
+        # A limit could kill every attempt to recover a large cluster.
+        "resources": {
+            "requests": {"cpu": settings.cpu, "memory": settings.memory, "ephemeral-storage": settings.storage}
+        },
         "securityContext": {
             "allowPrivilegeEscalation": False,
             "readOnlyRootFilesystem": True,
@@ -85,7 +87,7 @@ def _volumes(settings: JobSettings) -> dict[str, dict[str, Any]]:
     """Return the volumes by mount point. The home directory is in memory, because it holds copies of the keys."""
     secrets = (("ssh", layout.SSH_SECRET, settings.ssh_secret), ("files", layout.FILES_SECRET, settings.files_secret))
     return {
-        layout.HOME: {"name": "home", "emptyDir": {"medium": "Memory"}},
+        layout.HOME: {"name": "home", "emptyDir": {"medium": "Memory", "sizeLimit": "32Mi"}},
         **{path: {"name": name, "emptyDir": {}} for name, path in _SCRATCH.items()},
         **{
             path: {"name": name, "secret": {"secretName": secret, "defaultMode": 0o440}}
