@@ -63,3 +63,18 @@ def test_two_rows_for_one_cluster_are_critical(sites, tmp_path):
     fleet = fleet_of(site, tmp_path, berlin=site.cluster.inventory, paris=copy, rome=other.cluster.inventory)
     for command in ("check", "survey", "status"):
         assert [row["name"] for row in fleet(command) if row["state"] == "critical"] == ["berlin", "paris"]
+
+
+def test_a_fleet_backup_takes_the_options_that_its_hints_name(sites, tmp_path):
+    site = sites()
+    site.configure(stores=[tmp_path / "store"])
+    fleet = fleet_of(site, tmp_path, prod=site.cluster.inventory)
+    site.back_up()
+    site.wipe()
+    site.cluster.start()
+    (row,) = fleet("backup")
+    assert (row["exit_code"], "--new-cluster" in json.dumps(row)) == (4, True)
+    (row,) = fleet("backup", "prod", "--new-cluster", "--member", "absent")
+    assert "no running member is named" in row["summary"]
+    (row,) = fleet("backup", "prod", "--new-cluster")
+    assert row["exit_code"] == 0

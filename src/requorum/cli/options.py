@@ -311,6 +311,16 @@ def stack(*decorators: Callable[[Any], Any]) -> Callable[[F], F]:
     return lambda func: functools.reduce(lambda command, add: add(command), reversed(decorators), func)
 
 
+backup_choices = stack(
+    click.option("--member", default="", metavar="NAME", help="Take the snapshot from this member, and try no other."),
+    click.option(
+        "--new-cluster",
+        is_flag=True,
+        help="Write to a store even if its newest backup under this name is of another cluster.",
+    ),
+)
+
+
 def _confirm_host_keys(text: str) -> bool:
     """Show ssh host keys, and return whether the operator trusts them."""
     from requorum.cli.terminal import console

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, Protocol
 
+from requorum.errors import UsageError
 from requorum.fleet.model import Cluster, Fleet
 from requorum.reports.fleet import Approval, ClusterResult, Operation
 
@@ -58,6 +59,7 @@ class Task:
     - ``wait``: the seconds to wait for hosts that are booting
     - ``approval``: for "recover", the plan to run
     - ``choices``: for "plan", the operator's decisions; None keeps those of the saved plan while it is valid
+    - ``member``, ``new_cluster``: for "backup", the options of ``requorum backup create``
     """
 
     operation: Operation
@@ -67,6 +69,8 @@ class Task:
     wait: float = 0.0
     approval: Approval | None = None
     choices: Choices | None = None
+    member: str = ""
+    new_cluster: bool = False
 
 
 class Progress:
@@ -134,3 +138,11 @@ class Scope:
     args: tuple[str, ...] = ()
     login_args: tuple[str, ...] = ()
     unusable: tuple[Cluster, ...] = ()
+
+    def require_one(self, option: str) -> None:
+        """Raise UsageError unless one cluster is selected, because ``option`` is a decision about that cluster."""
+        if len(self.clusters) != 1:
+            raise UsageError(
+                f"{option} applies to exactly one cluster, but {len(self.clusters)} are selected",
+                hint="add the name of one cluster to the command",
+            )

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     help="Also back up certificates, private keys and the EncryptionConfiguration. Needs a recipient.",
 )
 @click.option("--no-verify", is_flag=True, help="Skip the test restore. The snapshot's checksum is still checked.")
-@click.option("--member", default="", metavar="NAME", help="Take the snapshot from this member, and try no other.")
+@options.backup_choices
 @click.option(
     "--spool-dir",
     type=click.Path(path_type=Path, file_okay=False),
@@ -46,11 +46,6 @@ if TYPE_CHECKING:
     "--if-due",
     is_flag=True,
     help="Skip each store that has a good backup from the current period of the inventory's schedule.",
-)
-@click.option(
-    "--new-cluster",
-    is_flag=True,
-    help="Write to a store even if its newest backup under this name is of another cluster.",
 )
 @options.output()
 def create(where: HostSelection, output: str, no_verify: bool, **chosen: Any) -> int:

@@ -24,6 +24,7 @@ from requorum.cli import options
 @click.option("--approved-by", default="", metavar="USER", help="Who approved the plan.")
 @click.option("--approved-at", default="", metavar="TIME", help="When the plan was approved.")
 @click.option("--replan", is_flag=True, help="Plan with the following options, instead of those of the saved plan.")
+@options.backup_choices
 @options.source
 @options.powered_off
 @options.without()

@@ -5,6 +5,7 @@ from typing import Any, Literal
 import click
 
 from requorum.cli.fleet import options
+from requorum.cli.options import backup_choices
 
 
 @click.command()
@@ -37,13 +38,16 @@ def survey(**values: Any) -> int:
 
 @click.command()
 @options.batch("backup", "1h")
+@backup_choices
 @options.no_wait
 @options.engine
 def backup(**values: Any) -> int:
     """Take, test and store a backup of every cluster.
 
     Each backup goes to the stores in the cluster's inventory. If the inventory has a retention policy, the backups
-    that it does not keep are then deleted. Exits with the code of the worst cluster.
+    that it does not keep are then deleted. --member and --new-cluster need the name of one cluster.
+
+    Exits with the code of the worst cluster.
     """
     return _sweep("backup", values)
 
@@ -71,5 +75,6 @@ def _sweep(operation: Literal["check", "survey", "backup"], values: dict[str, An
     from requorum.fleet.workflows.sweep import sweep
 
     with scope.open_scope(values) as selected:
-        report = sweep(selected, operation, timeout=values["timeout"], wait=values["wait"], restart=values["restart"])
+        names = values.keys() & {"timeout", "wait", "restart", "member", "new_cluster"}
+        report = sweep(selected, operation, **{name: values[name] for name in names})
     return output.report(report, values)

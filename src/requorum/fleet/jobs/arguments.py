@@ -25,13 +25,15 @@ def to_args(fleet: Fleet, task: Task) -> list[str]:
         "batch": task.batch,
         "timeout": task.timeout,
         "wait": task.wait,
+        "member": task.member,
     }
     if task.approval:
         options |= {"digest": task.approval.digest, "approved-by": task.approval.by, "approved-at": task.approval.at}
     flags = [escape(f"--{name}={value}") for name, value in options.items() if value]
     if task.choices:
         flags += ["--replan", *map(escape, task.choices.args)]
-    return ["fleet", "job", task.operation, *flags, *(["--management"] if task.cluster.management else [])]
+    switches = {"--new-cluster": task.new_cluster, "--management": task.cluster.management}
+    return ["fleet", "job", task.operation, *flags, *(switch for switch, on in switches.items() if on)]
 
 
 def value_of(args: list[str], option: str) -> str:

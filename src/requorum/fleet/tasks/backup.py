@@ -29,7 +29,10 @@ def run(
     with open_cluster(replace(where, for_backups=True)) as access:
         inventory = file_names.for_writing(access.inventory, default_store().url, task.cluster.root)
         with contextlib.nullcontext() if _has_backup(task, records) else _exclusive_name(inventory):
-            report = create(replace(access, inventory=inventory), CreateOptions(prune=bool(inventory.backups.keep)))
+            options = CreateOptions(
+                prune=bool(inventory.backups.keep), member=task.member, new_cluster=task.new_cluster
+            )
+            report = create(replace(access, inventory=inventory), options)
     return _result(task, report)
 
 

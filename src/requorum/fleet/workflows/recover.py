@@ -38,11 +38,8 @@ def recover(
     - ``restart``: forget an interrupted command, earlier choices and unreadable plans. Unfinished runs still resume.
     - ``choices``: decisions for the scope's only cluster. With any of them, the plan is only saved.
     """
-    if choices.args and len(scope.clusters) != 1:
-        raise UsageError(
-            f"{choices.args[0]} applies to exactly one cluster, but {len(scope.clusters)} are selected",
-            hint="add the name of one cluster to the command",
-        )
+    if choices.args:
+        scope.require_one(choices.args[0])
     dry_run = dry_run or bool(choices.args)
     if not dry_run:
         require_named(operator, scope.fleet.name, "fleet")

@@ -19,8 +19,23 @@ COMPLETE_BACKUP_SECONDS = 600
 """How long a repeated command only reports the backups that a killed one completed."""
 
 
-def sweep(scope: Scope, operation: Operation, *, timeout: float, wait: float, restart: bool) -> FleetReport:
-    """Run an operation on each cluster. A recently interrupted command is continued, unless ``restart`` is set."""
+def sweep(
+    scope: Scope,
+    operation: Operation,
+    *,
+    timeout: float,
+    wait: float,
+    restart: bool,
+    member: str = "",
+    new_cluster: bool = False,
+) -> FleetReport:
+    """Run an operation on each cluster. A recently interrupted command is continued, unless ``restart`` is set.
+
+    ``member`` and ``new_cluster`` are for the backup of the scope's only cluster.
+    """
+    if member or new_cluster:
+        scope.require_one("--member" if member else "--new-cluster")
+        restart = True
     batch, kept = (None if restart else _interrupted(scope, operation)) or (batches.new(), {})
     notes = _record(scope, operation, batch)
     if kept:
@@ -29,7 +44,15 @@ def sweep(scope: Scope, operation: Operation, *, timeout: float, wait: float, re
             f"{format_duration(time.time() - batch.started)} ago; use --restart to repeat finished work"
         )
     tasks = [
-        Task(operation=operation, cluster=cluster, batch=batch.id, timeout=timeout, wait=wait)
+        Task(
+            operation=operation,
+            cluster=cluster,
+            batch=batch.id,
+            timeout=timeout,
+            wait=wait,
+            member=member,
+            new_cluster=new_cluster,
+        )
         for cluster in scope.clusters
         if cluster.name not in kept
     ]
