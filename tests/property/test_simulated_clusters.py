@@ -31,8 +31,8 @@ CROSS_CHECKS = {"start-cross-check-failed", "rebuild-cross-check-failed"}
 """The rules that match only if one of the two loss computations has a bug. Unit tests cover them directly."""
 STORE_RULES = {"stored-backup-conflicts"}
 """The simulation has no stores. tests/backup covers these rules on real etcd."""
-SALVAGE_RULES = {"db-not-salvaged", "salvage-incomplete"}
-"""The simulation has no pages. tests/salvage covers these rules on real etcd."""
+PAGE_RULES = {"db-not-salvaged", "salvage-incomplete", "live-db-damaged"}
+"""The simulation has no pages. tests/salvage and tests/backup cover these rules on real etcd."""
 
 
 def judge(life, name):
@@ -100,7 +100,7 @@ def test_backups_do_not_disturb_a_plain_power_cut():
 def test_every_rule_is_reached_and_the_loss_computations_agree():
     reached = Counter(judge_seed(seed)[0] for seed in (*FIXED_SEEDS, *RARE_RULE_SEEDS))
     reached.update(judge_seed(seed, generate_backed_up)[0] for seed in FIXED_SEEDS[:500])
-    assert {rule.code for rule in RULES if not reached[rule.code]} == CROSS_CHECKS | STORE_RULES | SALVAGE_RULES
+    assert {rule.code for rule in RULES if not reached[rule.code]} == CROSS_CHECKS | STORE_RULES | PAGE_RULES
 
 
 def test_two_leaders_in_one_term_are_reported_as_diverged():
