@@ -6,6 +6,7 @@ import subprocess
 import pytest
 
 from requorum.etcdfiles.wal import waldir
+from tests.cli.process import wait_until
 from tests.contract.wal_rewrite import rewrite_wal
 
 from .recording import TOKEN, record
@@ -172,6 +173,8 @@ def test_abandoned_backup_is_recognized_after_compaction(scene, tmp_path_factory
 
 def test_db_with_other_metadata_voids_the_proof_of_reverted_wals(scene, tmp_path_factory, etcd_dir):
     with record(tmp_path_factory, etcd_dir, members=3) as etcd:
+        dbs = [member.data_dir / DB for member in etcd.members]
+        wait_until(lambda: all(b"clusterVersion3.5.0" in db.read_bytes() for db in dbs), "the version is stored")
         etcd.puts("early", 10)
         etcd.save("early")
         etcd.puts("late", 10)
