@@ -7,7 +7,7 @@ import unicodedata
 UNIT_SECONDS = {"y": 365 * 86400, "w": 7 * 86400, "d": 86400, "h": 3600, "m": 60, "s": 1}
 _WORDS = {"hourly": "1h", "daily": "1d", "weekly": "1w"}
 _NUMBER = r"\+?(?:[0-9][0-9_]{0,19}(?:\.[0-9]{0,19})?|\.[0-9]{1,19})(?:[eE][-+]?[0-9]{1,2})?"
-_PART = rf"({_NUMBER}) ?([ywdhms]) ?"
+_PART = re.compile(rf"({_NUMBER}) ?([ywdhms]) ?")
 _CURLY_QUOTES = "\u2018\u2019\u201a\u201c\u201d\u201e"
 _NEVER_TYPED = "\u00a0\u00ad\u200b\u200e\u200f\u2060\ufeff"
 """Invisible characters that come from pasting. Other spaces and joiners are part of some languages' spelling."""
@@ -21,9 +21,9 @@ def parse_duration(text: str, *, bare_unit: str = "") -> float:
     duration = _WORDS.get(text.strip().lower(), text.strip())
     if re.fullmatch(_NUMBER, duration):
         duration += bare_unit
-    if not re.fullmatch(f"(?:{_PART}){{1,6}}", duration):
+    if not re.fullmatch(f"(?:{_PART.pattern}){{1,6}}", duration):
         raise ValueError(f"invalid duration {text[:80]!r}")
-    return sum(float(number.replace("_", "")) * UNIT_SECONDS[unit] for number, unit in re.findall(_PART, duration))
+    return sum(float(number.replace("_", "")) * UNIT_SECONDS[unit] for number, unit in _PART.findall(duration))
 
 
 def parse_date(text: str) -> datetime.date:
