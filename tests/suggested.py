@@ -1,8 +1,7 @@
 """Check that the real argument parser accepts every ``requorum ...`` command suggested in some output.
 
-The shared runners call :func:`check` on all output. No command is run. :mod:`requorum.cli.terminal.suggestions` decides
-where a command ends, as it does for the screen. It includes every option and every word that is not prose, whether or
-not the command accepts it.
+The shared runners call :func:`check` on all output. No command is run. A command must also be marked as
+:mod:`requorum.cli.terminal.suggestions` requires, or it would be printed without the current options.
 """
 
 import difflib
@@ -22,9 +21,9 @@ from requorum.errors import RequorumError
 PLACEHOLDERS = {"A,B,C", "COMMAND", "DATA-DIR", "DIR", "FILE", "HOST", "ID", "INVENTORY", "N", "NAME", "RUN", "TIME"}
 """Words that the operator replaces with a value. Each may be followed by an ellipsis."""
 _ANSI = re.compile(r"\x1b\[[\d;?]*[A-Za-z]")
-_NEXT_WORDS = re.compile(r"(?<![^\s(`'])requorum ([a-z][a-z-]+)(?![\w'-])( --?[a-z]| RUN\b| \d{8}-)?")
-_NOUNS = {"run"}
-"""Nouns that may follow "requorum" in prose, as in "fenced by requorum run RUN"."""
+_MENTION = re.compile(r"(?<![^\s(`])requorum ([a-z][a-z-]+)(?![\w'-])( --?[a-z]| RUN\b| \d{8}-)?")
+_PROSE = {"run", "runs"}
+"""Words that may follow "requorum" in prose, as in "fenced by requorum run RUN" and "requorum runs kubectl"."""
 
 
 def check(*outputs):
@@ -43,18 +42,22 @@ def faults(message):
     if "requorum " not in message:
         return []
     results = [(command, rejection(command)) for command in commands(message)]
+    marked = [range(span.start, span.end) for span in suggestions.find(message)]
     results += [
-        (match[0], "no such command") for match in _NEXT_WORDS.finditer(message) if _is_misspelled(*match.groups())
+        (match[0], "no such command, or it needs backticks")
+        for match in _MENTION.finditer(message)
+        if not any(match.start() in span for span in marked) and _is_command(*match.groups())
     ]
     return [f"{command!r}: {reason}\n    in: {message.strip()[:400]}" for command, reason in results if reason]
 
 
-def _is_misspelled(word, argument):
-    """Tell "requorum recovr" and "requorum undo RUN" from prose such as "requorum recovers"."""
+def _is_command(word, argument):
+    """Tell "requorum fence", "requorum recovr" and "requorum undo RUN" from prose such as "requorum recovers"."""
     names = cli.list_commands(click.Context(cli))
-    if word in names or word in _NOUNS or word in suggestions.PROSE:
+    if word in _PROSE:
         return False
-    return bool(argument or (not word.endswith(("s", "ed")) and difflib.get_close_matches(word, names, cutoff=0.8)))
+    similar = not word.endswith(("s", "ed")) and difflib.get_close_matches(word, names, cutoff=0.8)
+    return bool(word in names or argument or similar)
 
 
 @functools.cache

@@ -372,7 +372,7 @@ def test_open_files_that_were_deleted_or_moved_are_a_danger(
     if lost == "moved":
         assert str(one.data.with_name("moved away")) in danger
         return
-    command = danger.partition("as root: ")[2].partition(". To build a snapshot")[0]
+    command = danger.partition("as root: `")[2].partition("`. To build a snapshot")[0]
     subprocess.run(["/bin/sh", "-ec", command], check=True, timeout=30)
     assert child.poll() is None
     assert one.revision() == served_revision

@@ -26,17 +26,17 @@ def unquoted(tree):
             if isinstance(part, ast.FormattedValue) and not part.format_spec:
                 fields.append((len(text), part.value))
             text += part.value if isinstance(part, ast.Constant) else "/X"
-        commands = [
-            command for command in suggestions.find(text) if not text.startswith(("etcd /", "etcdutl /"), command.start)
-        ]
+        spans = [(command.start, command.end) for command in suggestions.find(text) if command.program != "etcd"]
+        if re.match(r"(chmod|chown|cp|kill|ln|mkdir|mount|mv|rm) [-/]", text):  # a command that is marked later
+            spans.append((0, len(text)))
         for offset, value in fields:
-            inside = OPTION.search(text[:offset]) or any(command.start < offset < command.end for command in commands)
+            inside = OPTION.search(text[:offset]) or any(start < offset < end for start, end in spans)
             if inside and not QUOTED.search(code := ast.unparse(value)) and not HARMLESS.search(code):
                 yield value
 
 
 def test_the_check_finds_an_unquoted_name():
-    code = 'f"{host} is full: mv {path} {quote(other)}, or pass --without {member.name}"'
+    code = 'f"{host} is full: `mv {path} {quote(other)}`, or pass --without {member.name}"'
     assert list(map(ast.unparse, unquoted(ast.parse(code)))) == ["path", "member.name"]
 
 

@@ -19,36 +19,34 @@ COMMAND_BUILDERS = ("format_command", "next_command.format_command", "_canceled_
     ("message", "expected"),
     [
         (
-            f"hint: requorum resume {RUN} --without node3 goes on, requorum rollback {RUN} puts everything back",
+            f"hint: `requorum resume {RUN} --without node3` goes on, and `requorum rollback {RUN}` goes back",
             [f"resume {RUN} --without node3", f"rollback {RUN}"],
         ),
-        ("requorum member replace alpha adds it again", ["member replace alpha"]),
-        ("requorum shutdown --force tries again (with --hold, nothing restarts)", ["shutdown --force"]),
-        ("stop it (requorum fence), or `requorum survey -o json`.", ["fence", "survey -o json"]),
-        ("  next: requorum recover -i 'my hosts, old.ini'   # once", ["recover -i 'my hosts, old.ini'"]),
-        ("requorum shutdown --cluster all --dry-run -o name prints it", ["shutdown --cluster all --dry-run -o name"]),
-        ("Try 'requorum resume --help' for help.", ["resume --help"]),
-        (f"run `requorum resume {RUN} --without node3` to continue", [f"resume {RUN} --without node3"]),
-        ("see requorum help inventory", ["help inventory"]),
-        ("requorum survey DIR… reads copies; requorum check names them", ["survey DIR…", "check"]),
-        ("requorum init --hosts A,B,C, or -i INVENTORY", ["init --hosts A,B,C"]),
-        (f"fenced by requorum run {RUN}; requorum overwrites nothing; requorum 0.2.0; /x/etcd.requorum is kept", []),
+        ("run `requorum member replace all` to add it", ["member replace all"]),
+        ("run `requorum recover -i 'a `b` c'`, or wait", ["recover -i 'a `b` c'"]),
+        ("  next: requorum recover -i 'my hosts,  old.ini'   # once", ["recover -i 'my hosts,  old.ini'"]),
+        ("$ requorum shutdown --cluster all # both", ["shutdown --cluster all"]),
+        ("  requorum resume RUN     Continue the run.", ["resume RUN"]),
+        ("    [m1] requorum survey -o json > a && b", ["survey -o json"]),
+        ("error: requorum overwrites nothing", []),
+        (f"fenced by requorum run {RUN}; requorum runs kubectl; requorum 0.2.0; /x/etcd.requorum is kept", []),
     ],
 )
-def test_commands_are_extracted_from_prose(message, expected):
+def test_marked_commands_are_found(message, expected):
     assert suggested.commands(message) == [f"requorum {command}" for command in expected]
     suggested.check(message)
 
 
 INVALID_SUGGESTIONS = [
-    f"requorum resume {RUN} --withot node3 goes on",
+    "stop it with requorum fence, then wait",
+    f"requorum resume {RUN} goes on",
     f"run `requorum resume {RUN} --withot node3` to continue",
-    "requorum resume goes on",
-    f"requorum resume {RUN} --without goes on",
+    "requorum resume",
+    f"requorum resume {RUN} --without",
     f"requorum resume {RUN} --without --yes",
     f"requorum resume {RUN} {RUN}",
-    f"requorum resume {RUN} -i … goes on",
-    "requorum member replace, then check",
+    f"requorum resume {RUN} -i …",
+    "run `requorum member replace`, then check",
     "requorum member remove etcd3",
     "requorum survey -o xml",
     "requorum survey --wait soon",

@@ -19,7 +19,7 @@ RESUME = "requorum resume 20261226-093717-6052 --without node3 -i '/srv/my clust
 ROLLBACK = "requorum rollback 20261226-093717-6052"
 MOVE = "mv /var/lib/requorum/journal.jsonl /var/lib/requorum/journal.damaged"
 ALARM = "etcdctl --endpoints=https://10.0.0.1:2379 --cacert=/etc/ssl/ca.pem alarm disarm"
-HINT = f"once node3 is back, {RESUME} goes on with the others; `{ROLLBACK}` undoes it, or {MOVE}, and then ({ALARM})."
+HINT = f"once node3 is back, `{RESUME}` goes on with the others; `{ROLLBACK}` undoes it, or `{MOVE}`, and then (`{ALARM}`)."
 CLUSTER = ",".join(f"etcd{number}=https://10.78.0.1{number}:2380" for number in range(5))
 SCRIPT = (
     f"show snapshot restore /var/lib/chosen.db --skip-hash-check --initial-cluster={CLUSTER} --name=etcd1",
@@ -74,11 +74,9 @@ def test_multiline_quoted_text_is_not_wrapped():
 @pytest.mark.parametrize(
     ("message", "commands"),
     [
-        ("kill -CONT 12 on node1 lets it go on", ["kill -CONT 12"]),
-        ("renew them (kubeadm certs renew all; or otherwise)", ["kubeadm certs renew all"]),
-        ("try it by hand: ssh -p 2222 admin@node1", ["ssh -p 2222 admin@node1"]),
-        ("use ETCDCTL_API=2 etcdctl ls -r on a copy", ["ETCDCTL_API=2 etcdctl ls -r"]),
-        ("run kubectl get x a > a.yaml && kubectl delete x b", ["kubectl get x a > a.yaml && kubectl delete x b"]),
+        ("`kill -CONT 12` on node1 lets it go on", ["kill -CONT 12"]),
+        ("use `ETCDCTL_API=2 etcdctl ls -r` on a copy, or `etcdutl`", ["ETCDCTL_API=2 etcdctl ls -r"]),
+        ("run `kubectl get x > a.yaml && kubectl delete x b`", ["kubectl get x > a.yaml && kubectl delete x b"]),
         ("etcdctl and etcdutl are missing; sudo wants a password; ssh cannot be run; etcd 3.5 is old", []),
     ],
 )

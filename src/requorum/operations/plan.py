@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 
+from requorum import shellwords
 from requorum.datafiles.files import files_of
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.evidence import codec
@@ -265,7 +266,7 @@ def load(path: Path) -> Plan:
     if plan.switches:
         raise UsageError(
             f"{path} is a {plan.kind} plan, which cannot be run from a file",
-            hint=f"run `requorum {plan.kind}`, which creates a new plan each time",
+            hint=f"run `{shellwords.requorum(plan.kind)}`, which creates a new plan each time",
         )
     names = {member.name for member in plan.members}
     steps = [step for phase in plan.phases for step in phase.steps]

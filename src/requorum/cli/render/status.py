@@ -62,7 +62,7 @@ def _advice(item: Item) -> str:
     if not item.command:
         return "wait for the run to finish"
     if item.on_host:
-        return f"run as root on the host: {item.command}"
+        return f"run `{item.command}` as root on the host"
     if item.rollback_preview:
         # Not every run can be rolled back, and the preview reports any refusal.
         return f"run `{item.command}` to continue the run, or `{item.rollback_preview}` to preview a rollback"

@@ -264,7 +264,7 @@ def _require_holder_dead(lock: dict[str, Any], run: str, *, take_over: bool, com
     if needs_take_over(lock) and not take_over:
         raise Locked(
             f"run {run} is locked by {lock.get('holder')} (pid {lock.get('pid')}, epoch {lock.get('epoch')})",
-            hint=f"if you are sure that the process has exited, run `requorum {command} {run} --take-over`",
+            hint=f"if you are sure that the process has exited, run `{shellwords.requorum(command, run, '--take-over')}`",
         )
 
 

@@ -390,9 +390,7 @@ def _rescue_instructions(member: MemberEvidence, leftovers: Leftovers) -> str:
     if set(descriptors) <= {"db"}:
         commands.append(f"cp {quote(member.wal_dir)}/*.wal {quote(f'{destination}/member/wal/')}")
     commands.append(f"kill -CONT {pid}")
-    return (
-        f"{'; '.join(commands)}. To build a snapshot from the copy, run `requorum rebuild {quote(destination)} -o FILE`"
-    )
+    return f"`{'; '.join(commands)}`. To build a snapshot from the copy, run `requorum rebuild {quote(destination)} -o FILE`"
 
 
 def refusal(survey: Survey) -> str:
