@@ -416,18 +416,21 @@ CASES = [
     ),
     ("files-denied refusal:files-denied", m1(denied_paths=("/var/lib/m1/member/snap/db",))),
     ("v2-data-rejected", with_leftovers(v2_requests=1)),
-    (
-        "stale-members rule:healthy",
-        survey(
-            *(
-                changed(
-                    serving(number),
-                    live={"members": peers(1, 2, 3, 7, 8, 9, 10), "version": "3.6.16"},
-                    db={"peers": peers(1, 2, 3, 7, 8, 9, 10), "configuration": (THREE, ())},
+    *(
+        (
+            "stale-members rule:healthy",
+            survey(
+                *(
+                    changed(
+                        serving(number),
+                        live={"members": peers(1, 2, 3, 7, 8, 9, 10), "version": "3.6.16"},
+                        db={"peers": peers(1, 2, 3, 7, 8, 9, 10), "configuration": configuration},
+                    )
+                    for number in THREE
                 )
-                for number in THREE
-            )
-        ),
+            ),
+        )
+        for configuration in ((THREE, ()), ((), ()))  # etcd 3.4 stores none
     ),
     ("unknown-flag refusal:unknown-flag", setting("flag")),
     ("ignored-setting", setting("variable")),

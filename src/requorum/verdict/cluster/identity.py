@@ -173,8 +173,10 @@ def stale_members(member: MemberEvidence) -> list[Peer]:
     From 3.6 on, etcd reads its member list from the db, where earlier releases left removed members behind.
     """
     status, db, wal = member.status, member.readable_db, member.wal
-    if not (status and db and wal and wal.voter_sets and db.configuration[0]) or parse(status.version) < (3, 6):
+    if not (status and db and wal and wal.voter_sets) or parse(status.version) < (3, 6):
         return []
+    if not db.configuration[0] and (wal.unreadable or wal.last_index < db.consistent_index):
+        return []  # a db from etcd 3.4 has no configuration, and this WAL may lack a change
     last = wal.voter_sets[-1]
     in_raft = {*last.voters, *last.learners, *db.configuration[0], *db.configuration[1]}
     in_db = {peer.id for peer in db.peers}  # a member that was added after the disk was read is in neither
