@@ -21,7 +21,7 @@ from requorum.errors import RequorumError
 PLACEHOLDERS = {"A,B,C", "COMMAND", "DATA-DIR", "DIR", "FILE", "HOST", "ID", "INVENTORY", "N", "NAME", "RUN", "TIME"}
 """Words that the operator replaces with a value. Each may be followed by an ellipsis."""
 _ANSI = re.compile(r"\x1b\[[\d;?]*[A-Za-z]")
-_MENTION = re.compile(r"(?<![^\s(`])requorum ([a-z][a-z-]+)(?![\w'-])( --?[a-z]| RUN\b| \d{8}-)?")
+_MENTION = re.compile(r"(?<![^\s(`])(?<!-m )requorum ([a-z][a-z-]+)(?![\w'-])( --?[a-z]| RUN\b| \d{8}-)?")
 _PROSE = {"run", "runs"}
 """Words that may follow "requorum" in prose, as in "fenced by requorum run RUN" and "requorum runs kubectl"."""
 

@@ -25,8 +25,8 @@ def _forget():
         (["-i", "a", "--cluster", "all"], "run: requorum check", "run: requorum check -i a"),
         (
             ["--hosts", "a,b"],
-            "requorum member replace etcd3; then requorum startup again",
-            "requorum member replace etcd3 --hosts a,b; then requorum startup --hosts a,b again",
+            "`requorum member replace etcd3`; then `requorum startup` again",
+            "`requorum member replace etcd3 --hosts a,b`; then `requorum startup --hosts a,b` again",
         ),
     ],
 )
