@@ -125,11 +125,12 @@ def test_replay_stops_at_a_hole(scene, plain):
     assert scene.rebuilds(plain["end"], 531).bump
 
 
-def test_replay_stops_at_a_torn_tail(scene, plain):
+def test_replay_stops_at_a_damaged_tail(scene, plain):
     data = scene.disk(plain["end"], db=False)
     last = entry_record(data, plain["end"].index)
     corrupt(data, 10)
-    damage.write_at(last.path, last.end - 40, bytes(4096))
+    # Zeros that happened to cross a sector boundary would look like a write that was never synced or acknowledged.
+    damage.write_at(last.path, last.end - 40, b"\xff" * 40 + bytes(4096))
     scene.backup(plain["late"])
     scene.rebuilds(plain["end"], 560)
 
