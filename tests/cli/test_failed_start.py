@@ -53,7 +53,7 @@ def test_members_that_reappear_after_an_upgrade_are_named_and_do_not_count(sites
     for each in (old, site):
         use_version(each, "3.4.23")
     old.cluster.start()
-    old.write()
+    old_keys = old.write()
     old.cluster.save_snapshot()
     old.cut()
     member = site.cluster.first
@@ -71,14 +71,15 @@ def test_members_that_reappear_after_an_upgrade_are_named_and_do_not_count(sites
 
         if version != "3.6.16":  # the stale members never report a version
             wait_until(upgraded, f"the cluster version is {version}", 30)
-    site.write()
+    keys = site.write()
     verdict = site.json("survey")["verdict"]
     (text,) = [finding["text"] for finding in verdict["findings"] if finding["code"] == "stale-members"]
-    assert (verdict["kind"], text.count("member remove")) == ("healthy", 3)
-    assert site.requorum("check", *site.hosts, code=3, answers=True)
-    for command in text.split("`")[1::2]:
-        argv = [site.cluster.etcd_dir / "etcdctl", "--endpoints", member.client_url, *command.split()[1:]]
-        wait_until(lambda argv=argv: subprocess.run(argv, check=False).returncode == 0, command, 30)
+    assert verdict["kind"] == "healthy"
+    assert "member remove" not in site.requorum("check", *site.hosts, code=3, answers=True).out
+    create, restore = (command.split()[1:] for command in text.split("`")[1::2])
+    site.json(*create)
+    site.requorum(*restore, *site.hosts, *site.yes, code=(0, 3))
+    assert site.served() == old_keys | keys
     assert "stale-members" not in finding_codes(site.json("survey"))
 
 

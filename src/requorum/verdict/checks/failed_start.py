@@ -33,8 +33,11 @@ def findings(survey: Survey) -> list[Finding]:
     stale = {peer.id: peer for member in survey.members for peer in stale_members(member)}
     if stale:
         names = abridged([peer.name or f"{peer.id:x}" for peer in stale.values()])
-        commands = ", ".join(f"`etcdctl member remove {peer_id:x}`" for peer_id in stale)
-        text = f"etcd lists former members that do not vote: {names} (etcd#20967); to remove them, run {commands}"
+        text = (
+            f"etcd lists former members that do not vote: {names} (etcd#20967); do not remove them with etcdctl, which "
+            "can crash etcd 3.6. To clear them, stop the clients, and run `requorum backup create` and then "
+            "`requorum restore latest`"
+        )
         results.append(Finding(code="stale-members", level="warning", subject="cluster", text=text, name="strangers"))
     return results
 
