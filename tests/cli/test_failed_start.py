@@ -77,7 +77,7 @@ def test_members_that_reappear_after_an_upgrade_are_named_and_do_not_count(sites
     assert verdict["kind"] == "healthy"
     assert "member remove" not in site.requorum("check", *site.hosts, code=3, answers=True).out
     create, restore = (command.split()[1:] for command in text.split("`")[1::2])
-    site.json(*create)
+    restore[restore.index("ID")] = site.json(*create)["id"]
     site.requorum(*restore, *site.hosts, *site.yes, code=(0, 3))
     assert site.served() == old_keys | keys
     assert "stale-members" not in finding_codes(site.json("survey"))

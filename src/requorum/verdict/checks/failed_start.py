@@ -35,8 +35,8 @@ def findings(survey: Survey) -> list[Finding]:
         names = abridged([peer.name or f"{peer.id:x}" for peer in stale.values()])
         text = (
             f"etcd lists former members that do not vote: {names} (etcd#20967); do not remove them with etcdctl, which "
-            "can crash etcd 3.6. To clear them, stop the clients, and run `requorum backup create` and then "
-            "`requorum restore latest`"
+            "can crash etcd 3.6. To clear them, stop the clients and run `requorum backup create`. If it succeeds, "
+            "run `requorum restore ID` with the new backup's ID"
         )
         results.append(Finding(code="stale-members", level="warning", subject="cluster", text=text, name="strangers"))
     return results
