@@ -102,7 +102,7 @@ def quorum_lost(scene: Scene) -> None:
     scene.record(SURVEY)
     scene.explain(
         "requorum rebuilds every member from the disk that is left. That member may have lagged, so the loss is "
-        "unproven. If a host is gone for good, add `--powered-off HOST`.",
+        "unproven. If a host will not return, add `--powered-off HOST`.",
         "requorum 会用剩下的磁盘重建所有成员。该成员可能有延迟，因此无法证明没有丢失写入。"
         "如果某台主机已无法恢复，请加上 `--powered-off HOST`。",
     )

@@ -19,7 +19,7 @@ COMMAND_BUILDERS = ("format_command", "next_command.format_command", "_canceled_
     ("message", "expected"),
     [
         (
-            f"hint: `requorum resume {RUN} --without node3` goes on, and `requorum rollback {RUN}` goes back",
+            f"hint: `requorum resume {RUN} --without node3` continues, and `requorum rollback {RUN}` undoes it",
             [f"resume {RUN} --without node3", f"rollback {RUN}"],
         ),
         ("run `requorum member replace all` to add it", ["member replace all"]),

@@ -19,7 +19,7 @@ RESUME = "requorum resume 20261226-093717-6052 --without node3 -i '/srv/my clust
 ROLLBACK = "requorum rollback 20261226-093717-6052"
 MOVE = "mv /var/lib/requorum/journal.jsonl /var/lib/requorum/journal.damaged"
 ALARM = "etcdctl --endpoints=https://10.0.0.1:2379 --cacert=/etc/ssl/ca.pem alarm disarm"
-HINT = f"once node3 is back, `{RESUME}` goes on with the others; `{ROLLBACK}` undoes it, or `{MOVE}`, and then (`{ALARM}`)."
+HINT = f"once node3 is back, `{RESUME}` continues the run; `{ROLLBACK}` undoes it, or `{MOVE}`, and then (`{ALARM}`)."
 CLUSTER = ",".join(f"etcd{number}=https://10.78.0.1{number}:2380" for number in range(5))
 SCRIPT = (
     f"show snapshot restore /var/lib/chosen.db --skip-hash-check --initial-cluster={CLUSTER} --name=etcd1",

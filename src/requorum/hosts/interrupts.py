@@ -5,7 +5,7 @@ the command then ends:
 
 1. KeyboardInterrupt is never raised during an import. It could leave the import lock held, which blocks every thread
    that imports a module or starts a program.
-2. A command that has not ended after a grace period is ended for it. Its programs are killed, and its copies of the data
+2. A command that still runs after a grace period is forced to exit. Its programs are killed, and its copies of the data
    are removed. This is safe because every run can be killed at any point and resumed.
 """
 
@@ -50,7 +50,7 @@ _state = _State()
 
 @contextlib.contextmanager
 def handling() -> Iterator[None]:
-    """Handle the signals during the block, in a process that goes on afterward."""
+    """Handle the signals during the block, in a process that continues afterward."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return
