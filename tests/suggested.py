@@ -1,7 +1,7 @@
 """Check that the real argument parser accepts every ``requorum ...`` command suggested in some output.
 
 The shared runners call :func:`check` on all output. No command is run. A command must also be marked as
-:mod:`requorum.cli.terminal.suggestions` requires, or it would be printed without the current options.
+:mod:`requorum.cli.terminal.marked_commands` requires, or it would be printed without the current options.
 """
 
 import difflib
@@ -15,11 +15,9 @@ import click
 from ruamel.yaml import YAML, YAMLError
 
 from requorum.cli.registry import cli
-from requorum.cli.terminal import suggestions
+from requorum.cli.terminal import marked_commands
 from requorum.errors import RequorumError
 
-PLACEHOLDERS = {"A,B,C", "COMMAND", "DATA-DIR", "DIR", "FILE", "HOST", "ID", "INVENTORY", "N", "NAME", "RUN", "TIME"}
-"""Words that the operator replaces with a value. Each may be followed by an ellipsis."""
 _ANSI = re.compile(r"\x1b\[[\d;?]*[A-Za-z]")
 _MENTION = re.compile(r"(?<![^\s(`])(?<!-m )requorum ([a-z][a-z-]+)(?![\w'-])( --?[a-z]| RUN\b| \d{8}-)?")
 _PROSE = {"run", "runs"}
@@ -34,7 +32,7 @@ def check(*outputs):
 
 def commands(message):
     """Return the requorum commands in one message."""
-    return [message[span.start : span.end] for span in suggestions.find(message) if span.program == "requorum"]
+    return [message[span.start : span.end] for span in marked_commands.find(message) if span.program == "requorum"]
 
 
 def faults(message):
@@ -42,7 +40,7 @@ def faults(message):
     if "requorum " not in message:
         return []
     results = [(command, rejection(command)) for command in commands(message)]
-    marked = [range(span.start, span.end) for span in suggestions.find(message)]
+    marked = [range(span.start, span.end) for span in marked_commands.find(message)]
     results += [
         (match[0], "no such command, or it needs backticks")
         for match in _MENTION.finditer(message)
@@ -101,7 +99,7 @@ def _parse(command, words):
 def _convert(context, param, value):
     if value in ("…", "...") or value.startswith("--"):
         raise click.BadParameter(f"{value!r} is neither a value nor a placeholder", context, param)
-    if value.rstrip("….") in PLACEHOLDERS or isinstance(param.type, click.Path | click.File):
+    if value.rstrip("….") in marked_commands.PLACEHOLDERS or isinstance(param.type, click.Path | click.File):
         return
     converted = param.type.convert(value, param, context)
     if param.callback and param.expose_value:

@@ -14,7 +14,6 @@ from typing import Any
 
 ALIASES = {
     "cli.commands:cli": "cli.registry:cli",
-    "cli.following": "cli.next_command",
     "deployments.container.values:Run": "deployments.container.values:RunCommand",
     "deployments.hazards:inspected": "deployments.hazards:with_hazards",
     "deployments.hazards:of_config_file": "deployments.hazards:from_config_file",

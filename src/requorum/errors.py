@@ -6,14 +6,20 @@ An error has these attributes:
 - ``hint``: what to do next.
 - ``changed``: what was and was not changed, if anything could have been.
 - ``code``: a stable, machine-readable name for the cause.
+- ``next``: the commands to run next, best first, without the options that select the hosts. It is empty if only
+  ``hint`` has advice.
+- ``needs``: "key" if the same request only lacks a backup's private key.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import ClassVar, Literal
+from typing import TYPE_CHECKING, ClassVar, Literal
 
 from requorum.error_codes import ErrorCode
+
+if TYPE_CHECKING:
+    from requorum.suggestion import Need, Suggestion
 
 __all__ = [
     "BUG",
@@ -37,6 +43,8 @@ class RequorumError(Exception):
 
     exit_code: ClassVar[int] = 1
     default_code: ClassVar[ErrorCode] = "failed"
+    next: tuple[Suggestion, ...] = ()
+    needs: Need = ""
 
     def __init__(self, message: str, *, hint: str = "", changed: str = "", code: ErrorCode | Literal[""] = "") -> None:
         super().__init__(message)

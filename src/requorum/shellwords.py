@@ -48,6 +48,17 @@ def join(words: Iterable[str | PurePath | Syntax]) -> str:
     return "".join(texts)[1:]
 
 
+def split(command: str) -> list[str]:
+    """Return the words of a command that :func:`join` has quoted. Raises ValueError if a quote is not closed."""
+
+    def plain(match: re.Match[str]) -> str:
+        if not match[1]:
+            return match[0]
+        return shlex.quote(bytes(int(code, 8) for code in match[1].split("\\")[1:]).decode("utf-8", "surrogateescape"))
+
+    return shlex.split(re.sub(r"""\$'((?:\\[0-3][0-7]{2})+)'|'[^']*'|"[^"]*\"""", plain, command))
+
+
 def line(*words: str | PurePath | Syntax, note: str = "") -> Line:
     """Return a quoted command line, with ``note`` as a trailing shell comment."""
     return Line(join(words) + (f"  {comment(note)}" if note else ""))

@@ -44,6 +44,7 @@ def test_nothing_is_listed_where_no_run_has_been(requorum, three):
         "cluster": "",
         "items": [],
         "unreachable": [],
+        "next": [],
     }
     assert not list(three.root.glob("**/*.requorum"))
 

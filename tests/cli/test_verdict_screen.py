@@ -10,11 +10,11 @@ from random import Random
 
 import pytest
 
-from requorum.cli import next_command
 from requorum.cli.registry import cli
 from requorum.cli.render.verdict import print_verdict
-from requorum.cli.terminal import host_options
+from requorum.cli.terminal import current_call
 from requorum.evidence.model import Unknown
+from requorum.proof import next_step
 from requorum.rehearsal import damage
 from requorum.reports.status import Item
 from requorum.verdict.decide import decide
@@ -49,9 +49,9 @@ class Terminal(io.StringIO):
 def standard_terminal(monkeypatch):
     for name, value in {"COLUMNS": "80", "LINES": "24", "TERM": "xterm"}.items():
         monkeypatch.setenv(name, value)
-    host_options.remember(())
+    current_call.remember(())
     yield
-    host_options.remember(())
+    current_call.remember(())
 
 
 def capture(action, stream=Terminal):
@@ -61,7 +61,7 @@ def capture(action, stream=Terminal):
 
 
 def screen_of(survey, verdict, stream=Terminal, **overrides):
-    options = {"explain": False, "one_screen": True, "following": next_command.on_hosts(survey, verdict, ())}
+    options = {"explain": False, "one_screen": True, "following": next_step.after_verdict(survey, verdict).line}
     return capture(lambda: print_verdict(survey, verdict, **options | overrides), stream)
 
 
@@ -79,13 +79,13 @@ def assert_essentials(screen, survey, verdict):
     assert screen.startswith(f"verdict: {verdict.kind}\n")
     required = [
         headline.description,
-        verdict.refusal or next_command.on_hosts(survey, verdict, ()),
+        verdict.refusal or next_step.after_verdict(survey, verdict).line,
         *headline.loss.split(": "),
     ]
     required += [finding.text for finding in verdict.findings if finding.level == "danger"]
     if headline.confidence == "unproven":
         required.append(f"unproven: {headline.reason}")
-    if next_command.can_choose_source(survey, verdict):
+    if next_step.can_choose_source(survey, verdict):
         best_per_db = {(source.member, source.db): source for source in reversed(verdict.sources)}
         required += [source.id for source in best_per_db.values()]
     assert [text for text in required if not shows(screen, text)] == [], screen

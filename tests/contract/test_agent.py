@@ -124,7 +124,11 @@ def test_bundle_contains_every_remote_function_and_its_imports() -> None:
 def _imported_modules(path: Path, package_root: Path) -> dict[str, str]:
     """Map each name that a module imports from requorum to the file that provides it."""
     modules = {}
-    for node in ast.walk(ast.parse(path.read_text())):
+    tree = ast.parse(path.read_text())
+    tree.body = [
+        node for node in tree.body if not (isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING")
+    ]
+    for node in ast.walk(tree):
         if isinstance(node, ast.ImportFrom) and node.module and node.module.split(".")[0] == "requorum":
             inside = Path(*node.module.split(".")[1:])
             for name in node.names:

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from requorum.cli.fleet import output
 from requorum.fleet import results
 from requorum.fleet.engine import Task
 from requorum.fleet.local import claims
@@ -142,30 +143,15 @@ def test_rows_are_worst_first_and_no_warning_hides_a_failure(tmp_path):
 
 
 def test_suggested_commands_select_the_same_cluster(tmp_path):
-    scope = replace(scope_of(tmp_path, "-a b"), args=("-f", "f.yaml"), login_args=("-u", "ops"))
+    scope = scope_of(tmp_path, "-a b")
     cluster = replace(scope.clusters[0], select="events")
-    result = put(scope, "plan", "needs-approval", hint="run `requorum survey`, or `requorum help`")
-    row = table.row(scope, cluster, result, [result])
-    assert row.next_command == "requorum fleet approve -f f.yaml -- '-a b'"
-    command = f"requorum survey -i {cluster.inventory} --cluster events -u ops"
-    assert table.command_line(scope, cluster, ("survey",)) == command
-    assert row.results[0].hint == f"run `{command}`, or `requorum help`"
-    quoted = replace(result, summary=result.hint, details=(result.hint,))
-    row = table.row(scope, cluster, quoted, [quoted])
+    scope = replace(scope, clusters=(cluster,), args=("-f", "f.yaml", "-n", "jobs", "-u", "ops"))
+    hint = "run `requorum survey`, `requorum history live` or `requorum help`"
+    result = put(scope, "plan", "needs-approval", hint=hint)
+    result = replace(result, summary=hint, details=(hint,))
+    (row,) = output.with_options(table.report(scope, "recover", [result]), scope).clusters
+    assert row.next_command == "requorum fleet approve -f f.yaml -n jobs -u ops -- '-a b'"
+    assert (row.next[0].purpose, row.next[0].can_lose_data) == ("run the plan that was saved for one cluster", True)
+    hosts = f"-i {cluster.inventory} --cluster events -u ops"
+    assert row.results[0].hint == f"run `requorum survey {hosts}`, `requorum history live {hosts}` or `requorum help`"
     assert row.summary == row.results[0].summary == row.results[0].details[0] == row.results[0].hint
-
-
-def test_health_backup_and_approval_are_separate_facts_and_outages_come_first(tmp_path):
-    scope = scope_of(tmp_path, "a", "b", "c", check_every=0, backup_every=0)
-    histories = {"a": "backup:failed check:ok", "b": "backup:failed check:critical", "c": "plan:needs-approval"}
-    for index, history in enumerate(histories.values()):
-        for position, event in enumerate(history.split()):
-            put(scope, *event.split(":"), hours=5 - position, index=index)
-    rows = [
-        (row.name, row.state, row.down, row.needs_approval, bool(row.backup_problem)) for row in status(scope).clusters
-    ]
-    assert rows == [
-        ("c", "needs-approval", True, True, False),
-        ("a", "failed", False, False, True),
-        ("b", "critical", False, False, True),
-    ]

@@ -102,7 +102,7 @@ else:
     for module in (
         "cli.render.progress",
         "cli.render.recovery",
-        "cli.next_command",
+        "proof.next_step",
         *(f"operations.{name}" for name in MODULES),
     ):
         import_module(f"requorum.{module}")

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from requorum.cli.terminal import host_options
+from requorum.cli.terminal import current_call
 from requorum.errors import UsageError
 from requorum.etcdfiles.mvcc import users
 from requorum.etcdfiles.protowire import WireError
@@ -81,12 +81,12 @@ def test_invalid_options_are_rejected_without_revealing_the_password(options):
 
 
 def test_suggested_commands_repeat_the_options():
-    host_options.remember(["-i", "prod.yaml", "--etcd-user", "ops", "--ask-etcd-pass"])
+    current_call.remember(["-i", "prod.yaml", "--etcd-user", "ops", "--ask-etcd-pass"])
     try:
         for command in ("requorum resume 20260101-000000-abcd", "requorum check -i prod.yaml"):
-            assert host_options.add_to_commands(command) == f"{command} --etcd-user ops --ask-etcd-pass"
+            assert current_call.add_to_commands(command) == f"{command} --etcd-user ops --ask-etcd-pass"
     finally:
-        host_options.remember(())
+        current_call.remember(())
 
 
 def test_fuzzed_input_raises_only_our_errors(tmp_path):

@@ -11,7 +11,7 @@ import yaml
 
 from requorum import shellwords
 from requorum.cli.render import common as render
-from requorum.cli.terminal import host_options, text, wrapping
+from requorum.cli.terminal import current_call, text, wrapping
 from requorum.evidence import codec
 from requorum.procedures.model import Plan
 from requorum.run import manual_recovery
@@ -128,8 +128,8 @@ def test_a_name_with_a_leading_dash_is_not_an_option():
     ],
 )
 def test_repeated_options_do_not_alter_a_name(message, expected):
-    host_options.remember(["-i", "a"])
+    current_call.remember(["-i", "a"])
     try:
-        assert host_options.add_to_commands(message) == expected
+        assert current_call.add_to_commands(message) == expected
     finally:
-        host_options.remember(())
+        current_call.remember(())

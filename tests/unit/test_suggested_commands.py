@@ -12,7 +12,7 @@ from tests import suggested
 
 RUN = "20261226-093717-6052"
 SOURCE = Path(requorum.__file__).parent
-COMMAND_BUILDERS = ("format_command", "next_command.format_command", "_canceled_error")
+COMMAND_BUILDERS = ("suggest", "shellwords.requorum", "_canceled_error")
 
 
 @pytest.mark.parametrize(

@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING
 import click
 
 from requorum.errors import RequorumError
-from requorum.state import cached_names, state_directory
+from requorum.state import cache_names, cached_names, state_directory
 
 if TYPE_CHECKING:
+    from requorum.evidence.model import Survey
     from requorum.fleet.model import Cluster
+    from requorum.verdict.model import Verdict
 
 
 def runs(_ctx: click.Context, _param: click.Parameter, prefix: str) -> list[str]:
@@ -68,3 +70,14 @@ def _matching(names: Iterable[str], prefix: str) -> list[str]:
     """
     quote = shlex.quote if os.environ.get("_REQUORUM_COMPLETE") == "bash_complete" else str
     return [quote(name) for name in sorted(names) if name.startswith(prefix) and name.isprintable()]
+
+
+def save(survey: "Survey", verdict: "Verdict") -> None:
+    """Save the host names, member names and source IDs to complete."""
+    cache_names(
+        {
+            "hosts": [host.name for host in survey.hosts],
+            "members": [member.name for member in survey.members],
+            "sources": [source.id for source in verdict.sources],
+        }
+    )

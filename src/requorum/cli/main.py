@@ -13,8 +13,8 @@ import click
 from requorum import __version__, errors
 from requorum.cli import log
 from requorum.cli.registry import cli
-from requorum.cli.terminal import host_options, waiting
-from requorum.cli.terminal.failures import print_error
+from requorum.cli.terminal import current_call, waiting
+from requorum.cli.terminal.failures import print_error, print_failure
 from requorum.errors import RequorumError
 from requorum.hosts import interrupts
 
@@ -76,6 +76,7 @@ def run_command(args: Sequence[str]) -> int:
         return int(exited.code or 0)
     finally:
         sys.argv = saved
+        current_call.remember(())
     return errors.DONE
 
 
@@ -85,7 +86,6 @@ def main() -> None:
     sys.stdout, sys.stderr = _tolerant_stream(sys.stdout), _tolerant_stream(sys.stderr)
     if sys.stderr.isatty() and "--log-json" not in sys.argv and "_REQUORUM_COMPLETE" not in os.environ:
         waiting.DISPLAY.start(sys.stderr.fileno())
-    host_options.remember(())
     click.Context.formatter_class = _HelpFormatter
     try:
         code = cli.main(prog_name="requorum", standalone_mode=False)
@@ -108,7 +108,7 @@ def main() -> None:
         print_error("interrupted", "interrupted", "", "")
         sys.exit(errors.INTERRUPTED)
     except RequorumError as err:
-        print_error(err.code, err.message, err.changed, err.hint)
+        print_failure(err)
         sys.exit(err.exit_code)
     except KeyboardInterrupt:
         _report_interrupt()

@@ -157,13 +157,10 @@ def source_args(
     stores: Sequence[str] = (),
 ) -> list[str]:
     """Return the arguments that pass the given recovery options to another command."""
-    return _nonempty_args(
-        *(("--snapshot", name) for name in snapshots),
-        *(("--store", url) for url in stores),
-        ("--source", source),
-        *(("--without", name) for name in without),
-        ("--seen-revision", str(seen_revision or "")),
-    )
+    from requorum.procedures.choices import Choices
+
+    choices = Choices(snapshots=(*snapshots,), source=source, without=(*without,), seen_revision=seen_revision)
+    return [*choices.args, *_nonempty_args(*(("--store", url) for url in stores))]
 
 
 def _nonempty_args(*pairs: tuple[str, str]) -> list[str]:
@@ -183,14 +180,17 @@ def input_places(func: F) -> F:
 def _selection(func: F, *, with_credentials: bool) -> F:
     @functools.wraps(func)
     def wrapped(*args: Any, where: HostSelection, cluster: str, identities: tuple[Path, ...], **kwargs: Any) -> Any:
-        from requorum.cli.terminal import host_options
+        from requorum.cli.terminal import current_call
         from requorum.datafiles.files import require_file_names
 
         require_file_names(identities)
         where = replace(where, cluster=cluster, identities=identities)
         if with_credentials:
             where = replace(where, etcd_auth=auth_options.pop_credentials(kwargs))
-        host_options.remember([*selection_args(where), *source_args(stores=kwargs.get("stores", ()))])
+        evidence: dict[str, Any] = {
+            key: kwargs[key] for key in kwargs.keys() & {"snapshots", "stores", "seen_revision"}
+        }
+        current_call.remember([*selection_args(where), *source_args(**evidence)])
         return func(*args, where=where, **kwargs)
 
     command: Any = stack(*(auth_options.OPTIONS if with_credentials else ()), identities)(wrapped)
@@ -363,12 +363,16 @@ def stores(func: F) -> F:
 
     @functools.wraps(func)
     def wrapped(*args: Any, where: HostSelection, stores: tuple[str, ...], **kwargs: Any) -> Any:
-        from requorum.cli.terminal import host_options
+        from requorum.cli.terminal import current_call
+        from requorum.errors import UsageError
         from requorum.operations import recovery_stores
 
-        recovery_stores.named((), stores)  # reject a URL with credentials before a suggestion repeats it
+        try:
+            recovery_stores.named((), stores)
+        except UsageError:
+            current_call.remember(())  # no suggestion may repeat a URL with credentials
+            raise
         where = replace(where, stores=stores)
-        host_options.remember([*selection_args(where), *source_args(stores=stores)])
         return func(*args, where=where, **kwargs)
 
     command: Any = wrapped

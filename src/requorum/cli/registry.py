@@ -97,6 +97,12 @@ _SYNONYMS = {
 """Command names from other tools, mapped to the requorum command to suggest."""
 
 
+def purpose_of(name: str) -> str:
+    """Return the summary of a command, such as ``backup create``, as a phrase."""
+    summary = next((group[name][1] for group in COMMANDS.values() if name in group), _BY_NAME[name.split()[0]][1])
+    return summary[0].lower() + summary[1:].removesuffix(".")
+
+
 class _LazyGroup(click.Group):
     """A group that lists, completes and suggests commands from ``COMMANDS`` without importing them."""
 

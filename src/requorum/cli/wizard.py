@@ -7,8 +7,8 @@ from pathlib import Path
 
 import click
 
-from requorum import errors
-from requorum.cli import confirm, next_command, options
+from requorum import errors, shellwords
+from requorum.cli import confirm, options
 from requorum.cli.render import repeats
 from requorum.cli.render.verdict import print_verdict
 from requorum.cli.terminal import console
@@ -22,7 +22,7 @@ from requorum.operations import replace as replacement
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import HostSelection
 from requorum.procedures import gates, names
-from requorum.proof import access, advice
+from requorum.proof import access, advice, next_step
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import precheck
 from requorum.run.state import journal
@@ -63,7 +63,7 @@ def run_wizard(where: HostSelection) -> int:
         if args:
             _heading("3/4 Act")
             code = _run(args)
-    restart_command = next_command.format_command("on-call", *options.selection_args(answers.where))
+    restart_command = shellwords.requorum("on-call", *options.selection_args(answers.where))
     if args[:1] == ["rollback"]:
         _print(f"Run `{restart_command}` to start over.")
         return code
@@ -75,7 +75,7 @@ def run_wizard(where: HostSelection) -> int:
         if not args:
             raise
         _print("", f"The command finished, but the final check failed: {str(err) or 'interrupted'}")
-        _print(f"Run `{next_command.format_command(*check)}` to check again.")
+        _print(f"Run `{shellwords.requorum(*check)}` to check again.")
         return errors.DONE_WITH_WARNINGS
     if check_code == RequorumError.exit_code:
         _print(
@@ -197,8 +197,8 @@ def _choose_action(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
         _print("The cluster is running. Do not restore it.")
         _print(
             *(
-                f"To start the stopped member, run: {line}"
-                for line in next_command.start_commands(judged.survey, judged.verdict)
+                f"To start the stopped member, run: {step.line}"
+                for step in next_step.start_commands(judged.survey, judged.verdict)
             )
         )
         for name in advice.members_to_replace(judged.survey, judged.verdict):
@@ -207,14 +207,14 @@ def _choose_action(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
             ):
                 return ["member", "replace", name, *answers.host_args]
         return []
-    if next_command.is_shut_down(judged.survey, judged.verdict) and _ask_yes_no(
+    if next_step.is_shut_down(judged.survey, judged.verdict) and _ask_yes_no(
         "The cluster was shut down intentionally. Start it?"
     ):
         return ["startup", *answers.host_args]
     if not gates.members_with_leader(judged.survey):
         judged = _ask_for_backup(answers, _resolve_missing_members(answers, judged))
     verdict, args = judged.verdict, ["recover", *answers.recovery_args]
-    if next_command.can_choose_source(judged.survey, verdict):
+    if next_step.can_choose_source(judged.survey, verdict):
         _print(
             "requorum cannot determine which recovery source is correct. Writes that are missing from the "
             "source you choose will not be recovered. If in doubt, cancel and ask for help."
@@ -241,7 +241,7 @@ def _check_recovery(answers: _Answers, judged: SurveyAndVerdict, source: str = "
             precheck.check(planned.plan, cluster.connections, cluster.programs)
     except RequorumError as err:
         _print("The cluster cannot be recovered yet.")
-        retry = next_command.format_command("recover", *answers.recovery_args, *options.source_args(source=source))
+        retry = shellwords.requorum("recover", *answers.recovery_args, *options.source_args(source=source))
         err.hint = "; ".join(filter(None, [err.hint, f"run `{retry}` to try again"]))
         raise
 
@@ -316,7 +316,7 @@ def _canceled_error(*args: str) -> Refused:
         "canceled at your request",
         code="not-confirmed",
         changed="nothing was changed",
-        hint=f"run `{next_command.format_command(*args)}` when you are ready to continue",
+        hint=f"run `{shellwords.requorum(*args)}` when you are ready to continue",
     )
 
 
@@ -327,7 +327,7 @@ def _run(args: Sequence[str]) -> int:
 
 
 def _print_command(args: Sequence[str]) -> None:
-    console.console(err=True).print(console.styled((f"$ {next_command.format_command(*args)}", "cyan")), soft_wrap=True)
+    console.console(err=True).print(console.styled((f"$ {shellwords.requorum(*args)}", "cyan")), soft_wrap=True)
 
 
 def _heading(text: str) -> None:

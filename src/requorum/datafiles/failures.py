@@ -1,7 +1,7 @@
 """The reasons why a backup cannot be unpacked."""
 
 from requorum.errors import RequorumError
-from requorum.evidence.codes import UnknownCode
+from requorum.evidence.codes import KEY_CODES, UnknownCode
 
 SUPPLY_RESULT = "and supply the result instead"
 
@@ -27,6 +27,7 @@ class NotUnpacked(RequorumError):
     def __init__(self, path: str, cause: CannotUnpack) -> None:
         super().__init__(f"{path}: {cause.problem}", hint=cause.advice, code="backup-not-unpacked")
         self.cause = cause
+        self.needs = "key" if cause.code in KEY_CODES else ""
 
 
 class Unrecognized(CannotUnpack):

@@ -69,6 +69,8 @@ UNKNOWN: dict[UnknownCode, str] = {
 NO_DATA_CODES: tuple[UnknownCode, ...] = ("absent", "empty")
 """The reason codes that prove that a member's db or WAL is missing or empty, rather than just unreadable."""
 
+KEY_CODES = ("no-identity", "wrong-identity")
+"""The codes of a backup that only lacks its private key."""
 NOT_UNPACKED_CODES: tuple[UnknownCode, ...] = (
     "no-identity",
     "wrong-identity",

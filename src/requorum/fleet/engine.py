@@ -6,6 +6,7 @@ from typing import Literal, Protocol
 
 from requorum.errors import UsageError
 from requorum.fleet.model import Cluster, Fleet
+from requorum.procedures.choices import Choices
 from requorum.reports.fleet import Approval, ClusterResult, Operation
 
 RecordKind = Operation | Literal["saved-plan", "approvals", "batch", "matches"]
@@ -28,26 +29,8 @@ class Records(Protocol):
         """Delete a record if it exists."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Choices:
-    """The decisions about a plan that only an operator can make. They match the options of ``requorum recover``."""
-
-    source: str = ""
-    powered_off: tuple[str, ...] = ()
-    without: tuple[str, ...] = ()
-
-    @property
-    def args(self) -> tuple[str, ...]:
-        """The command-line options that make these choices, each followed by its value."""
-        options = {"--source": (self.source,), "--powered-off": self.powered_off, "--without": self.without}
-        return tuple(word for flag, values in options.items() for value in values if value for word in (flag, value))
-
-
-NO_CHOICES = Choices()
 MISSING_INPUT_CODES = ("backup-not-unpacked", "store-not-read")
 """The refusals that a key or a store would lift. Choosing another source instead would lose writes."""
-KEY_NEEDED = ("--identity", "FILE")
-"""The last words of a next command that cannot work without a backup's private key."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,8 +109,7 @@ class Engine(Protocol):
 class Scope:
     """What a fleet command acts on.
 
-    - ``args``: the options that select the same fleet file and engine again
-    - ``login_args``: the connection options among ``args``, which commands for a single cluster need too
+    - ``args``: the options that select the same fleet file, engine and connection again
     - ``unusable``: the selected clusters that have an ``error``. They get a row, but no task.
     """
 
@@ -136,7 +118,6 @@ class Scope:
     engine: Engine
     progress: Progress
     args: tuple[str, ...] = ()
-    login_args: tuple[str, ...] = ()
     unusable: tuple[Cluster, ...] = ()
 
     def require_one(self, option: str) -> None:

@@ -22,8 +22,9 @@ from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.output_files import exists_error, require_new_file
 from requorum.procedures import gates, names, recover, stored_backups
+from requorum.procedures.choices import Choices
 from requorum.procedures.model import Plan
-from requorum.proof import access
+from requorum.proof import access, next_step
 from requorum.reports.plan import PlanReport
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import runbook
@@ -124,15 +125,20 @@ def plan_from_verdict(
     """
     off = expand_powered_off(world, judged.survey, powered_off)
     require_powered_off(world, judged.survey, off)
-    plan = recover.make_plan(
-        judged.survey,
-        judged.verdict,
-        run=new_run_id(),
-        tools=world.programs.folder if world.programs else "",
-        powered_off=off,
-        without=without,
-        source_id=surveys.resolve_source(judged.survey, source),
-    )
+    try:
+        plan = recover.make_plan(
+            judged.survey,
+            judged.verdict,
+            run=new_run_id(),
+            tools=world.programs.folder if world.programs else "",
+            powered_off=off,
+            without=without,
+            source_id=surveys.resolve_source(judged.survey, source),
+        )
+    except RequorumError as err:
+        choices = Choices(source=source, powered_off=(*powered_off,), without=(*without,))
+        err.next = next_step.after_refusal(err, judged.survey, judged.verdict, choices)
+        raise
     search = recovery_stores.search_for(world.inventory, world.where.stores)
     if judged.survey.stores.searched:
         files_of(world.connections).stores(search.stores)  # the survey may have used other connections

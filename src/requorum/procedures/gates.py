@@ -91,18 +91,11 @@ def _check_hosts(survey: Survey, verdict: Verdict, powered_off: Sequence[str], w
     _require_voters_surveyed(survey, verdict, powered_off)
 
 
-def lacks_identity(survey: Survey) -> bool:
-    """Return whether a backup was not opened because its private key was not given."""
-    return any(
-        isinstance(file.db, Unknown) and file.db.code in ("no-identity", "wrong-identity") for file in survey.snapshots
-    )
-
-
 def _unread_files_hint(survey: Survey) -> str:
     """Return advice for files that were not read for lack of permission, a key, a store or a configuration, if any."""
     if any(isinstance(member.db, Unknown) and member.db.code == "denied" for member in survey.members):
         return "the current user cannot read the members' files: rerun the command as root"
-    if lacks_identity(survey):
+    if packing.lacks_key(survey):
         return "first rerun the command with the encrypted backup's private key, as `--identity FILE`"
     if places := stores.unread(survey):
         return f"first rerun the command once every backup store can be read ({'; '.join(places)})"
@@ -364,13 +357,16 @@ def require_backups_opened(survey: Survey, verdict: Verdict, source_id: str) -> 
         )
 
 
+def has_every_write(verdict: Verdict) -> bool:
+    """Return whether the WALs prove that a rebuild loses nothing, so that no backup can have more."""
+    proven = verdict.basis is not None and not verdict.basis.unproven
+    return proven and verdict.kind == model.REBUILD and verdict.sources[0].loss.at_most == 0
+
+
 def require_stores_read(survey: Survey, verdict: Verdict, source_id: str) -> None:
     """Raise Refused if a store or a manifest that could not be read may lead to writes that the recovery would lose."""
     best = verdict.source if verdict.kind == model.REBUILD and not source_id else None
-    if best is None or not (unread := stores.unread(survey)):
-        return
-    wals_have_every_write = verdict.basis is not None and not verdict.basis.unproven
-    if best.loss.at_most == 0 and wals_have_every_write:
+    if best is None or has_every_write(verdict) or not (unread := stores.unread(survey)):
         return
     raise Refused(
         f"a backup that was not read may have more writes than {best.id}: {'; '.join(unread)}",

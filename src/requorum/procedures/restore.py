@@ -8,6 +8,7 @@ from requorum.errors import NoSource, Refused, RequorumError, Unreachable
 from requorum.evidence import identity
 from requorum.evidence.backup_dates import taken_at
 from requorum.evidence.bases import find_base
+from requorum.evidence.codes import KEY_CODES
 from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import DbEvidence, SnapshotEvidence, Survey, Unknown
 from requorum.history.losses.model import suffix
@@ -45,8 +46,11 @@ def usable_snapshot(survey: Survey, verdict: Verdict, location: str) -> Snapshot
         raise NoSource(f"no snapshot was found at {location}", changed=UNCHANGED, hint=hint)
     snapshot, db = supplied[0], supplied[0].db
     if isinstance(db, Unknown):
-        if db.code in ("no-identity", "wrong-identity"):
+        if db.code in KEY_CODES:
             hint = "rerun this command with the backup's private key, or name another snapshot"
+            error = NoSource(f"cannot read {location}: {db.unknown}", changed=UNCHANGED, hint=hint)
+            error.needs = "key"
+            raise error
         if db.code == "store-failed":
             raise RequorumError(f"{location}: {db.unknown}", code="store-failed", changed=UNCHANGED)
         down = any(host.unreachable for host in survey.hosts if host.name == snapshot.host)

@@ -12,6 +12,7 @@ from requorum.procedures import shutdown
 from requorum.proof import advice, backup_age, health, renewal
 from requorum.proof.prove import EndpointStatus, Proof
 from requorum.reasons import reasons_of
+from requorum.suggestion import Suggestion
 from requorum.verdict.checks.members import certificate_findings
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding, Level, Verdict
@@ -41,6 +42,7 @@ class Check:
     - ``ready_at``: when ``check --ready`` last ran on this machine, in UTC, or empty if it never has.
     - ``ready_state``: the result of that readiness check.
     - ``backups``: the newest stored backups, or None if the cluster uses no store.
+    - ``next``: the commands that address the findings. The command line fills it in.
     """
 
     schema: Literal["requorum/Check/v1"] = "requorum/Check/v1"
@@ -55,6 +57,7 @@ class Check:
     ready_at: str = ""
     ready_state: str = ""
     backups: BackupFreshness | None = None
+    next: tuple[Suggestion, ...] = ()
 
 
 def evaluate(

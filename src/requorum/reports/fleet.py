@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from typing import Literal
 
+from requorum.suggestion import Need, Suggestion
+
 __all__ = ["Approval", "ClusterResult", "ClusterState", "FleetReport", "FleetRow", "Operation", "PlanSummary"]
 
 Operation = Literal["check", "survey", "backup", "plan", "recover"]
@@ -60,6 +62,7 @@ class ClusterResult:
     - ``batch``: the ID of the fleet command that asked for it
     - ``code``: the error code, if the operation failed
     - ``next_args``: the arguments of the next ``requorum`` command, without the inventory, fleet file or engine
+    - ``next_needs``: what the operator must supply or fix before that command
     - ``finished``: empty while the operation runs
     - ``succeeded``: when this operation last did its job for the cluster, in this or an earlier batch
     - ``backup_seen``: for a check, when the newest backup that it found in the stores was taken
@@ -88,11 +91,12 @@ class ClusterResult:
     approval: Approval | None = None
     down: bool = False
     disks: tuple[str, ...] = ()
+    next_needs: Need = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FleetRow:
-    """One cluster's state, and the ``results`` that it comes from. ``next_command`` can be run as printed.
+    """One cluster's state, and the ``results`` that it comes from. ``next_command`` is the first of ``next``, quoted.
 
     ``state`` names what to attend to first. These facts are given whatever it is:
 
@@ -115,6 +119,7 @@ class FleetRow:
     down: bool = False
     needs_approval: bool = False
     backup_problem: str = ""
+    next: tuple[Suggestion, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

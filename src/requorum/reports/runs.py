@@ -7,6 +7,7 @@ from requorum.errors import Locked, Refused, RequorumError, UsageError
 from requorum.history.losses.model import LostWrites
 from requorum.history.rewind.route import Rewind
 from requorum.procedures.model import PlanKind
+from requorum.proof import next_step
 from requorum.proof.prove import Proof
 from requorum.reasons import Reason
 from requorum.reports.backup_create import BackupCreate
@@ -14,6 +15,7 @@ from requorum.reports.hooks import HookResult
 from requorum.run.engine.newer_data import NewerData
 from requorum.run.engine.rollback_preview import Action
 from requorum.run.history.data_extent import Location
+from requorum.suggestion import Suggestion, suggest
 from requorum.verdict.model import Loss, Origin, RolledBackWrites
 
 __all__ = [
@@ -80,6 +82,7 @@ class Recovery:
     - ``rolled_back_writes``: writes that earlier rollbacks set aside; not included in ``predicted_lost_max``
     - ``since``: the bootstrap or restore from which ``predicted_lost_max`` is counted, if the disks began with one
     - ``backup``: the backup that followed a rebuild or a restore, if the inventory has stores
+    - ``next``: the commands that complete the run. The command line fills it in.
     """
 
     schema: str = "requorum/Recovery/v1"
@@ -103,6 +106,15 @@ class Recovery:
     since: Origin | None = None
     lost_writes: LostWrites | None = None
     backup: BackupCreate | None = None
+    next: tuple[Suggestion, ...] = ()
+
+    @property
+    def remaining(self) -> list[Suggestion]:
+        """The commands that complete the run, without the options that select the hosts."""
+        steps = [next_step.replacement(fenced.member) for fenced in self.left_fenced]
+        if any(reason.code.startswith("hook-") for reason in self.warning_reasons):
+            steps.append(suggest("hooks", self.run))
+        return [*steps, suggest("check")] if self.warnings else steps
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,7 +3,9 @@
 from dataclasses import dataclass
 from typing import Literal
 
+from requorum import shellwords
 from requorum.reports.runs import IncompleteHost
+from requorum.suggestion import Suggestion, on_host, suggest
 
 __all__ = ["Item", "ItemKind", "Status"]
 
@@ -38,15 +40,24 @@ class Item:
     on_host: bool = False
     rollback_preview: str = ""
 
+    @property
+    def suggestion(self) -> Suggestion | None:
+        """``command`` as a value, or None if there is nothing to run."""
+        purpose = f"clear the {self.kind.replace('-', ' ')}"
+        if self.on_host:
+            return on_host(self.host, self.command, purpose=purpose, can_lose_data=self.kind not in ("fence", "lock"))
+        return suggest(*shellwords.split(self.command)[1:]) if self.command else None
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Status:
     """The fences, locks, files and other items that requorum has left on a cluster's hosts, most urgent first.
 
-    ``unreachable`` lists the hosts that could not be fully inspected.
+    ``unreachable`` lists the hosts that could not be fully inspected. The command line fills in ``next``.
     """
 
     schema: str = "requorum/Status/v1"
     cluster: str
     items: tuple[Item, ...]
     unreachable: tuple[IncompleteHost, ...]
+    next: tuple[Suggestion, ...] = ()

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from requorum.evidence.model import Survey
+from requorum.suggestion import Suggestion
 from requorum.verdict.model import Verdict
 
 __all__ = ["SurveyAndVerdict"]
@@ -10,8 +11,9 @@ __all__ = ["SurveyAndVerdict"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SurveyAndVerdict:
-    """A survey of a cluster, together with the verdict derived from it."""
+    """A survey of a cluster, together with the verdict derived from it. The command line fills in ``next``."""
 
     schema: str = "requorum/SurveyAndVerdict/v1"
     survey: Survey
     verdict: Verdict
+    next: tuple[Suggestion, ...] = ()

@@ -326,6 +326,11 @@ class Verdict:
     since: Origin | None = None
 
     @property
+    def all_serving(self) -> bool:
+        """Whether every member serves the same data."""
+        return self.kind == HEALTHY
+
+    @property
     def hazards(self) -> tuple[str, ...]:
         """The dangers and alarms. No command may call a cluster fine while it has one, even if it is ``healthy``."""
         urgent = [finding for finding in self.findings if finding.level == "danger" or finding.code == "alarm-active"]

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.fleet.engine import NO_CHOICES, Choices
+from requorum.procedures.choices import NO_CHOICES, Choices
 from tests.fleet.jobs.test_pod import real
 
 __all__ = ["real"]

@@ -101,7 +101,8 @@ def test_cluster_without_data_gets_no_plan(make_site, one):
     damage.disk_gone(one.data, Random(1))
     one.saved.unlink()
     result = make_site(one).perform("plan")
-    assert (result.exit_code, result.plan, result.next_args) == (6, None, ("survey", "--verify"))
+    assert (result.exit_code, result.plan, result.next_needs) == (6, None, "snapshot")
+    assert result.next_args == ("fleet", "recover", "c1", "--snapshot", "FILE")
 
 
 def test_two_failures_in_a_row_stop_the_rollout(make_site, copies, crashed_one):

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from requorum.fleet import plans
-from requorum.fleet.engine import NO_CHOICES, Choices
+from requorum.procedures.choices import NO_CHOICES, Choices
 from requorum.rehearsal import damage
 from tests.cli.clusters import corrupt_wal
 from tests.cli.slow_hosts import SlowHosts

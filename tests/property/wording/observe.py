@@ -9,13 +9,12 @@ import re
 import msgspec
 
 from requorum import errors
-from requorum.cli import next_command
 from requorum.errors import RequorumError
 from requorum.evidence.model import Comparison, LogEvidence, Unknown
 from requorum.procedures import effective_plan, replace, shutdown
 from requorum.procedures.recover import make_plan
 from requorum.procedures.regressions import find_regressions
-from requorum.proof import check
+from requorum.proof import check, next_step
 from requorum.verdict.decide import decide
 from tests.cli import in_process
 from tests.property.lives.evidence import survey_of
@@ -88,7 +87,7 @@ def _survey_decisions(survey, plans):
         "replacement": [planned(replace.replace_plan, member.name) for member in survey.members[-1:]],
         "check": _decided(check.evaluate(survey, verdict, None, "")),
         "shutdown risks": _decided(tuple(shutdown.find_risks(survey, verdict, ()))),
-        "members to start": len(next_command.start_commands(survey, verdict)),
+        "members to start": len(next_step.start_commands(survey, verdict)),
     }
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from requorum import errors
-from requorum.cli import options
+from requorum.cli import completion, options
 from requorum.errors import RequorumError, UsageError
 
 if TYPE_CHECKING:
@@ -23,6 +23,7 @@ PAGE_FORMATS = ("md", "html")
 
 @click.command()
 @options.cluster_selection
+@options.stores
 @options.powered_off
 @options.seen_revision
 @click.option(
@@ -64,13 +65,14 @@ def check(
 
     Exits with 0 if the check passes, 3 if there are warnings, and 1 if there is a critical problem.
     """
-    from requorum.cli import next_command
     from requorum.cli.render import check as render_check
     from requorum.cli.render import common as render
     from requorum.cli.render import prometheus as render_prometheus
-    from requorum.cli.terminal import console
+    from requorum.cli.terminal import console, current_call
     from requorum.operations import check as operation
     from requorum.operations import hosts
+    from requorum.procedures.choices import Choices
+    from requorum.proof import next_step
 
     if readiness or output in PAGE_FORMATS:
         if nagios or textfile or seen_revision:
@@ -91,7 +93,7 @@ def check(
         console.print_lines(f"ETCD UNKNOWN - {_replace_pipes(err.message)}")
         return NAGIOS_UNKNOWN
     report = result.report
-    next_command.save_completions(result.judged.survey, result.judged.verdict)
+    completion.save(result.judged.survey, result.judged.verdict)
     render_prometheus.write(textfile, cluster, result)
     if nagios:
         size = max((row.db_size for row in report.rows), default=0)
@@ -100,7 +102,9 @@ def check(
         )
         return NAGIOS_CODES[report.state]
     if options.is_machine_readable(output):
-        render.print_data(report, output)
+        judged, choices = result.judged, Choices(powered_off=powered_off)
+        steps = next_step.after_check(judged.survey, judged.verdict, report.findings, choices)
+        render.print_data(replace(report, next=current_call.complete(steps)), output)
     else:
         render_check.print_check(result, wide=output == "wide")
     return EXIT_CODES[report.state]

@@ -9,6 +9,8 @@ import click
 from requorum import errors
 from requorum.cli import completion, options
 from requorum.cli import confirm as cli_confirm
+from requorum.cli.terminal import current_call
+from requorum.suggestion import suggest
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
@@ -72,7 +74,7 @@ def replace_member(
             )
         planned = operation.plan_replacement(access, name, on=on, powered_off=powered_off)
     if options.is_machine_readable(output):
-        render.print_data(planned.plan, output, [planned.plan.run])
+        render.print_plan_data(planned.plan, output, suggest(*current_call.again(without="--dry-run")))
     else:
         render_recovery.print_plan(planned, wide=output == "wide", commands=True)
     return errors.DONE

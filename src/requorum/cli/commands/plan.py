@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from requorum import output_files
-from requorum.cli import options
+from requorum.cli import completion, options
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
@@ -43,12 +43,13 @@ def plan(
     The command reads every db and WAL in full and chooses how to recover, as `requorum recover` does. It exits with 4
     if any member responds and has a leader.
     """
-    from requorum.cli import next_command
     from requorum.cli.render import common as render
     from requorum.cli.render import recovery as render_recovery
     from requorum.cli.terminal import console
     from requorum.operations import hosts
     from requorum.operations import plan as operation
+    from requorum.procedures.choices import Choices
+    from requorum.suggestion import suggest
 
     if save is not None:
         output_files.require_new_file(save)  # fail early, because the survey can take minutes
@@ -61,19 +62,19 @@ def plan(
             without=without,
             seen_revision=seen_revision,
         )
-    next_command.save_completions(planned.survey, planned.verdict)
+    completion.save(planned.survey, planned.verdict)
     if save is not None:
         operation.save(planned.plan, save)
+    choices = Choices(
+        source=source, powered_off=powered_off, without=without, snapshots=snapshots, seen_revision=seen_revision
+    )
+    args = ("--plan", str(save)) if save else choices.args
+    lossless = planned.plan.loss_at_most == 0 and not planned.plan.unproven
+    step = suggest("recover", *args, purpose="perform this recovery", lossless=lossless)
     if options.is_machine_readable(output):
-        render.print_data(planned.plan, output)
+        render.print_plan_data(planned.plan, output, step)
     else:
         render_recovery.print_plan(planned, wide=output == "wide", commands=True)
-        args = ["--plan", str(save)]
-        if save is None:
-            args = options.selection_args(where, powered_off)
-            args += options.source_args(
-                snapshots=snapshots, source=source, without=without, seen_revision=seen_revision
-            )
-        console.print_lines("", f"run `{next_command.format_command('recover', *args)}` to perform this recovery")
+        console.print_lines("", f"run `{step.command}` to {step.purpose}")
     for note in planned.notes:
         where.tell(note)

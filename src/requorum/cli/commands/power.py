@@ -18,6 +18,7 @@ from requorum import errors, typed
 from requorum.cli import confirm as cli_confirm
 from requorum.cli import options
 from requorum.errors import UsageError
+from requorum.procedures.choices import Choices
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
@@ -245,8 +246,8 @@ def startup(
             )
             return max([render_power.report_startup(report, output) for report in reports])
         except operation.NotStarted as err:
-            host_args = options.selection_args(replace(where, cluster=err.called), powered_off)
-            render_power.print_refused_startup(err.judged, output, host_args)
+            host_args = options.selection_args(replace(where, cluster=err.called))
+            render_power.print_refused_startup(err.judged, output, host_args, Choices(powered_off=powered_off))
             raise
 
 

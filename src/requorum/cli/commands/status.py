@@ -31,6 +31,7 @@ def status(where: HostSelection, powered_off: tuple[str, ...], output: str) -> i
     """
     from requorum.cli.render import common as render
     from requorum.cli.render import status as render_status
+    from requorum.cli.terminal.current_call import CallOptions
     from requorum.operations import hosts
     from requorum.operations import status as operation
 
@@ -42,6 +43,8 @@ def status(where: HostSelection, powered_off: tuple[str, ...], output: str) -> i
             report = operation.status(access, powered_off=powered_off, options=options.selection_args(for_hints))
         incomplete = incomplete or bool(report.unreachable)
         if options.is_machine_readable(output):
+            steps = CallOptions(()).complete(step for item in report.items if (step := item.suggestion))
+            report = replace(report, next=steps)
             render.print_data(report, output, [*dict.fromkeys(item.run for item in report.items if item.run)])
         else:
             render_status.print_status(report, wide=output == "wide")

@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from requorum.cli import options
+from requorum.cli import completion, options
 from requorum.errors import UsageError
+from requorum.suggestion import Suggestion, suggest
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
     from requorum.reports.status import Item
+
+_ON_THEIR_HOSTS = suggest(
+    "recover", "--hosts", "A,B,C", purpose="replace A,B,C with the hosts that these data dirs came from", needs="choice"
+)
 
 
 @click.command()
@@ -51,17 +57,18 @@ def survey(
     Pass an inventory, or data dirs copied from the hosts (DIRS). DIRS can also be backups, WAL directories,
     HOST:/PATH, `latest` or a stored backup's ID. This command changes nothing and takes no lock.
     """
-    from requorum.cli import next_command
     from requorum.cli.render import common as render
     from requorum.cli.render import status as render_status
     from requorum.cli.render.verdict import print_verdict
-    from requorum.cli.terminal import console
+    from requorum.cli.terminal import console, current_call
     from requorum.distributions import copies
-    from requorum.operations import hosts, inputs, unused_snapshots
+    from requorum.operations import hosts, inputs, plan, unused_snapshots
     from requorum.operations import survey as operation
     from requorum.operations.blockers import Blockers
+    from requorum.procedures.choices import Choices
+    from requorum.proof import next_step
 
-    command = obstacle = ""
+    obstacle, steps = "", list[Suggestion]()
     unfinished: list[Item] = []
     source_options = options.source_args(snapshots=snapshots, seen_revision=seen_revision)
     if saved:
@@ -69,6 +76,7 @@ def survey(
         reads = ("dirs", "snapshots", "wal_dirs", "stores", "verify", "powered_off", "inventory_path", "hosts")
         options.report_unused(where, "--from reads only the saved survey", *reads)
         dirs = snapshots = wal_dirs = ()
+        steps += [_ON_THEIR_HOSTS] if report.verdict.start else []
     elif dirs:
         names = [*map(str, (*dirs, *wal_dirs)), *snapshots]
         needs_hosts = where.stores or any(inputs.is_remote(name) or inputs.is_backup_name(name) for name in names)
@@ -87,14 +95,13 @@ def survey(
         if report.verdict.kind == "rebuild" or (distribution and report.verdict.start):
             source_options += ["--for", distribution] if distribution else []
             source_options += [word for path in wal_dirs for word in ("--wal-dir", str(path))]
-            command = next_command.format_command(
-                "rebuild", *map(str, dirs), *options.selection_args(where), *source_options, "-o", "rebuilt.db"
-            )
+            where_args = options.selection_args(where)
+            steps.append(suggest("rebuild", *map(str, dirs), *where_args, *source_options, "-o", "rebuilt.db"))
         elif report.verdict.start:
-            command = "requorum recover --hosts A,B,C   # replace A,B,C with the hosts that these data dirs came from"
+            steps.append(_ON_THEIR_HOSTS)
     else:
         snapshots, wal_dirs = (*snapshots, *map(str, wal_dirs)), ()  # each member's configuration names its own WAL
-        source_options = options.source_args(snapshots=snapshots, seen_revision=seen_revision)
+        choices = Choices(powered_off=powered_off, snapshots=snapshots, seen_revision=seen_revision)
         with hosts.open_cluster(where, powered_off) as access:
             report = operation.assess(
                 operation.survey_hosts(access, snapshots, powered_off, in_full=verify, stores=True), seen_revision
@@ -104,17 +111,14 @@ def survey(
                 for item in Blockers(access, report, options.selection_args(where)).items()
                 if item.kind == "unfinished-run"
             ]
-        next_command.save_completions(report.survey, report.verdict)
-        if not options.is_machine_readable(output):
-            from requorum.operations import plan
-
-            if unfinished:
-                command = unfinished[-1].command
-            else:
-                obstacle = plan.recovery_obstacle(access, report, powered_off)
-                command = next_command.on_hosts(
-                    report.survey, report.verdict, options.selection_args(where, powered_off), source_options
-                )
+        completion.save(report.survey, report.verdict)
+        if unfinished:
+            steps += filter(None, [unfinished[-1].suggestion])
+        else:
+            step = next_step.after_verdict(report.survey, report.verdict, choices)
+            obstacle = plan.recovery_obstacle(access, report, powered_off)
+            steps.append(step.blocked() if obstacle else step)
+    report = replace(report, next=current_call.complete(steps))
     if options.is_machine_readable(output):
         for item in unfinished:
             console.console(err=True).print(f"unfinished: {render_status.describe_unfinished(item)}")
@@ -126,7 +130,7 @@ def survey(
             report.verdict,
             wide=wide,
             explain=explain or wide,
-            following=command,
+            following=report.next[0].line if report.next else "",
             needs=obstacle,
             unfinished=unfinished,
             one_screen=True,

@@ -47,9 +47,10 @@ def job(
     signal.signal(signal.SIGTERM, (lambda *_: stopping.set()) if recovering else signal.default_int_handler)
 
     from requorum.cli.terminal import console
-    from requorum.fleet.engine import Choices, Task
+    from requorum.fleet.engine import Task
     from requorum.fleet.jobs import pod
     from requorum.fleet.model import Cluster
+    from requorum.procedures.choices import Choices
     from requorum.reports.fleet import Approval
 
     approval = Approval(digest=digest, by=approved_by, at=approved_at) if digest else None

@@ -36,8 +36,8 @@ def recover(timeout: float, wait: float, restart: bool, dry_run: bool, yes: bool
     code of the worst cluster: 4 if it needs approval, and 7 if its run stopped partway.
     """
     from requorum.cli.fleet import output, scope, table
-    from requorum.fleet.engine import Choices
     from requorum.fleet.workflows import recover as workflow
+    from requorum.procedures.choices import Choices
 
     operator = replace(
         cli_confirm.make_operator(yes, confirm), ask=lambda text, name: cli_confirm.ask_any_name(text, [name], "fleet")
@@ -46,14 +46,14 @@ def recover(timeout: float, wait: float, restart: bool, dry_run: bool, yes: bool
         report = workflow.recover(
             selected,
             operator,
-            show=(lambda _plans: None) if yes or dry_run else table.print_preview,
+            show=lambda plans: None if yes else table.print_preview(output.with_options(plans, selected)),
             timeout=timeout,
             wait=wait,
             restart=restart,
             dry_run=dry_run,
             choices=Choices(source=values["source"], powered_off=values["powered_off"], without=values["without"]),
         )
-    return output.report(report, values)
+    return output.report(report, selected, values)
 
 
 @click.command()
@@ -89,4 +89,4 @@ def approve(cluster: str, digest: str, dry_run: bool, wait: float, yes: bool, co
     operator = cli_confirm.make_operator(yes, confirm)
     with scope.open_scope({**values, "names": (cluster,)}) as selected:
         report = workflow.approve(selected, operator, show=show, digest=digest, wait=wait, dry_run=dry_run)
-    return output.report(report, values)
+    return output.report(report, selected, values)

@@ -13,7 +13,7 @@ from click.core import ParameterSource
 from requorum.cli import auth_options, options
 from requorum.cli.fleet import metrics, page
 from requorum.cli.fleet.progress import FleetProgress
-from requorum.cli.terminal import console
+from requorum.cli.terminal import console, current_call
 from requorum.cli.terminal.failures import print_error
 from requorum.errors import INTERRUPTED, RequorumError, UsageError
 from requorum.fleet.definition import fleet_file, job_settings, selection
@@ -113,6 +113,7 @@ def open_scope(values: Values, *, runs_tasks: bool = True) -> Iterator[Scope]:
         if not values["engine"] and fleet.kubernetes != JobSettings():
             progress.note("note: using the local engine; for the Jobs' results and plans, add `--engine kubernetes`")
         args = (*repeated_args(values), *login_args)
+        current_call.remember(args)
         try:
             yield Scope(
                 fleet=fleet,
@@ -120,7 +121,6 @@ def open_scope(values: Values, *, runs_tasks: bool = True) -> Iterator[Scope]:
                 engine=engine,
                 progress=progress,
                 args=args,
-                login_args=login_args,
                 unusable=unusable,
             )
         except KeyboardInterrupt:

@@ -67,7 +67,7 @@ def status(**values: Any) -> int:
     from requorum.fleet.workflows import status as workflow
 
     with scope.open_scope(values, runs_tasks=False) as selected:
-        return output.report(workflow.status(selected), values)
+        return output.report(workflow.status(selected), selected, values)
 
 
 def _sweep(operation: Literal["check", "survey", "backup"], values: dict[str, Any]) -> int:
@@ -77,4 +77,4 @@ def _sweep(operation: Literal["check", "survey", "backup"], values: dict[str, An
     with scope.open_scope(values) as selected:
         names = values.keys() & {"timeout", "wait", "restart", "member", "new_cluster"}
         report = sweep(selected, operation, **{name: values[name] for name in names})
-    return output.report(report, values)
+    return output.report(report, selected, values)

@@ -3,7 +3,7 @@
 import io
 import re
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from rich.table import Table
@@ -12,9 +12,13 @@ from ruamel.yaml.representer import RoundTripRepresenter
 
 from requorum.abridge import grouped_warnings
 from requorum.cli import options
-from requorum.cli.terminal import console
+from requorum.cli.terminal import console, current_call
 from requorum.proof.prove import Proof
 from requorum.reasons import reasons_of
+from requorum.suggestion import Suggestion
+
+if TYPE_CHECKING:
+    from requorum.procedures.model import Plan
 
 
 class _Representer(RoundTripRepresenter):
@@ -52,6 +56,11 @@ def print_data(value: Any, output_format: str, names: Sequence[str] = ()) -> Non
     yaml.allow_unicode = all(line.isprintable() for line in json.split("\n"))
     yaml.dump(msgspec.to_builtins(value), buffer)
     console.print_document(buffer.getvalue())
+
+
+def print_plan_data(plan: "Plan", output_format: str, step: Suggestion) -> None:
+    """Print a plan with the command that performs it. A stored plan has no such field."""
+    print_data(msgspec.to_builtins(plan) | {"next": current_call.complete([step])}, output_format, [plan.run])
 
 
 def new_table(*columns: str, gap: int = 2) -> Table:

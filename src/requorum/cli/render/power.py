@@ -1,16 +1,20 @@
 """Print the plans and reports of ``shutdown``, ``startup`` and ``maintain``."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 
-from requorum import errors
+from requorum import errors, shellwords
 from requorum.abridge import abridged, abridged_warnings, group_subjects
-from requorum.cli import next_command, options
+from requorum.cli import options
 from requorum.cli.render import common as render
 from requorum.cli.render.verdict import print_verdict
 from requorum.cli.terminal import console
+from requorum.cli.terminal.current_call import CallOptions
 from requorum.evidence.shutdown_record import ShutdownRecord
+from requorum.procedures.choices import Choices
 from requorum.procedures.model import Plan
 from requorum.procedures.shutdown import power_off_groups
+from requorum.proof import next_step
 from requorum.reasons import reasons_of
 from requorum.reports.power import Maintenance, MaintenanceAction, Shutdown, Startup
 from requorum.reports.survey import SurveyAndVerdict
@@ -58,7 +62,7 @@ def report_shutdown(reports: Iterable[Shutdown], output: str, host_args: Sequenc
         else:
             _print_shutdown(report)
     if not options.is_machine_readable(output):
-        console.print_lines(f"run `{next_command.format_command('startup', *host_args)}` to start the cluster again")
+        console.print_lines(f"run `{shellwords.requorum('startup', *host_args)}` to start the cluster again")
     if failures := [f"{part.host}: {part.why}" for report in printed for part in report.left]:
         raise errors.StoppedMidway(
             "; ".join(dict.fromkeys(failures)),
@@ -115,13 +119,13 @@ def _record_facts(record: ShutdownRecord, earlier: bool) -> dict[str, str]:
     }
 
 
-def print_refused_startup(judged: SurveyAndVerdict, output: str, host_args: Sequence[str]) -> None:
+def print_refused_startup(judged: SurveyAndVerdict, output: str, host_args: Sequence[str], choices: Choices) -> None:
     """Print the survey and verdict that explain why a startup was refused."""
+    steps = CallOptions(host_args).complete([next_step.after_verdict(judged.survey, judged.verdict, choices)])
     if options.is_machine_readable(output):
-        render.print_data(judged, output)
+        render.print_data(replace(judged, next=steps), output)
     else:
-        command = next_command.on_hosts(judged.survey, judged.verdict, host_args)
-        print_verdict(judged.survey, judged.verdict, explain=False, following=command)
+        print_verdict(judged.survey, judged.verdict, explain=False, following=steps[0].line)
 
 
 def report_startup(report: Startup, output: str) -> int:

@@ -5,9 +5,8 @@ from collections.abc import Iterator, Sequence
 
 from markdown_it import MarkdownIt
 
-from requorum import __version__, labels
+from requorum import __version__, labels, shellwords
 from requorum.abridge import group_subjects
-from requorum.cli import next_command
 from requorum.cli.render.check import READINESS_LABELS
 from requorum.cli.terminal import console, wrapping
 from requorum.grammar import format_duration
@@ -79,11 +78,11 @@ def _blocks(report: Ready, host_args: Sequence[str]) -> Iterator[str]:
     yield "## What to run"
     yield "Do not delete anything, copy one data dir over another, or start etcd with `--force-new-cluster`."
     yield _code_block(
-        f"{next_command.format_command('on-call', *host_args)}  # guided recovery; or use the commands below",
-        f"{next_command.format_command('survey', *host_args)}  # reads the disks and changes nothing",
-        f"{next_command.format_command('recover', *host_args)}  # asks before it stops or moves anything",
-        f"{next_command.format_command('runs', *host_args)}  # shows an interrupted run, which can be resumed or rolled back",
-        next_command.format_command("check", *host_args),
+        f"{shellwords.requorum('on-call', *host_args)}  # guided recovery; or use the commands below",
+        f"{shellwords.requorum('survey', *host_args)}  # reads the disks and changes nothing",
+        f"{shellwords.requorum('recover', *host_args)}  # asks before it stops or moves anything",
+        f"{shellwords.requorum('runs', *host_args)}  # shows an interrupted run, which can be resumed or rolled back",
+        shellwords.requorum("check", *host_args),
     )
     yield "## Hosts"
     yield "\n".join(["| property | hosts | value |", "|---|---|---|", *_host_rows(report.hosts)])

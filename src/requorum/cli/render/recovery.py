@@ -3,13 +3,13 @@
 from collections.abc import Iterator
 from dataclasses import replace
 
-from requorum import errors
+from requorum import errors, shellwords
 from requorum.abridge import grouped_warnings
-from requorum.cli import next_command, options
+from requorum.cli import options
 from requorum.cli.render import common as render
 from requorum.cli.render import power as render_power
 from requorum.cli.render.verdict import print_outcome, print_verdict
-from requorum.cli.terminal import console
+from requorum.cli.terminal import console, current_call
 from requorum.history.losses.model import suffix
 from requorum.procedures import discarded, restore
 from requorum.procedures.model import Plan
@@ -48,9 +48,9 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
         screen.print(*runbook.as_text(plan).split("\n"), sep="\n", soft_wrap=True)
     else:
         preview_command = (
-            next_command.format_command("member", "replace", plan.lost or plan.replaced.name, "--dry-run")
+            shellwords.requorum("member", "replace", plan.lost or plan.replaced.name, "--dry-run")
             if plan.kind == "replace member"
-            else next_command.format_command(
+            else shellwords.requorum(
                 "plan",
                 *options.source_args(
                     snapshots=plan.snapshots if plan.named else (),
@@ -112,7 +112,8 @@ def _print_notes(plan: Plan) -> None:
 def report_recovery(report: Recovery, output: str) -> int:
     """Print a recovery report in the ``output`` format, and return the exit code."""
     if options.is_machine_readable(output):
-        render.print_data(report, output, [report.run])
+        steps = current_call.complete(report.remaining)
+        render.print_data(replace(report, next=steps), output, [report.run])
     else:
         _print_recovery(report, wide=output == "wide")
     return errors.DONE_WITH_WARNINGS if report.warnings else errors.DONE

@@ -162,7 +162,7 @@ class _VerdictPage:
             text = f"{danger.subject}: {text}; the run has set data aside in {set_aside_paths(self.survey, item.run)}"
         if not item.command:
             advice = "wait for the run to finish"
-        elif item.command == self.command and not self.verdict.refusal:
+        elif self.command.startswith(item.command) and not self.verdict.refusal:
             advice = "finish the run with the command on the line labeled 'next'"
         else:
             advice = f"finish the run with `{item.command}`"

@@ -18,7 +18,7 @@ from rich.text import Text
 
 from requorum import shellwords
 from requorum.cli import log
-from requorum.cli.terminal import host_options, wrapping
+from requorum.cli.terminal import current_call, wrapping
 from requorum.cli.terminal.text import SPACES
 from requorum.cli.terminal.text import printable as printable  # re-exported
 
@@ -93,7 +93,7 @@ def _is_script(line: str | Text) -> bool:
 
 
 def _display_text(text: str) -> str:
-    return printable(host_options.add_to_commands(text))
+    return printable(current_call.add_to_commands(text))
 
 
 def _apply_layout(line: Text, rows: Sequence[wrapping.Row]) -> Text:

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from requorum.cli.terminal import suggestions, text
+from requorum.cli.terminal import marked_commands, text
 
 SCRIPT_INDENT = "    "
 """The indentation that marks a runbook line as a shell command."""
@@ -47,7 +47,7 @@ def wrap_message(line: str, columns: int, mark: int = 0) -> list[Row]:
         return _wrap_shell_line(line, end, columns, indent + "  ", lead)
     rows: list[Row] = []
     position = 0
-    for command in suggestions.find(line):
+    for command in marked_commands.find(line):
         if command.start < position:
             continue
         start, end = _with_delimiters(line, command.start, command.end)

@@ -3,10 +3,10 @@
 from dataclasses import replace
 
 from requorum.errors import RequorumError
-from requorum.fleet.engine import Choices
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.plan import expand_powered_off, new_run_id
 from requorum.operations.survey import assess, without_powered_off
+from requorum.procedures.choices import Choices
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import make_plan
 from requorum.reports.survey import SurveyAndVerdict

@@ -8,6 +8,8 @@ from requorum.fleet.engine import Records, Task
 from requorum.fleet.tasks import diagnosis
 from requorum.operations.check import check
 from requorum.operations.hosts import HostSelection, open_cluster
+from requorum.procedures.choices import NO_CHOICES
+from requorum.proof import next_step
 from requorum.reports.fleet import ClusterResult
 
 _EXIT_CODES = {"ok": errors.DONE, "warning": errors.DONE_WITH_WARNINGS, "critical": errors.RequorumError.exit_code}
@@ -29,16 +31,17 @@ def run(
     blocked = any(finding.code in _LEFTOVERS for finding in report.findings)
     down = report.state == "critical" and diagnosis.is_down(judged)
     stores = report.backups.stores if report.backups else ()
-    return results.of_task(
+    result = results.of_task(
         task,
         "down" if down else report.state,
         _EXIT_CODES[report.state],
         diagnosis.headline(judged) if down and not blocked else report.summary,
         details=diagnosis.problems(report.findings),
-        next_args=("status",) if blocked else diagnosis.remedy(judged, task.cluster.name),
         succeeded=results.now(),
         backup_seen=max((store.newest.time for store in stores if store.newest), default=""),
         verdict=judged.verdict.kind,
         revision=report.revision or None,
         disks=diagnosis.disk_ids(judged),
     )
+    steps = next_step.after_check(judged.survey, judged.verdict, report.findings, NO_CHOICES)
+    return diagnosis.with_next(result, next(iter(steps), None))

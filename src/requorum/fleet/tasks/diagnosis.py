@@ -1,16 +1,20 @@
 """Describe a surveyed cluster for its row in the fleet's table."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from requorum import errors
 from requorum.procedures import gates
-from requorum.proof import advice
-from requorum.reports.fleet import ClusterState
+from requorum.procedures.choices import Choices
+from requorum.proof import next_step
+from requorum.reports.fleet import ClusterResult, ClusterState
 from requorum.reports.survey import SurveyAndVerdict
+from requorum.suggestion import Suggestion
 from requorum.verdict import model
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.explain.summary import summarize
 from requorum.verdict.model import Finding
+from requorum.verdict.recovery import stores
 
 
 def is_down(judged: SurveyAndVerdict) -> bool:
@@ -27,6 +31,8 @@ def grade(judged: SurveyAndVerdict) -> tuple[ClusterState, int]:
         return "warning", errors.DONE_WITH_WARNINGS
     if verdict.kind != model.HEALTHY or verdict.hazards:
         return "critical", errors.RequorumError.exit_code
+    if stores.unread(judged.survey):
+        return "warning", errors.DONE_WITH_WARNINGS
     return "ok", errors.DONE
 
 
@@ -39,6 +45,8 @@ def headline(judged: SurveyAndVerdict) -> str:
     """Return the verdict in one line. A loss is always given with its confidence."""
     summary = summarize(judged.survey, judged.verdict)
     text = summary.description + (f"; loss: {summary.loss} (confidence: {summary.confidence})" if summary.loss else "")
+    if not is_down(judged) and (unread := stores.unread(judged.survey)):
+        text += f"; it was not compared with the backups in {unread[0]}"
     if is_down(judged) and (record := shutdown_record.active_record(judged.survey.members)):
         return f"shut down by {record.by} on {shutdown_record.format_time(record)}; {text}"
     return text
@@ -54,15 +62,20 @@ def problems(findings: Sequence[Finding]) -> tuple[str, ...]:
     )
 
 
-def remedy(judged: SurveyAndVerdict, cluster: str) -> tuple[str, ...]:
-    """Return the arguments of the command that addresses the verdict, or nothing for a healthy cluster."""
-    survey, verdict = judged.survey, judged.verdict
-    if verdict.kind == model.HEALTHY:
-        return ()
-    if verdict.kind == model.START_AS_IS and shutdown_record.active_record(survey.members):
-        return ("startup",)
-    if verdict.kind in (model.START_AS_IS, model.REBUILD) and not verdict.refusal:
-        return ("fleet", "recover", cluster)
-    if verdict.kind == model.REPLACE_MEMBERS and (broken := advice.members_to_replace(survey, verdict)):
-        return ("member", "replace", broken[0])
-    return ("survey", "--verify") if is_down(judged) else ("survey",)
+def with_next(result: ClusterResult, step: Suggestion | None) -> ClusterResult:
+    """Give a result the fleet's form of a command for one cluster."""
+    if step is None:
+        return result
+    args = step.args or ("survey",)  # it shows the command to run on a host
+    if step.needs == "choice":
+        args = ("survey", "--verify")  # it lists the sources
+    elif args == ("backup", "create"):
+        args = ("fleet", "backup", result.cluster)
+    elif args[0] == "recover" or step.needs == "store":
+        args = ("fleet", args[0], result.cluster, *args[1:])
+    return replace(result, next_args=args, next_needs="" if step.needs == "choice" else step.needs)
+
+
+def remedy(judged: SurveyAndVerdict, choices: Choices) -> Suggestion | None:
+    """Return the command that addresses the verdict, or None for a healthy cluster."""
+    return None if grade(judged)[0] == "ok" else next_step.after_verdict(judged.survey, judged.verdict, choices)

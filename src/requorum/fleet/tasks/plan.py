@@ -1,26 +1,26 @@
 """Plan the recovery of one cluster of a fleet, and save the plan. Nothing on the hosts is changed."""
 
-import shlex
 from collections.abc import Callable
 from dataclasses import replace
 
 from requorum import errors, shellwords
 from requorum.errors import RequorumError
 from requorum.fleet import fingerprint, plans, results
-from requorum.fleet.engine import KEY_NEEDED, MISSING_INPUT_CODES, NO_CHOICES, Choices, Records, Task
+from requorum.fleet.engine import Records, Task
 from requorum.fleet.plans import Proposal, SavedPlan
 from requorum.fleet.tasks import alternatives, diagnosis, proposals
 from requorum.operations.blockers import Blockers
 from requorum.operations.hosts import ClusterAccess, HostSelection, open_cluster, unreachable_among
 from requorum.operations.plan import plan_from_verdict, survey_for_plan
 from requorum.operations.survey import assess, survey_hosts
+from requorum.procedures.choices import NO_CHOICES, Choices
 from requorum.procedures.model import Plan
-from requorum.proof import access
+from requorum.proof import access, next_step
 from requorum.reports.fleet import ClusterResult
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import journal as journals
+from requorum.suggestion import suggest
 from requorum.verdict import model
-from requorum.verdict.checks import packing
 from requorum.verdict.cluster import shutdown_record
 
 _SERVING = (model.HEALTHY, model.REPLACE_MEMBERS)
@@ -105,7 +105,7 @@ def _other_run(task: Task, blockers: Blockers, saved: SavedPlan | None) -> Clust
         if item.live or not saved or item.run != saved.plan.run or blockers.standing(item.run).state:
             error = errors.Locked if item.live else errors.StoppedMidway
             result = results.from_error(task, error(f"run {item.run} {item.what}", code="run-unfinished"))
-            return replace(result, next_args=tuple(shlex.split(item.command)[1:]))
+            return replace(result, next_args=item.suggestion.args if item.suggestion else ())
     return None
 
 
@@ -166,30 +166,23 @@ def _without_plan(
         for choices, plan in drafts.items()
     ]
     given, best = task.choices or NO_CHOICES, next(iter(drafts), None)
-    # The next command never declares a host off, because only the operator can know that.
-    if any(not member.reachable for member in judged.survey.members):
-        next_args = ("fleet", "recover", task.cluster.name, *given.args, "--wait", "10m")
-    elif err.code in MISSING_INPUT_CODES and packing.lacks_key(judged.survey):
-        next_args = ("fleet", "recover", task.cluster.name, *given.args, *KEY_NEEDED)
-    elif err.code == "store-not-read":
-        next_args = ("backup", "list")
-    elif err.code in MISSING_INPUT_CODES or judged.verdict.rule_code == "data-moved":
-        next_args = ("survey", "--verify")  # the best data only has to be made readable
-    elif best and best.powered_off == given.powered_off:
-        next_args = ("fleet", "recover", task.cluster.name, *(best.args or ["--dry-run"]))
-    else:
-        next_args = ("survey", "--verify")
+    step = next_step.after_verdict(judged.survey, judged.verdict, given)
+    if step.needs in ("", "choice"):  # no better data waits for a key, a store, a mount or a host
+        if best and best.powered_off == given.powered_off:
+            step = suggest("recover", *(best.args or ["--dry-run"]))
+        else:
+            step = suggest("survey", "--verify", *given.for_survey.args, needs="" if step.needs else "repair")
     needs_backup = isinstance(err, errors.NoSource) or err.code == "undecided"
     advice = "for `--snapshot`, use `requorum recover`, or list the file in the inventory" if needs_backup else ""
-    return replace(
+    result = replace(
         results.from_error(task, err),
         summary="; ".join([err.message, *options[:1]]),
         details=tuple(options),
         hint="; ".join(filter(None, [*options[1:], err.hint, advice])),
-        next_args=next_args,
         verdict=judged.verdict.kind,
         down=diagnosis.is_down(judged),
     )
+    return diagnosis.with_next(result, step)
 
 
 def _serving(task: Task, judged: SurveyAndVerdict, blockers: Blockers) -> ClusterResult:
@@ -197,15 +190,14 @@ def _serving(task: Task, judged: SurveyAndVerdict, blockers: Blockers) -> Cluste
     hazards = judged.verdict.hazards
     leftovers = [f"{item.host}: {item.what}" for item in blockers.items()]
     state, exit_code = diagnosis.grade(judged)
-    if leftovers:  # the verdict must not be acted on until they are resolved
+    if leftovers and not hazards:  # the verdict must not be acted on until they are resolved
         state, exit_code = "warning", errors.DONE_WITH_WARNINGS
-    remedy = diagnosis.remedy(judged, task.cluster.name) or (("check",) if hazards else ())
-    return results.of_task(
+    result = results.of_task(
         task,
         state,
         exit_code,
-        "; ".join([diagnosis.headline(judged), *(leftovers or hazards)[:1]]),
+        "; ".join([diagnosis.headline(judged), *(hazards or leftovers)[:1]]),
         verdict=judged.verdict.kind,
         details=(*leftovers, *hazards),
-        next_args=("status",) if leftovers else remedy,
     )
+    return diagnosis.with_next(result, suggest("status") if leftovers else diagnosis.remedy(judged, NO_CHOICES))

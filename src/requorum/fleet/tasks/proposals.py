@@ -7,9 +7,9 @@ from requorum.deployments.run_names import is_power_run
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.evidence.model import Survey
 from requorum.fleet import fingerprint
-from requorum.fleet.engine import Choices
 from requorum.fleet.plans import Proposal
 from requorum.inventory.inventory import Inventory
+from requorum.procedures.choices import Choices
 from requorum.procedures.model import Plan
 from requorum.procedures.regressions import find_regressions
 from requorum.reasons import reasons_of

@@ -19,6 +19,7 @@ from requorum.reports.runs import Recovery
 from requorum.run.engine import hints
 from requorum.run.state import journal as journals
 from requorum.run.state.journal import Journal
+from requorum.suggestion import Need
 
 
 @dataclass
@@ -81,10 +82,16 @@ def _failure(task: Task, saved: SavedPlan, journal: Journal, err: RequorumError)
             result, hint="; ".join(filter(None, [err.hint, advice])), next_args=saved.command(task.cluster.name)
         )
     if err.code in MISSING_INPUT_CODES:
-        needs_key = saved.proposal.needs_key and err.code == "backup-not-unpacked"
-        return replace(
-            result, down=True, next_args=saved.command(task.cluster.name) if needs_key else ("backup", "list")
-        )
+        if saved.proposal.needs_key and err.code == "backup-not-unpacked":
+            return replace(result, down=True, next_args=saved.command(task.cluster.name), next_needs="key")
+        needs: Need = "store" if err.code == "store-not-read" else "repair"
+        again = (
+            "fleet",
+            "recover",
+            task.cluster.name,
+            "--dry-run",
+        )  # it keeps the plan, and then suggests approving it
+        return replace(result, down=True, next_args=again, next_needs=needs)
     if journal.state == journals.FINISHED or not hints.has_changed(journal):
         return _plan_again(task, err)
     # The state stays "refused", because engines retry an "unfinished" task.
@@ -97,11 +104,7 @@ def _failure(task: Task, saved: SavedPlan, journal: Journal, err: RequorumError)
 
 
 def _success(task: Task, saved: SavedPlan, report: Recovery) -> ClusterResult:
-    next_args: tuple[str, ...] = ("fleet", "check", task.cluster.name) if report.warnings else ()
-    if report.left_fenced:
-        next_args = ("member", "replace", report.left_fenced[0].member)
-    elif any(reason.code.startswith("hook-") for reason in report.warning_reasons):
-        next_args = ("hooks", report.run)
+    next_args = report.remaining[0].args if report.remaining else ()
     outcome = f"{'rebuilt' if report.source else 'started as is'}: {saved.summary.loss}"
     return results.of_task(
         task,
@@ -110,7 +113,7 @@ def _success(task: Task, saved: SavedPlan, report: Recovery) -> ClusterResult:
         "; ".join([outcome, *report.warnings[:1]]),
         details=report.warnings,
         hint=f"run `requorum cleanup {report.run}` once the old data is no longer needed",
-        next_args=next_args,
+        next_args=("fleet", "check", task.cluster.name) if next_args == ("check",) else next_args,
         verdict=report.verdict,
         revision=report.proof.revision,
         plan=saved.summary,

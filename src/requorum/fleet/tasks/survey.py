@@ -10,6 +10,7 @@ from requorum.fleet.tasks import diagnosis
 from requorum.operations.blockers import Blockers
 from requorum.operations.hosts import HostSelection, open_cluster
 from requorum.operations.survey import assess, survey_hosts
+from requorum.procedures.choices import NO_CHOICES
 from requorum.reports.fleet import ClusterResult
 from requorum.reports.status import Item
 from requorum.verdict import model
@@ -37,13 +38,14 @@ def run(
         verdict.hazards[0] if state != "ok" and verdict.kind == model.HEALTHY else diagnosis.headline(judged),
         details=details,
         hint=verdict.refusal_hint,
-        next_args=diagnosis.remedy(judged, task.cluster.name) or (("check",) if verdict.hazards else ()),
         succeeded=results.now(),
         verdict=verdict.kind,
         down=diagnosis.is_down(judged),
         disks=diagnosis.disk_ids(judged),
     )
-    return _blocked(result, blockers[0]) if blockers else result
+    return (
+        _blocked(result, blockers[0]) if blockers else diagnosis.with_next(result, diagnosis.remedy(judged, NO_CHOICES))
+    )
 
 
 def _blocked(result: ClusterResult, item: Item) -> ClusterResult:

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import replace
 
-from requorum import errors
+from requorum import errors, shellwords
 from requorum.errors import Refused
 from requorum.fleet import plans, results
 from requorum.fleet.engine import Scope, Task
@@ -102,7 +102,7 @@ def _require_plan(scope: Scope, cluster: Cluster, saved: SavedPlan | None, prefi
         command, purpose = "approve", "review it"
     else:
         return saved
-    line = table.command_line(scope, cluster, ("fleet", command, cluster.name, "--dry-run"))
+    line = shellwords.requorum("fleet", command, "--dry-run", *shellwords.operands(cluster.name))
     raise Refused(problem, code="plan-outdated", changed="nothing was changed", hint=f"run `{line}` to {purpose}")
 
 

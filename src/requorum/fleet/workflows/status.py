@@ -72,6 +72,8 @@ def _row(scope: Scope, cluster: Cluster, history: Sequence[ClusterResult]) -> Fl
         next_args=("fleet", "check", cluster.name),
     )
     deciding = _deciding(history) if history else unknown
+    if deciding.next_needs == "key":  # an earlier call lacked it, but this one may have it
+        deciding = replace(deciding, next_needs="")
     row = table.with_dates(table.row(scope, cluster, table.with_age(deciding), history), scope.fleet, history)
     if not row.overdue or RANK[row.state] < RANK["overdue"]:
         return row
@@ -79,12 +81,14 @@ def _row(scope: Scope, cluster: Cluster, history: Sequence[ClusterResult]) -> Fl
         return replace(row, exit_code=errors.DONE_WITH_WARNINGS)
     last = {"check": row.last_check, "backup": row.last_backup}
     gaps = [f"no {name} for {table.age(last[name])}" if last[name] else f"no {name} yet" for name in row.overdue]
+    steps = table.suggestions(scope, replace(unknown, next_args=("fleet", row.overdue[0], cluster.name)))
     return replace(
         row,
         state="overdue",
         exit_code=errors.DONE_WITH_WARNINGS,
         summary="; ".join([row.summary, *gaps] if history else gaps),
-        next_command=table.command_line(scope, cluster, ("fleet", row.overdue[0], cluster.name)),
+        next_command=steps[0].command,
+        next=steps,
     )
 
 

@@ -1,31 +1,26 @@
 """Build a fleet's report: one row per cluster, worst first, each with its next command."""
 
 import contextlib
-import functools
-import re
 import time
 import typing
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
-from requorum import errors, shellwords
+from requorum import errors
 from requorum.abridge import abridged
-from requorum.fleet.engine import KEY_NEEDED, Scope, Task
+from requorum.fleet.engine import Scope, Task
 from requorum.fleet.model import Cluster, Fleet
 from requorum.fleet.results import bounded, from_error, load_many, now, seconds
 from requorum.grammar import format_duration
 from requorum.reports.fleet import ClusterResult, ClusterState, FleetReport, FleetRow, Operation
+from requorum.suggestion import KEY_NEEDED, Suggestion, suggest
 
 RANK: dict[ClusterState, int] = {state: rank for rank, state in enumerate(typing.get_args(ClusterState))}
 """The position of each state, worst first."""
 OVERDUE_PERIODS = 2
 CLOCK_SKEW_SECONDS = 900
 _CLUSTER_FAULTS = ("failed", "no-quorum", "member-diverged", "member-db-damaged")
-_HINTED_COMMAND = re.compile(
-    r"(?<=`)requorum (backup|check|cleanup|evidence|fence|harden|hooks|maintain|member|plan|recover|restore|resume"
-    r"|rollback|runs|shutdown|startup|status|survey)\b[^`]*?(?= -- |`)"
-)
 _SINGLE_COMMANDS = {"check": ("check",), "backup": ("backup", "create")}
 
 
@@ -118,26 +113,19 @@ def periods(fleet: Fleet) -> dict[Operation, int]:
 
 def row(scope: Scope, cluster: Cluster, deciding: ClusterResult, results: Sequence[ClusterResult]) -> FleetRow:
     """Return a cluster's row, with the state and next command of the ``deciding`` result."""
-    complete = functools.partial(_with_inventory, scope, cluster)
+    steps = suggestions(scope, deciding)
     return FleetRow(
         name=cluster.name,
         labels=cluster.labels,
         priority=cluster.priority,
         state=deciding.state,
         exit_code=deciding.exit_code,
-        summary=complete(deciding.summary),
-        next_command=command_line(scope, cluster, deciding.next_args or _default_args(deciding)),
+        summary=deciding.summary,
+        next_command=steps[0].command if steps else "",
+        next=steps,
         down=deciding.down or deciding.state in ("down", "needs-approval", "not-started"),
         needs_approval=deciding.state == "needs-approval",
-        results=tuple(
-            replace(
-                result,
-                summary=complete(result.summary),
-                details=tuple(map(complete, result.details)),
-                hint=complete(result.hint),
-            )
-            for result in results
-        ),
+        results=tuple(results),
     )
 
 
@@ -177,37 +165,21 @@ def with_age(result: ClusterResult) -> ClusterResult:
     return replace(result, summary=f"{age(result.finished)} ago: {result.summary}") if result.finished else result
 
 
-def command_line(scope: Scope, cluster: Cluster, args: Sequence[str]) -> str:
-    """Complete a result's ``next_args`` with the options that select the fleet or the cluster."""
-    if not args:
-        return ""
-    if args[0] != "fleet":
-        return shellwords.requorum(*args, *_cluster_args(scope, cluster))
-    words = [word for word in args if word != "--"]
-    if tuple(words[-2:]) == KEY_NEEDED and ("--identity" in scope.args or scope.engine.name != "local"):
-        del words[-2:]  # the command has its key already, or Jobs take it from a Secret
-    if cluster.name.startswith("-") and cluster.name in words:
-        words.remove(cluster.name)
-        return shellwords.requorum(*words, *scope.args, "--", cluster.name)
-    return shellwords.requorum(*words, *scope.args)
-
-
-def _cluster_args(scope: Scope, cluster: Cluster) -> tuple[str, ...]:
-    select = ("--cluster", cluster.select) if cluster.select else ()
-    return ("-i", str(cluster.inventory), *select, *scope.login_args)
-
-
-def _with_inventory(scope: Scope, cluster: Cluster, text: str) -> str:
-    """Add the cluster's inventory to the commands in a text. Without it, they could act on another cluster."""
-
-    def complete(command: re.Match[str]) -> str:
-        words = command[0].split()
-        if "-i" in words or "--hosts" in words:
-            return command[0]
-        target = replace(cluster, select="") if "--cluster" in words else cluster
-        return f"{command[0]} {shellwords.join(_cluster_args(scope, target))}"
-
-    return _HINTED_COMMAND.sub(complete, text)
+def suggestions(scope: Scope, result: ClusterResult) -> tuple[Suggestion, ...]:
+    """Return a result's next command, if it has one, without the options that select the fleet or the cluster."""
+    args, needs = result.next_args or _default_args(result), result.next_needs if result.next_args else ""
+    if args[:1] == ("fleet",):
+        words = [word for word in args if word != "--"]
+        needs = "key" if tuple(words[-2:]) == KEY_NEEDED else needs
+        # A saved plan names the key that it was made with. This call may have it, and Jobs take it from a Secret.
+        has_key = "--identity" in scope.args and not result.next_needs
+        if needs == "key" and (has_key or scope.engine.name != "local"):
+            words, needs = words[:-2], "" if has_key else "repair"
+        if result.cluster.startswith("-") and result.cluster in words:
+            words.remove(result.cluster)
+            words += ["--", result.cluster]
+        args = tuple(words)
+    return (suggest(*args, needs=needs),) if args else ()
 
 
 def _default_args(result: ClusterResult) -> tuple[str, ...]:

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator
 from typing import Literal
 
 from requorum.abridge import abridged
-from requorum.evidence.codes import NOT_UNPACKED_CODES
+from requorum.evidence.codes import KEY_CODES, NOT_UNPACKED_CODES
 from requorum.evidence.model import Survey, Unknown
 from requorum.evidence.packing import Packing
 from requorum.verdict.codes import Reason
@@ -60,7 +60,7 @@ def unread_reason(survey: Survey) -> Reason[Literal["not disks"]] | None:
 
 def lacks_key(survey: Survey) -> bool:
     """Return whether a backup was not opened because its private key was not given."""
-    return bool(_unopened(survey, {"no-identity", "wrong-identity"}))
+    return bool(_unopened(survey, KEY_CODES))
 
 
 def used_key(survey: Survey) -> bool:

@@ -14,6 +14,8 @@ import click
 
 from requorum.cli.registry import cli
 
+PLACEHOLDERS = {"A,B,C", "COMMAND", "DATA-DIR", "DIR", "FILE", "HOST", "ID", "INVENTORY", "N", "NAME", "RUN", "TIME"}
+"""Words that the operator replaces with a value. Each may be followed by an ellipsis."""
 _PROGRAMS = (
     "ansible-inventory|ansible-playbook|chattr|chmod|chown|cp|crictl|ctr|docker|etcd|etcdctl|etcdutl|journalctl|kill|"
     "kubeadm|kubectl|ln|mkdir|mount|mv|nerdctl|nohup|podman|requorum|rm|scp|setsid|ssh|ssh-add|ssh-keygen|sudo|systemctl|umount"
@@ -28,7 +30,7 @@ _COMMAND = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Suggestion:
+class Marked:
     """A command at ``message[start:end]``."""
 
     program: str
@@ -36,10 +38,15 @@ class Suggestion:
     end: int
 
 
-def find(message: str) -> list[Suggestion]:
+def find(message: str) -> list[Marked]:
     """Return the commands in one line of a message, in order."""
     return [
-        Suggestion(match["program"] or "requorum", *match.span("quoted" if match["quoted"] else "line"))
+        Marked(match["program"] or "requorum", *match.span("quoted" if match["quoted"] else "line"))
         for match in _COMMAND.finditer(message)
         if match["quoted"] or match["name"] in cli.list_commands(click.Context(cli))
     ]
+
+
+def end_of_options(command: str) -> int:
+    """Return the offset in a command at which more options can be inserted."""
+    return next((word.start() - 1 for word in re.finditer(_WORD, command) if word[0] == "--"), len(command))

@@ -1,0 +1,164 @@
+"""Choose the command to run after a verdict. Every command, for one cluster or a fleet, takes it from here.
+
+Invariant: no recovery from a lossy source is suggested while a better source may only lack a key, a store, a mount or
+a host. The operator is asked for that first.
+"""
+
+from collections.abc import Sequence
+
+from requorum import shellwords
+from requorum.deployments import kinds
+from requorum.error_codes import ErrorCode
+from requorum.errors import RequorumError
+from requorum.evidence.model import Survey
+from requorum.procedures import gates
+from requorum.procedures.choices import NO_CHOICES, Choices
+from requorum.proof import advice
+from requorum.suggestion import KEY_NEEDED, Need, Suggestion, on_host, suggest
+from requorum.verdict import model
+from requorum.verdict.checks import packing
+from requorum.verdict.checks.members import is_inaccessible
+from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
+from requorum.verdict.cluster import shutdown_record
+from requorum.verdict.codes import FindingCode
+from requorum.verdict.loss.quorum_proof import start_loss
+from requorum.verdict.model import Finding, Verdict
+from requorum.verdict.recovery import stores
+
+_VERDICT_REFUSALS: tuple[ErrorCode, ...] = (
+    "backup-not-unpacked",
+    "cluster-live",
+    "disks-not-read",
+    "member-unreachable",
+    "no-source",
+    "nothing-to-recover",
+    "stopped-disk-ahead",
+    "store-not-read",
+    "undecided",
+)
+"""The refusals that follow from the verdict. Any other names its own remedy."""
+_REMEDIES: dict[tuple[str, ...], tuple[FindingCode, ...]] = {
+    ("status",): ("run-unfinished", "fence-left", "lock-left"),
+    ("maintain", "--dry-run"): ("alarm-active", "quota-exceeded", "quota-nearly-full"),
+    ("backup", "create"): ("last-backup", "backup-overdue", "backup-store-behind", "backup-unusable"),
+    ("harden",): ("initial-cluster-state-new",),
+}
+"""The command for each kind of finding that a command can clear, most urgent first."""
+
+
+def after_verdict(survey: Survey, verdict: Verdict, choices: Choices = NO_CHOICES) -> Suggestion:
+    """Return the command that addresses a verdict."""
+    if gates.members_with_leader(survey):
+        return _while_serving(survey, verdict, choices)
+    if is_shut_down(survey, verdict) and not (choices.source or choices.snapshots or choices.seen_revision):
+        return suggest("startup", *_powered_off(choices), purpose="start the cluster after its shutdown")
+    if missing := _missing_input(survey, verdict, choices):
+        return missing
+    if verdict.refusal or verdict.rule_code == "data-moved":
+        return _survey(choices, "repair")
+    if verdict.kind in (model.START_AS_IS, model.REBUILD):
+        loss = verdict.sources[0].loss if verdict.kind == model.REBUILD else start_loss(verdict.basis)
+        purpose = "start the members as they are" if verdict.start else f"rebuild from {verdict.sources[0].id}"
+        lossless = survey.verified and loss.proven_none and not choices.source
+        return suggest("recover", *choices.args, purpose=purpose, lossless=lossless)
+    if survey.stores.skipped or (verdict.rule_code == "db-not-salvaged" and not survey.verified):
+        return _survey(choices, purpose="read every disk and backup in full")
+    if can_choose_source(survey, verdict) and not choices.source:
+        return suggest("recover", *choices.args, "--source", "ID", needs="choice")
+    if verdict.kind == model.NOTHING:
+        return suggest("recover", *choices.args, "--snapshot", "FILE", needs="snapshot")
+    return _survey(choices, "repair")
+
+
+def after_refusal(err: RequorumError, survey: Survey, verdict: Verdict, choices: Choices) -> tuple[Suggestion, ...]:
+    """Return the command that leads past the refusal of a plan, or nothing if its hint is the only advice."""
+    return (after_verdict(survey, verdict, choices),) if err.code in _VERDICT_REFUSALS else ()
+
+
+def after_check(survey: Survey, verdict: Verdict, findings: Sequence[Finding], choices: Choices) -> list[Suggestion]:
+    """Return the commands that address a check's findings, most urgent first."""
+    codes = {finding.code for finding in findings if finding.level != "info"}
+    steps = [suggest(*args) for args, cleared in _REMEDIES.items() if codes.intersection(cleared)]
+    if verdict.all_serving:
+        return [_survey(choices, "store"), *steps] if "backup-store-unreadable" in codes else steps
+    leftovers = [step for step in steps if step.args == ("status",)]  # resolve these before acting on the verdict
+    step = after_verdict(survey, verdict, choices)
+    return [*leftovers, _survey(choices, purpose="show what each disk holds") if step.args[:1] == ("check",) else step]
+
+
+def _missing_input(survey: Survey, verdict: Verdict, choices: Choices) -> Suggestion | None:
+    """Return a command that asks for whatever keeps data from being read, if that data could matter."""
+    if not all(member.reachable for member in survey.members):  # only the operator can know that a host is off
+        purpose = "waits for the unreachable hosts; if one stays off, add --powered-off HOST"
+        return suggest("recover", *choices.args, "--wait", "10m", purpose=purpose, needs="host")
+    if verdict.start:
+        return None
+    lossless = verdict.kind == model.REBUILD and verdict.sources[0].loss.at_most == 0
+    if not lossless and packing.lacks_key(survey):
+        return suggest("recover", *choices.args, *KEY_NEEDED, needs="key")
+    if stores.unread(survey) and not gates.has_every_write(verdict):
+        return _survey(choices, "store")
+    if lossless:
+        return None
+    if packing.describe_openable(survey):
+        return _survey(choices, "repair", "after every backup can be opened")
+    members = [member for member in survey.members if member.name not in choices.without]
+    if any(is_inaccessible(survey, member) or (member.layout and member.layout.obstacle) for member in members):
+        return _survey(choices, "repair", "after every member's disk is mounted and usable")
+    return None
+
+
+def _while_serving(survey: Survey, verdict: Verdict, choices: Choices) -> Suggestion:
+    if verdict.rule_code == "snapshot-ahead-of-live" and survey.stores.missed:
+        purpose = "preview going back to the backup that the cluster lacks"
+        return suggest("restore", survey.stores.missed.path, "--dry-run", *_powered_off(choices), purpose=purpose)
+    if broken := advice.members_to_replace(survey, verdict):
+        return replacement(broken[0]).with_options(*_powered_off(choices))
+    if stores.unread(survey):  # only a backup can show that the cluster came back empty
+        return _survey(choices, "store")
+    return next(iter(start_commands(survey, verdict)), suggest("check", *_powered_off(choices)))
+
+
+def _survey(choices: Choices, needs: Need = "", purpose: str = "") -> Suggestion:
+    return suggest("survey", "--verify", *choices.for_survey.args, purpose=purpose, needs=needs)
+
+
+def replacement(member: str) -> Suggestion:
+    """Return the command that replaces a member."""
+    return suggest("member", "replace", *shellwords.operands(member), purpose=f"return {member} to the cluster")
+
+
+def _powered_off(choices: Choices) -> tuple[str, ...]:
+    return Choices(powered_off=choices.powered_off).args
+
+
+def is_shut_down(survey: Survey, verdict: Verdict) -> bool:
+    """Return whether the cluster was stopped by ``requorum shutdown`` and its disks match the state recorded then."""
+    record = shutdown_record.active_record(survey.members) if verdict.kind == model.START_AS_IS else None
+    return record is not None and not any(
+        shutdown_record.describe_mismatch(member, record) for member in survey.members
+    )
+
+
+def start_commands(survey: Survey, verdict: Verdict) -> list[Suggestion]:
+    """Return the start command for each stopped member that can safely rejoin the cluster."""
+    return [
+        on_host(
+            member.host,
+            kinds.manual_commands_for(member.known_deployment).start(member.known_deployment)[-1],
+            purpose=f"start {member.name}",
+            can_lose_data=False,
+        )
+        for member in survey.members
+        if member.name in verdict.startable
+        and member.known_deployment
+        and not (member.known_deployment.fenced_by or reason_to_keep_disk(survey, member))
+    ]
+
+
+def can_choose_source(survey: Survey, verdict: Verdict) -> bool:
+    """Return whether the operator can resolve an undecided verdict with ``--source``.
+
+    This requires at least one recovery source, and is not possible while a member is serving.
+    """
+    return verdict.kind == model.UNDECIDED and bool(verdict.sources) and not gates.members_with_leader(survey)
