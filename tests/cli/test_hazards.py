@@ -72,6 +72,9 @@ def test_each_command_reports_the_hazard(tmp_path, etcd_dir, cause, words, recov
             text = "".join(finish(child, *range(9))).replace(str(tmp_path), "")
             seen[command] = (child.returncode, words in text)
         assert seen == {command: (code, True) for command, code in commands.items()}
+        report = json.loads(finish(live.start(command=["survey"]), 0)[0])
+        assert report["verdict"]["kind"] != "healthy"
+        assert not report["next"][0]["can_lose_data"]
         assert live.processes[0].poll() is None
 
 

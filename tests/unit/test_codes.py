@@ -506,6 +506,7 @@ CASES = [
     ("false-quorum rule:seen-revision-ahead-of-live", live_with(serving(3), seen_revision=101)),
     ("auth-enabled", live_with(serving(3, denied="no credentials"))),
     ("live-data-differs rule:live-data-differs", live_with(serving(3, revision=50))),
+    ("alarm-active rule:live-at-risk", live_with(changed(serving(3), db={"alarms": ("NOSPACE",)}))),
     ("live-data-differs rule:live-db-damaged", live_with(serving(3, bad_page="will crash"))),
     ("live-data-differs rule:live-db-contradicts-wal", live_with(changed(serving(3), db={"footing": REFUTED}))),
     (

@@ -14,7 +14,7 @@ TOPICS = {
 _VERDICTS = """\
 A verdict is the action that requorum recommends after reading the disks.
 
-  healthy           Every member is serving. There is nothing to do.
+  healthy           Every member is serving, with no danger or alarm.
   replace members   A quorum is serving. Start or replace the other members.
                     Do not restore the cluster.
   start as is       The cluster can start from its existing data. Run

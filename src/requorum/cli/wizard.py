@@ -193,7 +193,7 @@ def _choose_action(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
 
     Return an empty list if the cluster is running and no action is chosen.
     """
-    if judged.verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS):
+    if judged.verdict.has_quorum:
         _print("The cluster is running. Do not restore it.")
         _print(
             *(

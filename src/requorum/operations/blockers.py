@@ -18,7 +18,6 @@ from requorum.reports.status import Item
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import journal, takeover, traces
 from requorum.run.state.traces import RunStatus
-from requorum.verdict import model
 
 
 class Blockers:
@@ -30,7 +29,7 @@ class Blockers:
 
     def __init__(self, world: ClusterAccess, judged: SurveyAndVerdict, options: Sequence[str] = ()) -> None:
         self.world, self.survey, self.verdict, self.options = world, judged.survey, judged.verdict, options
-        self.has_quorum = judged.verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS)
+        self.has_quorum = judged.verdict.has_quorum
         self.places = traces.member_layouts(self.survey)
         self.fences = traces.fences(self.survey)
         self.locks = traces.locks(world.connections, self.places)

@@ -27,7 +27,6 @@ from requorum.run.steps.common import pin_images, start
 from requorum.run.support import leftover_fences
 from requorum.shellwords import quote
 from requorum.survey import gather
-from requorum.verdict import model
 from requorum.verdict.checks import distributions
 from requorum.verdict.explain.text import describe_serving
 
@@ -60,7 +59,7 @@ def fence(world: ClusterAccess, operator: Operator, *, powered_off: Sequence[str
     distributions.require_none(assessment.survey)
     surveys.require_files_in_place(assessment.survey)
     serving, verdict = gates.members_with_leader(assessment.survey), assessment.verdict
-    has_quorum = verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS)
+    has_quorum = verdict.has_quorum
     if serving or has_quorum:
         _confirm_outage(verdict.cluster, verdict.summary if has_quorum else describe_serving(serving), operator)
     name = next(iter(_member_fences(assessment.survey)), f"{MANUAL_FENCE_PREFIX}{plans.new_run_id()}")

@@ -215,7 +215,7 @@ def _refuse_if_corrupt(access: ClusterAccess, survey: Survey) -> None:
 
 def _require_restartable(assessment: SurveyAndVerdict, looping: Sequence[PlanMember]) -> None:
     """Raise Refused if a crash-looping member is fenced, or if the members cannot safely start from their current data."""
-    sound = assessment.verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS, model.START_AS_IS)
+    sound = assessment.verdict.has_quorum or assessment.verdict.kind == model.START_AS_IS
     stopped = [member for member in assessment.survey.members if member.status is None]
     if (
         not sound
@@ -280,7 +280,7 @@ def _unhealthy_error(assessment: SurveyAndVerdict) -> Refused:
 
 def _require_healthy(access: ClusterAccess, assessment: SurveyAndVerdict) -> tuple[list[Endpoint], Proof]:
     clients = check.serving_clients(access, assessment.survey)
-    if assessment.verdict.kind != model.HEALTHY or assessment.verdict.unsurveyed or not clients:
+    if not assessment.verdict.all_serving or assessment.verdict.unsurveyed or not clients:
         raise _unhealthy_error(assessment)
     return clients, prove.compare(clients)
 

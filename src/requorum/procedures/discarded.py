@@ -17,7 +17,7 @@ from requorum.verdict.model import Loss, Source, Verdict
 
 MAX_PLAUSIBLE_REVISION = 1 << 52
 """Revisions above this one are taken to be the result of damage."""
-_ONE_LIVE_HISTORY: tuple[RuleCode, ...] = ("healthy", "quorum-running", "snapshot-ahead-of-live")
+_ONE_LIVE_HISTORY: tuple[RuleCode, ...] = ("healthy", "live-at-risk", "quorum-running", "snapshot-ahead-of-live")
 
 
 def serving_revision(survey: Survey) -> int:

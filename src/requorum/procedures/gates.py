@@ -165,12 +165,9 @@ def _refuse_live_cluster(survey: Survey, verdict: Verdict) -> None:
             hint="do not replace or restore anything until you know which data is correct; "
             f"{fence_hint(verdict)}. requorum reads every disk in full when it makes the plan",
         )
-    if verdict.kind == model.HEALTHY and verdict.hazards:
-        raise NothingToRecover(
-            f"nothing to recover: {verdict.summary}, but the cluster needs attention: {'; '.join(verdict.hazards)}",
-            hint="run `requorum check` to see what to do",
-        )
-    if verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS):
+    if verdict.all_serving and verdict.hazards:
+        raise NothingToRecover(f"nothing to recover: {verdict.summary}", hint="run `requorum check` to see what to do")
+    if verdict.has_quorum:
         raise NothingToRecover(f"nothing to recover: {verdict.summary}", hint=_live_cluster_hint(survey, verdict))
     if serving:
         raise Refused(

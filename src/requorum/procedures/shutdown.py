@@ -13,7 +13,6 @@ from requorum.procedures.model import Plan, PlanHost, PowerSettings
 from requorum.procedures.replace import is_serving_voter, restart_blocker
 from requorum.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.shellwords import operand, quote
-from requorum.verdict import model
 from requorum.verdict.checks.members import EXPIRES_SOON_DAYS
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.identity import identify_members
@@ -35,7 +34,7 @@ def is_manageable(member: MemberEvidence) -> bool:
 
 def find_risks(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -> Iterator[Reason]:
     """Yield each reason why the cluster might not come back intact after a shutdown."""
-    if verdict.kind != model.HEALTHY:
+    if not verdict.all_serving:
         yield Reason(code="cluster-unhealthy", text=f"the cluster is not healthy: {verdict.summary}")
     for host in survey.hosts:
         if reason := host.unreachable or host.fault:

@@ -52,7 +52,7 @@ def decide(survey: Survey, verdict: Verdict, *, interrupted: bool, forced: bool)
         for member in survey.members
         if record and (reason := shutdown_record.describe_mismatch(member, record))
     }
-    if verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS) and not changed.keys() & serving:
+    if verdict.has_quorum and not changed.keys() & serving:
         down = {
             member.name: changed.get(member.name) or _join_blocker(survey, member)
             for member in survey.members

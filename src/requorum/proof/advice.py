@@ -46,7 +46,7 @@ def quorum_findings(survey: Survey, verdict: Verdict, fault: str) -> tuple[Findi
             f"{shutdown_record.format_time(record)}; run `requorum startup` to start the cluster"
         )
         findings.append(Finding(code="shut-down", level="danger", subject="cluster", text=text))
-    elif verdict.kind != model.HEALTHY:
+    elif not verdict.all_serving:
         leader_note = f" ({describe_serving([member.name for member in serving])})" if serving else ""
         prefix = "" if serving and verdict.rule != "F" else "quorum is lost: "
         code: FindingCode = "quorum-lost" if prefix else "quorum-in-doubt"

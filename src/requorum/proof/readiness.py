@@ -146,7 +146,7 @@ def cluster_findings(survey: Survey, verdict: Verdict, powered_off: Sequence[str
             * no_control_plane,
         ),
     ]
-    unrecoverable = verdict.kind in (model.NOTHING, model.UNDECIDED)
+    unrecoverable = verdict.kind in (model.NOTHING, model.UNDECIDED) and not verdict.all_serving
     results += [
         ("members", "danger", "" if survey.members else "no member was checked"),
         ("data", "danger", leftovers.refusal(survey) or (verdict.summary if unrecoverable and all_reachable else "")),
@@ -165,7 +165,7 @@ def cluster_findings(survey: Survey, verdict: Verdict, powered_off: Sequence[str
 
 def loss_by_disaster(survey: Survey, verdict: Verdict, stored: BackupFreshness | None = None) -> dict[str, str]:
     """Describe the data that would be lost in each kind of disaster. The result's keys appear in the JSON output."""
-    if verdict.kind not in (model.HEALTHY, model.REPLACE_MEMBERS):
+    if not verdict.has_quorum:
         return {
             "as it stands": f"{verdict.summary} (based on a quick survey; run `requorum survey --verify` for a full one)"
         }

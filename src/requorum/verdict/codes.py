@@ -605,6 +605,7 @@ RuleCode = Literal[
     "seen-revision-ahead-of-live",
     "live-db-contradicts-wal",
     "live-db-damaged",
+    "live-at-risk",
     "live-data-differs",
     "two-clusters-running",
     "healthy",

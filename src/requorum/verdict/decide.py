@@ -63,14 +63,16 @@ class _Observed:
     sources: tuple[Source, ...]
     disagreement: str
     unread: Reason[ReadState] | None
+    hazards: tuple[str, ...] = ()
 
     @property
     def facts(self) -> Facts:
         """The inputs to the rule table, without their explanations."""
+        at_risk = self.hazards and (self.live.alive, self.live.conflict) == ("all", "none")
         return Facts(
             clusters=self.clusters.code if self.clusters else "one",
             alive=self.live.alive,
-            conflict=self.live.conflict,
+            conflict="hazard" if at_risk else self.live.conflict,
             data="tie" if self.tie else "same",
             histories=self.histories.code,
             start="can" if self.start else "cannot",
@@ -97,16 +99,27 @@ def decide(survey: Survey, *, keep_source: str = "", only_set_aside: Doubt | Non
     observed = _observe(survey, case, cases, choice)
     if salvages.reach_served_revision(survey, cluster, observed.sources):
         case = replace(case, findings=tuple(finding for finding in case.findings if finding.code != "revision-ahead"))
+    findings = (
+        *cluster.findings,
+        *torn_tails,
+        *case.findings,
+        *observed.live.findings,
+        *member_findings(survey, cluster),
+        *packing.findings(survey),
+        *stores.findings(survey, case.findings),
+    )
+    observed = replace(observed, hazards=model.hazards_among(findings))
     rule = rule_for(observed.facts)
     quorum_proof = _quorum_proof(survey, case)
-    from_source = observed.sources and rule.outcome in (model.REBUILD, model.UNDECIDED)
+    outcome = model.HEALTHY if rule.code == "live-at-risk" else rule.outcome  # neither calls for a recovery
+    from_source = observed.sources and outcome in (model.REBUILD, model.UNDECIDED)
     set_aside = rolled_back.writes_missing_from(survey, observed.sources[0] if from_source else None)
     summary, proof = _explain_rule(rule, observed, survey, cluster, quorum_proof, rolled_back.format_caveat(set_aside))
-    refusal, rebuild_refusal = find_refusals(survey, cluster, rule.outcome)
+    refusal, rebuild_refusal = find_refusals(survey, cluster, outcome)
     if rule.outcome == model.START_AS_IS and observed.start and not refusal.text:
         refusal = failed_start.refusal(survey, observed.start.members, observed.sources) or refusal
     candidates = observed.candidates
-    if observed.disagreement and rule.outcome == model.UNDECIDED:
+    if observed.disagreement and outcome == model.UNDECIDED:
         candidates = ranking.with_cross_check(survey, cluster, candidates, observed.disagreement)
         if not observed.live.serving:
             candidates = ranking.with_uncounted(candidates, ranking.uncounted_dbs(survey, cases))
@@ -117,15 +130,7 @@ def decide(survey: Survey, *, keep_source: str = "", only_set_aside: Doubt | Non
         probable=not survey.verified,
         summary=summary,
         proof=proof,
-        findings=(
-            *cluster.findings,
-            *torn_tails,
-            *case.findings,
-            *observed.live.findings,
-            *member_findings(survey, cluster),
-            *packing.findings(survey),
-            *stores.findings(survey, case.findings),
-        ),
+        findings=findings,
         start=observed.start if rule.outcome == model.START_AS_IS else None,
         sources=ranking.to_sources(candidates, only_set_aside),
         unsurveyed=cluster.unsurveyed,
@@ -305,14 +310,15 @@ def _explain_rule(
     disagreement = (
         f"two independent counts of lost writes disagree: {observed.disagreement}; you must choose which data to keep"
     )
+    all_serving = f"all {len(serving)} members are serving" if len(serving) > 1 else "the only member is serving"
+    if rule.code == "live-at-risk":
+        return f"{all_serving}, but the cluster needs attention: {observed.hazards[0]}", ()
     trust = "may be missing data" if live.conflict == "disk may be ahead" else "cannot be trusted"
     return {
         "A": text_of(observed.clusters),
         "B": f"the live cluster {trust}: {live.text}; {live.advice}",
         "C": f"not healthy: {live.text}; {live.advice}",
-        "D": f"all {len(serving)} members are serving and have a leader"
-        if len(serving) > 1
-        else "the only member is serving and has a leader",
+        "D": f"{all_serving} and {'have' if len(serving) > 1 else 'has'} a leader",
         "F": (
             f"{describe_serving(serving)}; requorum never stops a running cluster automatically, so run "
             "`requorum fence` if you need to stop it"

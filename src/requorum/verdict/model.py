@@ -1,5 +1,6 @@
 """The immutable, serializable types that make up a verdict."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
@@ -327,16 +328,26 @@ class Verdict:
 
     @property
     def all_serving(self) -> bool:
-        """Whether every member serves the same data."""
-        return self.kind == HEALTHY
+        """Whether every member serves, with no sign that data is wrong or missing. There may still be hazards."""
+        return self.kind == HEALTHY or self.rule_code == "live-at-risk"
+
+    @property
+    def has_quorum(self) -> bool:
+        """Whether a quorum serves, with no sign that data is wrong or missing."""
+        return self.all_serving or self.kind == REPLACE_MEMBERS
 
     @property
     def hazards(self) -> tuple[str, ...]:
-        """The dangers and alarms. No command may call a cluster fine while it has one, even if it is ``healthy``."""
-        urgent = [finding for finding in self.findings if finding.level == "danger" or finding.code == "alarm-active"]
-        return tuple(f"{finding.subject}: {finding.text}" for finding in urgent)
+        """The dangers and alarms. No command may call a cluster fine while it has one."""
+        return hazards_among(self.findings)
 
     @property
     def source(self) -> Source | None:
         """The best recovery source, or None if there is none."""
         return self.sources[0] if self.sources else None
+
+
+def hazards_among(findings: Iterable[Finding]) -> tuple[str, ...]:
+    """Describe the dangers and the alarms."""
+    urgent = [finding for finding in findings if finding.level == "danger" or finding.code == "alarm-active"]
+    return tuple(f"{finding.subject}: {finding.text}" for finding in urgent)

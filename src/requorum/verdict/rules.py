@@ -28,6 +28,7 @@ Conflict = Literal[
     "bad page",
     "different data",
     "two clusters",
+    "hazard",
 ]
 TimelineState = Literal[
     "one",
@@ -55,7 +56,8 @@ class Facts:
 
     - ``clusters``: "one" if it is clear which cluster to recover, or else the reason why it is unclear.
     - ``alive``: how many members report a leader. "led" means some, but fewer than a quorum.
-    - ``conflict``: why the running members' data may be wrong or incomplete, or "none".
+    - ``conflict``: why the running members' data may be wrong or incomplete, or "none". It is "hazard" if all
+      members serve, and the only problem is a danger or an alarm.
     - ``data``: "tie" if members that applied the same WAL have different data and no majority agrees, or else "same".
     - ``histories``: "one" if there is a single timeline, or "decided" if requorum chose one of several. Any other
       value is the reason why the operator must choose.
@@ -242,10 +244,19 @@ RULES = (
         conflict="two clusters",
     ),
     Rule(
+        letter="C",
+        code="live-at-risk",
+        outcome=model.UNDECIDED,
+        why="every member is serving, but there is a danger or an alarm",
+        clusters="one",
+        alive=_HAS_LEADER,
+        conflict="hazard",
+    ),
+    Rule(
         letter="D",
         code="healthy",
         outcome=model.HEALTHY,
-        why="every member reports a leader, and no conflicting data was found",
+        why="every member reports a leader, and no conflicting data, danger or alarm was found",
         clusters="one",
         alive="all",
         conflict="none",
@@ -525,6 +536,7 @@ _FACT_DESCRIPTIONS = {
         "db contradicts wal": "a running member's db contradicts its WAL",
         "bad page": "a running member's db has a bad page",
         "two clusters": "the members are running as two separate clusters",
+        "hazard": "there is a danger or an alarm",
         "different data": "the running members have different data",
     },
     "data": {

@@ -250,7 +250,7 @@ class _VerdictPage:
     def _print_sources(self, omit: _Detail) -> list[str]:
         verdict = self.verdict
         shown: Sequence[Source] = verdict.sources
-        if verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS) or (verdict.start and not self.explain):
+        if verdict.has_quorum or (verdict.start and not self.explain):
             return []
         if not repeats.should_print("sources", [(source.id, source.revision, source.loss) for source in shown]):
             return []

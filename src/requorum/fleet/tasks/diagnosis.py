@@ -19,7 +19,7 @@ from requorum.verdict.recovery import stores
 
 def is_down(judged: SurveyAndVerdict) -> bool:
     """Return whether no member was found to have a leader."""
-    return judged.verdict.kind != model.HEALTHY and not gates.members_with_leader(judged.survey)
+    return not judged.verdict.all_serving and not gates.members_with_leader(judged.survey)
 
 
 def grade(judged: SurveyAndVerdict) -> tuple[ClusterState, int]:
@@ -29,7 +29,7 @@ def grade(judged: SurveyAndVerdict) -> tuple[ClusterState, int]:
         return "down", errors.RequorumError.exit_code
     if verdict.kind == model.REPLACE_MEMBERS:
         return "warning", errors.DONE_WITH_WARNINGS
-    if verdict.kind != model.HEALTHY or verdict.hazards:
+    if verdict.kind != model.HEALTHY:
         return "critical", errors.RequorumError.exit_code
     if stores.unread(judged.survey):
         return "warning", errors.DONE_WITH_WARNINGS

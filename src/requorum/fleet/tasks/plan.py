@@ -23,8 +23,6 @@ from requorum.suggestion import suggest
 from requorum.verdict import model
 from requorum.verdict.cluster import shutdown_record
 
-_SERVING = (model.HEALTHY, model.REPLACE_MEMBERS)
-
 
 def run(
     task: Task, records: Records, where: HostSelection, working: Callable[[str], None], _interrupted: Callable[[], bool]
@@ -34,7 +32,7 @@ def run(
     choices = task.choices or NO_CHOICES
     with open_cluster(where, choices.powered_off) as cluster:
         judged = assess(survey_hosts(cluster, powered_off=choices.powered_off, in_full=False, stores=True))
-        if judged.verdict.kind not in _SERVING:
+        if not judged.verdict.has_quorum:
             working("reading the disks in full")
             judged, choices = _survey(cluster, choices)
         saved, blockers = plans.load(records, task.cluster.name), Blockers(cluster, judged)
@@ -42,8 +40,8 @@ def run(
         last = last if saved and last and last.approval and last.approval.digest == saved.digest else None
         if result := _other_run(task, blockers, saved) or _own_run(task, blockers, saved, last):
             return result
-        if judged.verdict.kind in _SERVING:
-            if saved and judged.verdict.kind == model.HEALTHY:
+        if judged.verdict.has_quorum:
+            if saved and judged.verdict.all_serving:
                 records.delete("saved-plan", task.cluster.name)
             return _serving(task, judged, blockers)
         used = bool(saved and blockers.standing(saved.plan.run).hosts) or bool(last and last.state == "recovered")
@@ -196,7 +194,9 @@ def _serving(task: Task, judged: SurveyAndVerdict, blockers: Blockers) -> Cluste
         task,
         state,
         exit_code,
-        "; ".join([diagnosis.headline(judged), *(hazards or leftovers)[:1]]),
+        "; ".join(
+            [diagnosis.headline(judged), *(leftovers if judged.verdict.all_serving else leftovers or hazards)[:1]]
+        ),
         verdict=judged.verdict.kind,
         details=(*leftovers, *hazards),
     )

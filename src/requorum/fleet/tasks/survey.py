@@ -13,7 +13,6 @@ from requorum.operations.survey import assess, survey_hosts
 from requorum.procedures.choices import NO_CHOICES
 from requorum.reports.fleet import ClusterResult
 from requorum.reports.status import Item
-from requorum.verdict import model
 
 
 def run(
@@ -35,7 +34,7 @@ def run(
         task,
         state,
         exit_code,
-        verdict.hazards[0] if state != "ok" and verdict.kind == model.HEALTHY else diagnosis.headline(judged),
+        diagnosis.headline(judged),
         details=details,
         hint=verdict.refusal_hint,
         succeeded=results.now(),

@@ -48,7 +48,7 @@ def summarize(survey: Survey, verdict: Verdict, named: Source | None = None) -> 
             member.readable_db.modified for member in survey.members if member.name in started and member.readable_db
         ]
         return _summarize_recovery(survey, verdict, description, None, max(times, default=""))
-    if verdict.kind == model.UNDECIDED:
+    if verdict.kind == model.UNDECIDED and not verdict.all_serving:
         loss = "not known yet; do not change any disk"
         return Headline(
             description=verdict.summary, loss=loss, confidence="undecided", reason=rule_reason(verdict.rule_code)
