@@ -42,6 +42,14 @@ def test_a_sole_member_with_a_bad_element_keeps_serving(tmp_path, etcd_dir):
         assert live.processes[0].poll() is None
 
 
+def test_a_forced_shutdown_does_not_hash_a_bad_page(tmp_path, etcd_dir):
+    with running(tmp_path, etcd_dir, 1) as live:
+        live.spoil(0)
+        name = report(live, "survey", code=0)["verdict"]["cluster"]
+        stopped = report(live, "shutdown", "--force", "--yes", "--confirm", name, code=3)
+        assert any("would crash m1" in warning for warning in stopped["warnings"])
+
+
 def test_pages_that_a_busy_member_reuses_are_not_bad(tmp_path, etcd_dir):
     with running(tmp_path, etcd_dir, 1, "backend-batch-limit: 1\n") as live:
 

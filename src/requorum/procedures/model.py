@@ -98,6 +98,7 @@ class PowerSettings:
     - ``etcd_only``: whether a startup skips Kubernetes because the main etcd cluster is not up yet.
     - ``serial``: the serial number of the shutdown record to write.
     - ``certificate``: the shutdown record that a startup is checked against.
+    - ``bad_pages``: the members that a hash request would crash.
 
     ``hold``, ``poweroff``, ``suspend`` and ``force`` store the command-line flags of the same names.
     """
@@ -118,6 +119,7 @@ class PowerSettings:
     etcd_only: bool = False
     serial: int = 0
     certificate: ShutdownRecord | None = None
+    bad_pages: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

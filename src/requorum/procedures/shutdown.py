@@ -297,6 +297,7 @@ def shutdown_plan(
             snapshot=snapshot,
             not_stopped=(*power.not_stopped, *sorted(unmanageable)),
             certificate=_open_record(survey),
+            bad_pages=tuple(member.name for member in survey.members if member.bad_page),
             serial=last.serial + 1 if last else 1,
         ),
         powered_off=verdict.unsurveyed,

@@ -96,6 +96,9 @@ def _quiesce(context: Context, members: Sequence[Endpoint]) -> Quiesced:
     responding = prove.queryable_members(members)
     _renew_leases(responding)
     quiet = power.poll(context, lambda: _is_quiet(responding, context.plan), WRITER_SECONDS, bool)
+    if damaged := context.plan.power.bad_pages:
+        text = f"the members' data was not compared, because that would crash {', '.join(damaged)}"
+        return add_warnings(Quiesced(), Reason(code="members-not-compared", text=text))
     proof = prove.compare(members, try_latest=quiet)
     result = Quiesced(
         hash=proof.hash,
