@@ -7,8 +7,9 @@ import pytest
 
 from requorum.fleet import plans
 from requorum.fleet.engine import Progress
-from requorum.fleet.local.engine import PARALLEL_RECOVERIES
+from requorum.fleet.local.engine import PARALLEL_RECOVERIES, LocalEngine
 from requorum.fleet.workflows.rollout import Candidate, Rollout
+from requorum.operations.hosts import HostSelection
 from requorum.rehearsal.cluster import kill_processes_under
 from tests.cli.clusters import corrupt_wal, truncate_wal_before_db
 from tests.fleet import clusters
@@ -42,6 +43,21 @@ def test_ctrl_c_starts_nothing_more_and_the_same_command_continues(make_site, pa
     assert [result.state for result in stopped] == ["unfinished", "not-started"]
     assert [(result.state, result.plan) for result in site.recover()] == [("recovered", old.plan) for old in stopped]
     assert [*map(lost_writes, pair)] == [[], []]
+
+
+def test_ctrl_c_before_a_task_begins_leaves_its_cluster_not_started(make_site, pair):
+    class Early(LocalEngine):
+        """Sends the signal as soon as it has taken a recovery, before a worker can begin."""
+
+        def run(self, tasks, working):
+            tasks = iter(tasks)
+            if (first := next(tasks)).operation == "recover":
+                signal.raise_signal(signal.SIGINT)
+            yield from super().run([first, *tasks], working)
+
+    site = make_site(*pair)
+    site.scope = replace(site.scope, engine=Early(site.scope.fleet, HostSelection()))
+    assert [result.state for result in site.recover()] == ["not-started", "not-started"]
 
 
 def test_clusters_that_share_a_host_take_turns(make_site, pair):

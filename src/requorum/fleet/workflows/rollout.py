@@ -123,7 +123,17 @@ class Rollout:
         self.interrupted = True
         self.scope.progress.note(cause.message)
         error = errors.StoppedMidway(f"the recovery may still be running: {cause.message}", hint=cause.hint)
-        self.outcomes += [
-            replace(results.from_error(task, error), next_args=candidate.saved.command(name))
-            for name, (candidate, task) in self._active.items()
-        ]
+        for name, (candidate, task) in self._active.items():
+            if self._never_began(task):
+                self.pending.append(candidate)
+            else:
+                self.outcomes.append(replace(results.from_error(task, error), next_args=candidate.saved.command(name)))
+
+    def _never_began(self, task: Task) -> bool:
+        """Return whether a task is known to have ended without a record, which it writes before it changes anything."""
+        try:
+            running = ("recover", key_of(task.cluster.name)) in self.scope.engine.running()
+            last = results.load(self.scope.engine.records, "recover", task.cluster.name)
+        except RequorumError:
+            return False
+        return not running and (last is None or (last.state == "recovered" and last.batch != task.batch))
