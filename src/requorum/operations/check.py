@@ -6,9 +6,11 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from requorum.backups.freshness import BackupFreshness
 from requorum.datafiles.files import files_of
 from requorum.errors import RequorumError
 from requorum.evidence.model import Certificate, Survey, is_power_run
+from requorum.evidence.stores import StoreEvidence
 from requorum.grammar import join_names
 from requorum.hosts import launchers
 from requorum.hosts.connection import LocalConnection
@@ -66,7 +68,9 @@ def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revisio
     Raises Unreachable if no host responds.
     """
     survey = surveys.survey_hosts(world, (), powered_off, in_full=False)
-    assessment = surveys.assess(_with_missed_backup(world, survey), seen_revision)
+    stored = _stored_backups(world, survey)
+    survey = replace(survey, stores=replace(survey.stores, missed=stored.missed))
+    assessment = surveys.assess(survey, seen_revision)
     backups = Task(lambda: monitor.read_stores(world, assessment.survey), daemon=True)
     proof, fault, level, differ = compare_members(world, assessment.survey)
     report = checks.evaluate(
@@ -81,6 +85,7 @@ def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revisio
             *ups.findings(world, assessment),
             *cron.findings(),
             *_hook_findings(world),
+            *_absent_store_findings(stored, backups.result()),
             *_trend_findings(world, assessment.survey, proof),
             *_kubernetes_certificates(world, assessment.survey),
         ],
@@ -92,13 +97,23 @@ def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revisio
     return CheckResult(report=report, proof=proof, judged=assessment)
 
 
-def _with_missed_backup(world: ClusterAccess, survey: Survey) -> Survey:
-    """Add a stored backup that has writes which a serving cluster lacks, as in a survey. Nothing is downloaded."""
+def _stored_backups(world: ClusterAccess, survey: Survey) -> StoreEvidence:
+    """Compare a serving cluster with the stored backups, as a survey does. Nothing is downloaded."""
     search = recovery_stores.search_for(world.inventory, world.where.stores)
     if not (search.stores and any(map(is_serving_voter, survey.members))):
-        return survey
-    listed = StoredBackups(search, files_of(world.connections), refresh=True)
-    return replace(survey, stores=replace(survey.stores, missed=listed.evidence(Disks.of(survey.members)).missed))
+        return StoreEvidence()
+    return StoredBackups(search, files_of(world.connections), refresh=True).evidence(Disks.of(survey.members))
+
+
+def _absent_store_findings(stored: StoreEvidence, backups: BackupFreshness | None) -> Iterator[Finding]:
+    """Report the stores that a survey could not read, but that look merely empty, such as an unmounted directory."""
+    reported = {store.store for store in (backups.stores if backups else ()) if store.error}
+    for failure in stored.failures:
+        if failure.subject not in reported and not (backups and backups.problem):
+            text = f"cannot read {failure.subject}: {failure.text}; unless the store is new, mount or repair it first"
+            yield Finding(
+                code="backup-store-unreadable", level="warning", subject="cluster", text=text, name="backup-store"
+            )
 
 
 def comparison_summary(world: ClusterAccess, survey: Survey) -> tuple[Proof | None, str, Level]:

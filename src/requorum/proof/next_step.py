@@ -109,14 +109,16 @@ def _missing_input(survey: Survey, verdict: Verdict, choices: Choices) -> Sugges
 
 
 def _while_serving(survey: Survey, verdict: Verdict, choices: Choices) -> Suggestion:
+    if broken := advice.members_to_replace(survey, verdict):
+        return replacement(broken[0]).with_options(*_powered_off(choices))
+    if starts := start_commands(survey, verdict):
+        return starts[0]
+    if stores.unread(survey) and verdict.rule_code in ("healthy", "snapshot-ahead-of-live"):
+        return _survey(choices, "store")  # only the newest backup shows what a cluster that came back empty lacks
     if verdict.rule_code == "snapshot-ahead-of-live" and survey.stores.missed:
         purpose = "preview going back to the backup that the cluster lacks"
         return suggest("restore", survey.stores.missed.path, "--dry-run", *_powered_off(choices), purpose=purpose)
-    if broken := advice.members_to_replace(survey, verdict):
-        return replacement(broken[0]).with_options(*_powered_off(choices))
-    if stores.unread(survey):  # only a backup can show that the cluster came back empty
-        return _survey(choices, "store")
-    return next(iter(start_commands(survey, verdict)), suggest("check", *_powered_off(choices)))
+    return suggest("check", *_powered_off(choices))
 
 
 def _survey(choices: Choices, needs: Need = "", purpose: str = "") -> Suggestion:
