@@ -6,8 +6,8 @@ Each case has a seed of the form CLUSTER.NUMBER. CLUSTER determines the cluster 
 damage and the "pasts": interventions made before requorum runs, such as a manual restore. A real cluster is not
 reproducible byte for byte, so the disks of failed cases are kept.
 
-With --faults --lab, a case is a sequence of runs on lab hosts, and its seed is a single number. See
-docs/development/testing.md.
+With --faults --lab, a case is a sequence of runs on lab hosts. With --faults --stores, it is an outage with backups.
+The seed of either is a single number. See docs/development/testing.md.
 """
 
 import contextlib
@@ -32,7 +32,7 @@ import msgspec
 from lab import etcds
 from lab.programs import LabError
 from requorum.rehearsal import damage
-from tests.damage import cases, cli_claims, draw, faults, trial
+from tests.damage import cases, cli_claims, draw, faults, outages, trial
 from tests.damage.faults import Faults
 from tests.damage.sequences.draw import COMMANDS, FailureTarget, possible_steps
 from tests.damage.sequences.labs import SequenceLab
@@ -219,7 +219,7 @@ class WorkerOptions:
     aim: FailureTarget | None = None
     """If set, the worker runs sequences on a lab (:mod:`tests.damage.sequences`)."""
     last: int | None = None
-    """The seed of the last sequence to run."""
+    """The seed of the last sequence or outage to run."""
 
 
 def run_worker(options: WorkerOptions, pipe: Connection) -> None:
@@ -312,6 +312,21 @@ def run_lab_worker(options: WorkerOptions, pipe: Connection) -> None:
         pipe.close()
 
 
+def run_outage_worker(options: WorkerOptions, pipe: Connection) -> None:
+    """Run outages with backups until the time limit, sending each report to the parent process."""
+    with pipe, contextlib.suppress(KeyboardInterrupt), outages.object_store() as s3:
+        for seed in itertools.count(options.first, options.step):
+            if time.monotonic() > options.end or (options.last is not None and seed > options.last):
+                break
+            root = Path(tempfile.mkdtemp(prefix=f"requorum-campaign-{seed}-"))
+            report = outages.run_case(str(seed), root, options.versions, s3)
+            pipe.send(report)
+            for line in report.found:
+                print(line + (f" (kept in {root})" if options.keep else ""), file=sys.stderr, flush=True)
+            if not (options.keep and report.found):
+                shutil.rmtree(root)
+
+
 def parse_lab_options(lab: bool, with_faults: bool, pods: bool, command: str, step: str) -> FailureTarget | None:
     """Validate the lab options and return the failure target that they select, or None without ``--lab``."""
     if not lab:
@@ -344,6 +359,7 @@ def parse_lab_options(lab: bool, with_faults: bool, pods: bool, command: str, st
 @click.option("--salvage", is_flag=True, help="Salvage damaged dbs instead of recovering clusters.")
 @click.option("--faults", "with_faults", is_flag=True, help="Inject host, disk and connection failures during runs.")
 @click.option("--lab", is_flag=True, help="With --faults, test sequences of runs on lab hosts, with operator mistakes.")
+@click.option("--stores", "with_stores", is_flag=True, help="With --faults, withhold keys and stores, also in fleets.")
 @click.option("--kubeadm", is_flag=True, help="With --lab, use static pods instead of systemd units.")
 @click.option(
     "--command", type=click.Choice(COMMANDS), help="With --lab, make a host fail during this command in every sequence."
@@ -368,6 +384,7 @@ def main(
     salvage: bool,
     with_faults: bool,
     lab: bool,
+    with_stores: bool,
     kubeadm: bool,
     command: str | None,
     step: str,
@@ -380,18 +397,21 @@ def main(
     del output
     if salvage and (with_faults or meta_bits or pasts or modes):
         raise click.UsageError("--salvage cannot be used with --faults, --meta-bits, --past or --mode")
+    if with_stores and (lab or not with_faults):
+        raise click.UsageError("--stores needs --faults, and cannot be used with --lab")
     aim = parse_lab_options(lab, with_faults, kubeadm, command or "", step)
     for signum in (signal.SIGTERM, signal.SIGINT):  # child processes would inherit an ignored signal
         signal.signal(signum, signal.default_int_handler)  # an interrupted campaign still prints its report
     started = time.monotonic()
     report = Salvages() if salvage else Sequences() if aim else Faults() if with_faults else Campaign()
+    report = outages.Outages() if with_stores else report
     first, _, number = seed.partition(".")
     first_seed = int(first) if first else Random().randrange(1 << 30)
     chosen = versions or (stores.VERSIONS if salvage else etcds.VERSIONS)
     for version in versions if aim else chosen:
         etcds.directory_for(version)
     last = None
-    if aim and max_cases:  # lab workers stop on their own, so that exactly these seeds are used
+    if (aim or with_stores) and max_cases:  # these workers stop on their own, so that exactly these seeds are used
         last, max_cases = first_seed + max_cases - 1, 0
     print(f"seed {first_seed}", file=sys.stderr)
     context = multiprocessing.get_context("fork")
@@ -413,7 +433,7 @@ def main(
         )
         receiver, sender = context.Pipe(duplex=False)
         target = run_salvage_worker if salvage else run_lab_worker if aim else run_worker
-        worker = context.Process(target=target, args=(options, sender))
+        worker = context.Process(target=run_outage_worker if with_stores else target, args=(options, sender))
         worker.start()
         sender.close()
         workers[receiver] = worker
