@@ -1,11 +1,14 @@
 """The fleet's commands agree with each other, and following their next commands loses nothing."""
 
+import functools
 import json
 import shlex
 import shutil
 
+import click
 import pytest
 
+from requorum.cli.registry import cli
 from tests.backup import recovery_site
 from tests.backup.recovery_site import new_key
 from tests.cli.process import finding_codes
@@ -78,3 +81,49 @@ def test_a_fleet_backup_takes_the_options_that_its_hints_name(sites, tmp_path):
     assert "no running member is named" in row["summary"]
     (row,) = fleet("backup", "prod", "--new-cluster")
     assert row["exit_code"] == 0
+
+
+SINGLE_ONLY = {
+    *("--inventory", "--hosts", "--cluster"),  # the fleet file selects the hosts
+    *("--explain", "--nagios", "--ready"),  # other reports
+    *("--from", "--wal-dir", "--plan"),  # files instead of a cluster
+}
+
+
+@pytest.mark.parametrize("single", ["check", "survey", "recover", "backup create"])
+def test_a_fleet_command_accepts_the_options_of_the_single_command(single):
+    def flags(*path):
+        command = functools.reduce(lambda group, name: group.get_command(click.Context(group), name), path, cli)
+        return {flag for param in command.params for flag in param.opts if flag.startswith("--")}
+
+    assert flags(*single.split()) - flags("fleet", single.split()[0]) <= SINGLE_ONLY
+
+
+def test_a_fleet_takes_a_store_a_key_and_a_snapshot_from_the_command_line(sites, tmp_path):
+    site, (encrypt, key), store = sites(), new_key(tmp_path / "key"), ("--store", tmp_path / "store")
+    fleet = fleet_of(site, tmp_path, prod=site.cluster.inventory)
+    site.write()
+    (row,) = fleet("backup", *store, *encrypt, "--no-verify")
+    assert (row["state"], len([*store[1].rglob("snapshot*.age")])) == ("ok", 1)
+    keys = site.write()
+    site.cluster.save_snapshot_as(site.requorum.state / "newer.db")
+    (row,) = fleet("check", "prod", "--seen-revision", "999")
+    assert row["state"] == "critical"
+    site.wipe()
+    (row,) = fleet("survey", "--verify", *store)
+    assert (row["next"][0]["needs"], str(store[1]) in row["next"][0]["argv"]) == ("key", True)
+    (row,) = fleet("recover", "prod", *store, *key, "--snapshot", "newer.db")
+    assert row["next"][0]["can_lose_data"]
+    (row,) = fleet(*row["next"][0]["argv"][2:], "--yes", "--confirm", "prod")
+    assert site.served() == keys
+
+
+def test_a_serving_cluster_is_not_ok_while_its_store_is_away(sites, tmp_path):
+    site = sites()
+    site.configure(stores=[tmp_path / "store"])
+    fleet = fleet_of(site, tmp_path, prod=site.cluster.inventory)
+    site.back_up()
+    (tmp_path / "store").rename(tmp_path / "unmounted")
+    for words in (["survey"], ["check"], ["recover", "--dry-run"]):
+        (row,) = fleet(*words)
+        assert (row["exit_code"] != 0, row["next"][0]["needs"]) == (True, "store"), row

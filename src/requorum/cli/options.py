@@ -311,16 +311,6 @@ def stack(*decorators: Callable[[Any], Any]) -> Callable[[F], F]:
     return lambda func: functools.reduce(lambda command, add: add(command), reversed(decorators), func)
 
 
-backup_choices = stack(
-    click.option("--member", default="", metavar="NAME", help="Take the snapshot from this member, and try no other."),
-    click.option(
-        "--new-cluster",
-        is_flag=True,
-        help="Write to a store even if its newest backup under this name is of another cluster.",
-    ),
-)
-
-
 def _confirm_host_keys(text: str) -> bool:
     """Show ssh host keys, and return whether the operator trusts them."""
     from requorum.cli.terminal import console
@@ -398,6 +388,12 @@ def identities(func: F) -> F:
         envvar="REQUORUM_IDENTITY",
         help="The private key that decrypts age-encrypted backups. It never leaves this machine. Can be repeated.",
     )(func)
+
+
+def verify(func: F) -> F:
+    """Add ``--verify`` to a survey."""
+    text = "Read every file in full, and verify hashes, records and checksums."
+    return click.option("--verify", is_flag=True, help=text)(func)
 
 
 def seen_revision(func: F) -> F:

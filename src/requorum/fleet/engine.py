@@ -1,9 +1,10 @@
 """The interface between the fleet's workflows and the engines that run their tasks."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal, Protocol
 
+from requorum.backups.create_options import CreateOptions
 from requorum.errors import UsageError
 from requorum.fleet.model import Cluster, Fleet
 from requorum.procedures.choices import Choices
@@ -41,8 +42,9 @@ class Task:
     - ``timeout``: the seconds after which the engine stops the task, or 0 for no limit
     - ``wait``: the seconds to wait for hosts that are booting
     - ``approval``: for "recover", the plan to run
-    - ``choices``: for "plan", the operator's decisions; None keeps those of the saved plan while it is valid
-    - ``member``, ``new_cluster``: for "backup", the options of ``requorum backup create``
+    - ``choices``: the operator's evidence and decisions; for "plan", None keeps the saved plan's while it is valid
+    - ``verify``: for "survey", whether to read every file in full
+    - ``backup``: for "backup", the options of ``requorum backup create``
     """
 
     operation: Operation
@@ -52,8 +54,8 @@ class Task:
     wait: float = 0.0
     approval: Approval | None = None
     choices: Choices | None = None
-    member: str = ""
-    new_cluster: bool = False
+    verify: bool = False
+    backup: CreateOptions = field(default_factory=CreateOptions)
 
 
 class Progress:

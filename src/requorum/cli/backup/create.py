@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -19,36 +18,9 @@ if TYPE_CHECKING:
 @click.command()
 @options.cluster_selection
 @backup_options.stores
-@click.option(
-    "--recipient",
-    "recipients",
-    metavar="KEY",
-    multiple=True,
-    help="Encrypt to this age or ssh public key. Can be repeated (default: the inventory's recipients).",
-)
-@click.option(
-    "--include-secrets",
-    is_flag=True,
-    help="Also back up certificates, private keys and the EncryptionConfiguration. Needs a recipient.",
-)
-@click.option("--no-verify", is_flag=True, help="Skip the test restore. The snapshot's checksum is still checked.")
-@options.backup_choices
-@click.option(
-    "--spool-dir",
-    type=click.Path(path_type=Path, file_okay=False),
-    help="The directory for temporary files on this machine, and on the member's host if it exists there (default: "
-    "the state directory, and /var/tmp on the host).",
-)
-@click.option(
-    "--prune", is_flag=True, help="Apply the inventory's retention policy, unless an upload or the test restore fails."
-)
-@click.option(
-    "--if-due",
-    is_flag=True,
-    help="Skip each store that has a good backup from the current period of the inventory's schedule.",
-)
+@backup_options.choices
 @options.output()
-def create(where: HostSelection, output: str, no_verify: bool, **chosen: Any) -> int:
+def create(where: HostSelection, output: str, **chosen: Any) -> int:
     """Take a snapshot, test that it restores, and store it.
 
     The snapshot comes from a caught-up follower whose data matches the majority's. It is compressed, optionally
@@ -57,10 +29,10 @@ def create(where: HostSelection, output: str, no_verify: bool, **chosen: Any) ->
     Exits with 3 if there are warnings, such as a failure of one of several stores. Fails if no store has the backup, or
     if the backup fails its test restore.
     """
-    from requorum.operations.backup.create import CreateOptions, create_each
+    from requorum.operations.backup.create import create_each
 
     failed, warned = 0, False
-    for report in create_each(where, CreateOptions(verify=not no_verify, **chosen)):
+    for report in create_each(where, backup_options.pop_choices(chosen)):
         _print_report(report, output)
         failed = failed or (report.error.exit_code if report.error else 0)
         warned = warned or bool(report.warnings)

@@ -37,7 +37,7 @@ _ON_THEIR_HOSTS = suggest(
     "same order as DIRS.",
 )
 @click.option("--from", "saved", type=click.Path(path_type=Path), help="Evaluate a survey that was saved with -o json.")
-@click.option("--verify", is_flag=True, help="Read every file in full, and verify hashes, records and checksums.")
+@options.verify
 @options.explain
 @options.output("name")
 def survey(

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from requorum.cli import options
+from requorum.cli.backup import options as backup_options
 
 
 @click.command(hidden=True)
@@ -23,8 +24,11 @@ from requorum.cli import options
 @click.option("--digest", default="", metavar="DIGEST", help="The digest of the approved plan.")
 @click.option("--approved-by", default="", metavar="USER", help="Who approved the plan.")
 @click.option("--approved-at", default="", metavar="TIME", help="When the plan was approved.")
-@click.option("--replan", is_flag=True, help="Plan with the following options, instead of those of the saved plan.")
-@options.backup_choices
+@click.option("--replan", is_flag=True, help="Use the following options, instead of those of the saved plan.")
+@backup_options.choices
+@options.snapshots
+@options.seen_revision
+@options.verify
 @options.source
 @options.powered_off
 @options.without()
@@ -55,8 +59,11 @@ def job(
 
     approval = Approval(digest=digest, by=approved_by, at=approved_at) if digest else None
     cluster = Cluster(name=name, inventory=Path(), select=select, management=management)
-    choices = Choices(**{key: fields.pop(key) for key in ("source", "powered_off", "without")})
-    task = Task(cluster=cluster, approval=approval, choices=choices if replan else None, **fields)
+    choices = Choices(
+        **{key: fields.pop(key) for key in ("source", "powered_off", "without", "snapshots", "seen_revision")}
+    )
+    backup = backup_options.pop_choices(fields)
+    task = Task(cluster=cluster, approval=approval, choices=choices if replan else None, backup=backup, **fields)
     result = pod.run(fleet_name, namespace, task, lambda text: console.print_lines(text, err=True), stopping.is_set)
     hint = [f"hint: {result.hint}"] if result.hint else []
     console.print_lines(*result.details, f"{name}: {result.state}: {result.summary}", *hint)

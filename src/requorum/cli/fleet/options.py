@@ -1,12 +1,19 @@
 """The options that the fleet commands share."""
 
-from collections.abc import Callable
+import glob
+import os
+from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from requorum.cli import auth_options, completion, options
+from requorum.cli.backup import options as backup_options
 from requorum.cli.options import F
+
+if TYPE_CHECKING:
+    from requorum.procedures.choices import Choices
 
 fleet_file = click.option(
     "-f",
@@ -50,7 +57,7 @@ _engine = click.option(
     type=click.Choice(["local", "kubernetes"]),
     envvar="REQUORUM_FLEET_ENGINE",
     help="Where the work runs and its results are kept: on this machine (the default), or on a management cluster. "
-    "Jobs use Secrets instead of the ssh, sudo, etcd and --identity options.",
+    "Jobs use Secrets instead of the ssh, sudo, etcd and --identity options, and only the inventories' stores.",
 )
 _parallel = click.option(
     "-j",
@@ -72,6 +79,15 @@ _textfile = click.option(
     type=click.Path(path_type=Path, dir_okay=False),
     help="Also write metrics to this file for the Prometheus node exporter.",
 )
+_stores = click.option(
+    "--store",
+    "stores",
+    type=backup_options.STORE_URL,
+    metavar="URL",
+    multiple=True,
+    help="A backup store to read besides each inventory's, or for `fleet backup` to write instead: a directory, "
+    "HOST:/PATH or s3://BUCKET/PREFIX. Can be repeated.",
+)
 no_wait = click.option(
     "--no-wait", is_flag=True, help="Create the Jobs, and exit without their results. Kubernetes engine only."
 )
@@ -91,7 +107,7 @@ def engine(func: F) -> F:
     """Add the options of both engines, and those of the report."""
     report = (options.output("prometheus", "html"), _textfile)
     return options.stack(
-        *report, _engine, management_cluster, options.login, *auth_options.OPTIONS, options.identities
+        *report, _engine, management_cluster, options.login, *auth_options.OPTIONS, options.identities, _stores
     )(func)
 
 
@@ -100,3 +116,12 @@ def batch(work: str, timeout: str) -> Callable[[F], F]:
     text = f"Give up on a cluster's {work} after this time, or never if it is 0 (default: {timeout})."
     limit = options.duration("--timeout", timeout, text)
     return options.stack(selection, _parallel, _logins, limit, options.wait, _restart)
+
+
+def choices(values: Mapping[str, Any]) -> "Choices":
+    """Return the evidence and decisions among a command's options. A saved plan may be used from another directory."""
+    from requorum.procedures.choices import Choices
+
+    given = {name: values[name] for name in values.keys() & {"source", "powered_off", "without", "seen_revision"}}
+    paths = tuple(os.path.abspath(name) if glob.glob(name) else name for name in values.get("snapshots", ()))
+    return Choices(snapshots=paths, **given)

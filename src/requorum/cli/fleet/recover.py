@@ -15,9 +15,11 @@ from requorum.cli.fleet import options
 @click.command()
 @options.batch("plan", "30m")
 @click.option("--dry-run", is_flag=True, help="Save and list the plans, but start no cluster.")
+@cli_options.snapshots
 @cli_options.source
 @cli_options.powered_off
 @cli_options.without()
+@cli_options.seen_revision
 @cli_confirm.options_for("The name of the fleet that --yes applies to.")
 @options.engine
 def recover(timeout: float, wait: float, restart: bool, dry_run: bool, yes: bool, confirm: str, **values: Any) -> int:
@@ -29,15 +31,14 @@ def recover(timeout: float, wait: float, restart: bool, dry_run: bool, yes: bool
     For the other clusters, it saves a plan and shows the loss. Run such a plan with `requorum fleet approve NAME`.
 
     A cluster with a dead host or an undecided verdict needs your decision first. Name that one cluster, and add
-    --powered-off, --without or --source. The plan is then only saved, and is kept until the cluster changes or you
-    pass --restart.
+    --powered-off, --without, --source, --snapshot or --seen-revision. The plan is then only saved, and is kept until
+    the cluster changes or you pass --restart.
 
     After an interruption, the same command continues. --timeout never stops a recovery that has begun. Exits with the
     code of the worst cluster: 4 if it needs approval, and 7 if its run stopped partway.
     """
     from requorum.cli.fleet import output, scope, table
     from requorum.fleet.workflows import recover as workflow
-    from requorum.procedures.choices import Choices
 
     operator = replace(
         cli_confirm.make_operator(yes, confirm), ask=lambda text, name: cli_confirm.ask_any_name(text, [name], "fleet")
@@ -51,7 +52,7 @@ def recover(timeout: float, wait: float, restart: bool, dry_run: bool, yes: bool
             wait=wait,
             restart=restart,
             dry_run=dry_run,
-            choices=Choices(source=values["source"], powered_off=values["powered_off"], without=values["without"]),
+            choices=options.choices(values),
         )
     return output.report(report, selected, values)
 

@@ -35,6 +35,7 @@ _LOCAL_ONLY = (
     "--ask-become-pass",
     "--etcd-dir",
     "--identity",
+    "--store",
     "--logins",
     *auth_options.NAMES,
 )
@@ -104,7 +105,7 @@ def open_scope(values: Values, *, runs_tasks: bool = True) -> Iterator[Scope]:
 
             _reject(_KUBERNETES_ONLY, "Kubernetes", "add `--engine kubernetes`")
             where = _connection(values)
-            login_args = tuple(options.selection_args(where))
+            login_args = (*options.selection_args(where), *options.source_args(stores=where.stores))
             if not runs_tasks:
                 where, fleet = HostSelection(), replace(fleet, notes=(*fleet.notes, *records.moved_notes(fleet)))
             engine = LocalEngine(fleet, where, parallel=values.get("parallel"), logins=values.get("logins"))
@@ -156,4 +157,5 @@ def _connection(values: Values) -> HostSelection:
         password=options.prompt_sudo_password if values["ask_become_pass"] else str,
         etcd_auth=auth_options.pop_credentials(dict(values)),
         identities=values["identities"],
+        stores=values["stores"],
     )

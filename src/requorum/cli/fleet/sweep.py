@@ -4,19 +4,22 @@ from typing import Any, Literal
 
 import click
 
+from requorum.cli import options as cli_options
+from requorum.cli.backup import options as backup_options
 from requorum.cli.fleet import options
-from requorum.cli.options import backup_choices
 
 
 @click.command()
 @options.batch("check", "5m")
+@cli_options.powered_off
+@cli_options.seen_revision
 @options.no_wait
 @options.engine
 def check(**values: Any) -> int:
     """Check every cluster, and list the worst first.
 
     Runs `requorum check` on each selected cluster, and changes nothing on the hosts. After an interruption, the same
-    command continues with the remaining clusters.
+    command continues with the remaining clusters. --powered-off and --seen-revision need the name of one cluster.
 
     Exits with the code of the worst cluster: 3 for warnings, 1 for a critical problem, and 5 if it is unreachable.
     """
@@ -25,27 +28,32 @@ def check(**values: Any) -> int:
 
 @click.command()
 @options.batch("survey", "10m")
+@cli_options.snapshots
+@cli_options.powered_off
+@cli_options.seen_revision
+@cli_options.verify
 @options.no_wait
 @options.engine
 def survey(**values: Any) -> int:
     """Read every cluster's disks, and show each verdict.
 
     Changes nothing on the hosts. Exits with the code of the worst cluster. Unlike in `requorum survey`, a cluster that
-    is down counts as 1.
+    is down counts as 1. --snapshot, --powered-off and --seen-revision need the name of one cluster.
     """
     return _sweep("survey", values)
 
 
 @click.command()
 @options.batch("backup", "1h")
-@backup_choices
+@backup_options.choices
 @options.no_wait
 @options.engine
 def backup(**values: Any) -> int:
     """Take, test and store a backup of every cluster.
 
     Each backup goes to the stores in the cluster's inventory. If the inventory has a retention policy, the backups
-    that it does not keep are then deleted. --member and --new-cluster need the name of one cluster.
+    that it does not keep are then deleted; with --store, that needs --prune. --member and --new-cluster need the name
+    of one cluster.
 
     Exits with the code of the worst cluster.
     """
@@ -75,6 +83,14 @@ def _sweep(operation: Literal["check", "survey", "backup"], values: dict[str, An
     from requorum.fleet.workflows.sweep import sweep
 
     with scope.open_scope(values) as selected:
-        names = values.keys() & {"timeout", "wait", "restart", "member", "new_cluster"}
-        report = sweep(selected, operation, **{name: values[name] for name in names})
+        report = sweep(
+            selected,
+            operation,
+            timeout=values["timeout"],
+            wait=values["wait"],
+            restart=values["restart"],
+            choices=options.choices(values),
+            verify=values.get("verify", False),
+            backup=backup_options.pop_choices(values) if operation == "backup" else None,
+        )
     return output.report(report, selected, values)

@@ -25,14 +25,14 @@ def to_args(fleet: Fleet, task: Task) -> list[str]:
         "batch": task.batch,
         "timeout": task.timeout,
         "wait": task.wait,
-        "member": task.member,
     }
     if task.approval:
         options |= {"digest": task.approval.digest, "approved-by": task.approval.by, "approved-at": task.approval.at}
     flags = [escape(f"--{name}={value}") for name, value in options.items() if value]
     if task.choices:
         flags += ["--replan", *map(escape, task.choices.args)]
-    switches = {"--new-cluster": task.new_cluster, "--management": task.cluster.management}
+    flags += map(escape, task.backup.args)
+    switches = {"--verify": task.verify, "--management": task.cluster.management}
     return ["fleet", "job", task.operation, *flags, *(switch for switch, on in switches.items() if on)]
 
 

@@ -26,7 +26,7 @@ def find(cluster: ClusterAccess, judged: SurveyAndVerdict, given: Choices) -> di
     except RequorumError:
         return {}
     unlisted = (name for name in judged.verdict.unsurveyed if name not in declared)
-    base = Choices(powered_off=(*off, *unlisted), without=without)
+    base = replace(given, source="", powered_off=(*off, *unlisted), without=without)
     if plan := _draft(cluster, judged, base):
         return {} if base == given else {base: plan}
     options = (replace(base, source=source.id) for source in judged.verdict.sources[:MAX_SOURCES])

@@ -13,7 +13,7 @@ from requorum.grammar import format_count, join_names
 from requorum.hosts.system import files
 from requorum.inventory.inventory import Inventory
 from requorum.operations.backup import targets
-from requorum.operations.backup.create import CreateOptions, create
+from requorum.operations.backup.create import create
 from requorum.operations.hosts import HostSelection, open_cluster
 from requorum.operations.recovery_stores import default_store
 from requorum.reports.backup_create import BackupCreate
@@ -28,10 +28,10 @@ def run(
     working("backing up")
     with open_cluster(replace(where, for_backups=True)) as access:
         inventory = file_names.for_writing(access.inventory, default_store().url, task.cluster.root)
-        with contextlib.nullcontext() if _has_backup(task, records) else _exclusive_name(inventory):
-            options = CreateOptions(
-                prune=bool(inventory.backups.keep), member=task.member, new_cluster=task.new_cluster
-            )
+        options = task.backup
+        if inventory.backups.keep and not options.stores:
+            options = replace(options, prune=True)
+        with contextlib.nullcontext() if _has_backup(task, records) else _exclusive_name(inventory, options.stores):
             report = create(replace(access, inventory=inventory), options)
     return _result(task, report)
 
@@ -45,7 +45,7 @@ def _has_backup(task: Task, records: Records) -> bool:
 
 
 @contextlib.contextmanager
-def _exclusive_name(inventory: Inventory) -> Iterator[None]:
+def _exclusive_name(inventory: Inventory, stores: tuple[str, ...]) -> Iterator[None]:
     """Wait for this machine's other first backups under the same name.
 
     A store refuses a second cluster under one name, but only once the first cluster's backup is complete.
@@ -53,7 +53,7 @@ def _exclusive_name(inventory: Inventory) -> Iterator[None]:
     directory = state_directory() / "backup-locks"
     files.make_dir(directory)
     with contextlib.ExitStack() as stack:
-        for url in sorted({store.url for store in targets.store_settings(inventory)}):
+        for url in sorted({store.url for store in targets.store_settings(inventory, stores)}):
             lock = stack.enter_context((directory / file_key(url, inventory.backup_name)).open("a"))
             fcntl.flock(lock, fcntl.LOCK_EX)
         yield
@@ -67,6 +67,8 @@ def _result(task: Task, report: BackupCreate) -> ClusterResult:
         return results.of_task(
             task, state, error.exit_code, error.message, code=error.code, hint=error.hint, details=tuple(details)
         )
+    if report.state == "skipped":
+        return results.of_task(task, "ok", errors.DONE, "no backup is due", details=tuple(details))
     assert report.manifest is not None
     details += [f"stored in {upload.location}" for upload in report.stores if upload.location]
     details += [f"pruned {format_count(len(item.removed), 'backup')} from {item.store}" for item in report.pruned]

@@ -25,8 +25,9 @@ def run(
 ) -> ClusterResult:
     """Check the cluster's health, and note its newest backup, whoever took it."""
     working("checking")
-    with open_cluster(where) as access:
-        checked = check(access)
+    choices = task.choices or NO_CHOICES
+    with open_cluster(where, choices.powered_off) as access:
+        checked = check(access, powered_off=choices.powered_off, seen_revision=choices.seen_revision)
     report, judged = checked.report, checked.judged
     blocked = any(finding.code in _LEFTOVERS for finding in report.findings)
     down = report.state == "critical" and diagnosis.is_down(judged)
@@ -43,5 +44,5 @@ def run(
         revision=report.revision or None,
         disks=diagnosis.disk_ids(judged),
     )
-    steps = next_step.after_check(judged.survey, judged.verdict, report.findings, NO_CHOICES)
+    steps = next_step.after_check(judged.survey, judged.verdict, report.findings, choices)
     return diagnosis.with_next(result, next(iter(steps), None))

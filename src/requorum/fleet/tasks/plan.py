@@ -31,7 +31,8 @@ def run(
     working("surveying")
     choices = task.choices or NO_CHOICES
     with open_cluster(where, choices.powered_off) as cluster:
-        judged = assess(survey_hosts(cluster, powered_off=choices.powered_off, in_full=False, stores=True))
+        survey = survey_hosts(cluster, choices.snapshots, choices.powered_off, in_full=False, stores=True)
+        judged = assess(survey, choices.seen_revision)
         if not judged.verdict.has_quorum:
             working("reading the disks in full")
             judged, choices = _survey(cluster, choices)
@@ -60,7 +61,13 @@ def run(
 def _survey(cluster: ClusterAccess, choices: Choices) -> tuple[SurveyAndVerdict, Choices]:
     """Return a full survey, and the choices with ``without`` resolved to member names."""
     judged, without = survey_for_plan(
-        cluster, (), choices.powered_off, choices.without, 0, choices.source, salvage=True
+        cluster,
+        choices.snapshots,
+        choices.powered_off,
+        choices.without,
+        choices.seen_revision,
+        choices.source,
+        salvage=True,
     )
     return judged, replace(choices, without=without)
 
@@ -165,18 +172,16 @@ def _without_plan(
     ]
     given, best = task.choices or NO_CHOICES, next(iter(drafts), None)
     step = next_step.after_verdict(judged.survey, judged.verdict, given)
-    if step.needs in ("", "choice"):  # no better data waits for a key, a store, a mount or a host
+    if step.args[:1] == ("recover",) and step.needs in ("", "choice"):  # no better data is out of reach
         if best and best.powered_off == given.powered_off:
             step = suggest("recover", *(best.args or ["--dry-run"]))
         else:
             step = suggest("survey", "--verify", *given.for_survey.args, needs="" if step.needs else "repair")
-    needs_backup = isinstance(err, errors.NoSource) or err.code == "undecided"
-    advice = "for `--snapshot`, use `requorum recover`, or list the file in the inventory" if needs_backup else ""
     result = replace(
         results.from_error(task, err),
         summary="; ".join([err.message, *options[:1]]),
         details=tuple(options),
-        hint="; ".join(filter(None, [*options[1:], err.hint, advice])),
+        hint="; ".join(filter(None, [*options[1:], err.hint])),
         verdict=judged.verdict.kind,
         down=diagnosis.is_down(judged),
     )

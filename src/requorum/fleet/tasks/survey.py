@@ -24,8 +24,10 @@ def run(
 ) -> ClusterResult:
     """Read the cluster's disks, and report the verdict and the predicted loss."""
     working("surveying")
-    with open_cluster(where) as access:
-        judged = assess(survey_hosts(access, in_full=False, stores=True))
+    choices = task.choices or NO_CHOICES
+    with open_cluster(where, choices.powered_off) as access:
+        survey = survey_hosts(access, choices.snapshots, choices.powered_off, in_full=task.verify, stores=True)
+        judged = assess(survey, choices.seen_revision)
         blockers = Blockers(access, judged).items()
     verdict = judged.verdict
     state, exit_code = diagnosis.grade(judged)
@@ -42,9 +44,7 @@ def run(
         down=diagnosis.is_down(judged),
         disks=diagnosis.disk_ids(judged),
     )
-    return (
-        _blocked(result, blockers[0]) if blockers else diagnosis.with_next(result, diagnosis.remedy(judged, NO_CHOICES))
-    )
+    return _blocked(result, blockers[0]) if blockers else diagnosis.with_next(result, diagnosis.remedy(judged, choices))
 
 
 def _blocked(result: ClusterResult, item: Item) -> ClusterResult:

@@ -4,6 +4,7 @@ import time
 from dataclasses import replace
 from typing import get_args
 
+from requorum.backups.create_options import CreateOptions
 from requorum.errors import RequorumError
 from requorum.fleet import results
 from requorum.fleet.engine import Scope, Task
@@ -11,6 +12,7 @@ from requorum.fleet.model import key_of
 from requorum.fleet.workflows import batches, table
 from requorum.fleet.workflows.batches import Batch
 from requorum.grammar import format_count, format_duration
+from requorum.procedures.choices import NO_CHOICES, Choices
 from requorum.reports.fleet import ClusterResult, FleetReport, Operation
 
 CONTINUE_SECONDS = {"check": 3600, "survey": 3600, "backup": 6 * 3600}
@@ -26,16 +28,19 @@ def sweep(
     timeout: float,
     wait: float,
     restart: bool,
-    member: str = "",
-    new_cluster: bool = False,
+    choices: Choices = NO_CHOICES,
+    verify: bool = False,
+    backup: CreateOptions | None = None,
 ) -> FleetReport:
     """Run an operation on each cluster. A recently interrupted command is continued, unless ``restart`` is set.
 
-    ``member`` and ``new_cluster`` are for the backup of the scope's only cluster.
+    With any of the other options, no earlier result is kept, because it was produced without them.
     """
-    if member or new_cluster:
-        scope.require_one("--member" if member else "--new-cluster")
-        restart = True
+    backup = backup or CreateOptions()
+    for_one = [*choices.args, *(word for word in backup.args if word.startswith(("--member", "--new-cluster")))]
+    if for_one:
+        scope.require_one(for_one[0].partition("=")[0])
+    restart = restart or verify or bool(choices.args or backup.args)
     batch, kept = (None if restart else _interrupted(scope, operation)) or (batches.new(), {})
     notes = _record(scope, operation, batch)
     if kept:
@@ -50,8 +55,9 @@ def sweep(
             batch=batch.id,
             timeout=timeout,
             wait=wait,
-            member=member,
-            new_cluster=new_cluster,
+            choices=choices if choices.args else None,
+            verify=verify,
+            backup=backup,
         )
         for cluster in scope.clusters
         if cluster.name not in kept

@@ -3,11 +3,12 @@
 import contextlib
 import time
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from requorum.backups import failed_uploads, packing, spool
+from requorum.backups.create_options import CreateOptions
 from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.stores import base
 from requorum.backups.stores.base import Store
@@ -36,21 +37,6 @@ __all__ = ["CreateOptions", "create", "create_each"]
 
 _WAL_SECONDS = 10.0
 """How much longer a finished backup waits for the WAL entry that identifies it."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CreateOptions:
-    """The options of ``requorum backup create``. ``stores`` and ``recipients`` replace those in the inventory."""
-
-    stores: tuple[str, ...] = ()
-    recipients: tuple[str, ...] = ()
-    include_secrets: bool = False
-    verify: bool = True
-    member: str = ""
-    spool_dir: Path | None = None
-    prune: bool = False
-    if_due: bool = False
-    new_cluster: bool = False
 
 
 def create_each(at: HostSelection, options: CreateOptions) -> Iterator[BackupCreate]:
