@@ -14,6 +14,7 @@ from typing import Any
 
 ALIASES = {
     "cli.commands:cli": "cli.registry:cli",
+    "cli.following": "proof.next_step",
     "deployments.container.values:Run": "deployments.container.values:RunCommand",
     "deployments.hazards:inspected": "deployments.hazards:with_hazards",
     "deployments.hazards:of_config_file": "deployments.hazards:from_config_file",

@@ -70,6 +70,12 @@ def after_verdict(survey: Survey, verdict: Verdict, choices: Choices = NO_CHOICE
     return _survey(choices, "repair")
 
 
+def on_hosts(survey: Survey, verdict: Verdict, where: Sequence[str] = ()) -> str:
+    """Return :func:`after_verdict` as a shell line with the options ``where``, for callers of earlier releases."""
+    step = after_verdict(survey, verdict)
+    return (step if step.host else step.with_options(*where)).line
+
+
 def after_refusal(err: RequorumError, survey: Survey, verdict: Verdict, choices: Choices) -> tuple[Suggestion, ...]:
     """Return the command that leads past the refusal of a plan, or nothing if its hint is the only advice."""
     return (after_verdict(survey, verdict, choices),) if err.code in _VERDICT_REFUSALS else ()
