@@ -27,6 +27,8 @@ class _Representer(RoundTripRepresenter):
     def represent_scalar(self, tag: Any, value: Any, style: Any = None, anchor: Any = None) -> Any:
         if str(tag).endswith(":str") and re.fullmatch(r"(?i)y|n|yes|no|on|off|[-+]?[\d_:.]+", value):
             style = "'"
+        elif str(tag).endswith(":str") and value.startswith("{\n") and value.isascii():  # an embedded JSON document
+            style = "|"
         return super().represent_scalar(tag, value, style, anchor)
 
 

@@ -42,7 +42,7 @@ class PodInventory:
 
 def encode(task: Task) -> str:
     """Return a task's PodInventory as JSON. Raises UsageError if it is invalid, or Refused if a pod cannot use it."""
-    text = json.dumps(asdict(_convert(task)), separators=(",", ":"))
+    text = json.dumps(asdict(_convert(task)), indent=2)  # one value on each line, so that a change is easy to review
     text = text.replace("$", r"\u0024")  # Kubernetes would expand $(NAME)
     if len(text) > _MAX_BYTES:
         raise _refusal("the inventory and its CA files exceed 127 KiB", "keep only the store's own CA in `ca_file`")
