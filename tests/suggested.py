@@ -118,7 +118,7 @@ def _messages(output):
     except (ValueError, YAMLError):
         pass  # several documents, or one that was cut short
     if output.startswith("<!doctype html>"):
-        output = html.unescape(re.sub(r"<[^>]*>", "", output))
+        output = html.unescape(re.sub(r"<[^>]*>", "", re.sub(r"</?kbd>", "`", output)))
     output = _ANSI.sub("", output).replace("\r\n", "\n").replace("\r", "\n")
     output = re.sub(r"\\\n", "", re.sub(r" \\\n +", " ", output))
     output = re.sub(r"(?m)^(Usage:|complete) .*", "", output)  # a synopsis, and a line of a completion script

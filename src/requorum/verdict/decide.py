@@ -312,7 +312,7 @@ def _explain_rule(
     )
     all_serving = f"all {len(serving)} members are serving" if len(serving) > 1 else "the only member is serving"
     if rule.code == "live-at-risk":
-        return f"{all_serving}, but the cluster needs attention: {observed.hazards[0]}", ()
+        return f"{all_serving}, but there is a problem: {observed.hazards[0]}", ()
     trust = "may be missing data" if live.conflict == "disk may be ahead" else "cannot be trusted"
     return {
         "A": text_of(observed.clusters),

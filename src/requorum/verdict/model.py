@@ -350,4 +350,4 @@ class Verdict:
 def hazards_among(findings: Iterable[Finding]) -> tuple[str, ...]:
     """Describe the dangers and the alarms."""
     urgent = [finding for finding in findings if finding.level == "danger" or finding.code == "alarm-active"]
-    return tuple(f"{finding.subject}: {finding.text}" for finding in urgent)
+    return tuple(f"{finding.subject}: {finding.text}".removeprefix("cluster: ") for finding in urgent)

@@ -88,7 +88,7 @@ def _states(row: FleetRow) -> list[ClusterState]:
 
 def _with_code(text: str) -> list[str]:
     """Return the parts of a message, with the commands in backticks set as such."""
-    parts = re.split("`(requorum [^`]*|--[^`]*)`", text)
+    parts = re.split("`((?:requorum |etcdctl |systemctl |--)[^`]*)`", text)
     return [_Markup(_tag("kbd", part).rstrip()) if number % 2 else part for number, part in enumerate(parts)]
 
 

@@ -18,6 +18,8 @@ _SEVERITIES: dict[ClusterState, Severity] = {
     "recovered": "good",
     "ok": "good",
 }
+_MIN_REPEAT = 40
+"""A clause of at most this many characters may well be repeated by chance."""
 _STYLES = {"problem": "bold red", "attention": "yellow", "running": "cyan", "good": "green"}
 
 
@@ -72,9 +74,26 @@ def details(row: FleetRow, report: FleetReport) -> list[tuple[str, str]]:
         dated = report.command == "status" and result.finished
         summary = f"{result.summary} (age: {age(result.finished, report.at)})" if dated else result.summary
         others = (detail for detail in result.details if detail != result.summary)
-        lines += [(result.operation, text) for text in (summary, *others) if text != row.summary]
+        lines += [
+            (result.operation, text)
+            for text in (summary, *others)
+            if result.summary not in row.summary or text != summary
+        ]
         if result.plan:
             lines += [("run", result.plan.run), ("digest", result.plan.digest)]
         if result.approval:
             lines.append(("approved", f"by {result.approval.by} at {result.approval.at}"))
-    return list(dict.fromkeys(lines))
+    return without_repeats(row, lines)
+
+
+def without_repeats(row: FleetRow, lines: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
+    """Omit from each labeled line the final clauses that the row has already given, such as the reason for a loss."""
+    shown, said = list[tuple[str, str]](), row.summary
+    for label, text in lines:
+        clauses = text.split(": ")
+        while clauses and len(clauses[-1]) > _MIN_REPEAT and clauses[-1] in said:
+            clauses.pop()
+        if clauses and (line := (label, ": ".join(clauses))) not in shown:
+            shown.append(line)
+        said += f"\n{text}"
+    return shown

@@ -87,8 +87,7 @@ def _extra_lines(row: FleetRow, report: FleetReport, *, wide: bool) -> list[tupl
         labels = ",".join(f"{key}={value}" for key, value in row.labels.items())
         lines = [("labels", labels), ("priority", str(row.priority or "")), *rows.details(row, report)]
     elif row.exit_code and report.command != "status":  # a recovery cannot be repeated to see its warnings
-        lines = [
-            ("note", detail) for result in row.results if result.operation == "recover" for detail in result.details
-        ]
+        notes = (detail for result in row.results if result.operation == "recover" for detail in result.details)
+        lines = rows.without_repeats(row, (("note", detail) for detail in notes))
     hint = rows.hint(row) if wide or row.exit_code or len(report.clusters) == 1 else ""
     return [line for line in (*rows.facts(row), *lines, ("hint", hint), ("next", row.next_command)) if line[1]]

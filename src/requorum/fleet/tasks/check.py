@@ -1,6 +1,7 @@
 """Check one cluster of a fleet."""
 
 from collections.abc import Callable
+from dataclasses import replace
 
 from requorum import errors
 from requorum.fleet import results
@@ -45,4 +46,6 @@ def run(
         disks=diagnosis.disk_ids(judged),
     )
     steps = next_step.after_check(judged.survey, judged.verdict, report.findings, choices)
+    if down and not blocked and judged.survey.stores.skipped and not steps[0].needs and steps[0].args[0] == "survey":
+        return replace(result, next_args=("fleet", "survey", task.cluster.name, *choices.args))  # it reads the stores
     return diagnosis.with_next(result, next(iter(steps), None))

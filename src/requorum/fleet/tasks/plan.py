@@ -177,11 +177,12 @@ def _without_plan(
             step = suggest("recover", *(best.args or ["--dry-run"]))
         else:
             step = suggest("survey", "--verify", *given.for_survey.args, needs="" if step.needs else "repair")
+    sources_listed = err.code == "undecided" and options and not step.needs  # the hint would list them again
     result = replace(
         results.from_error(task, err),
         summary="; ".join([err.message, *options[:1]]),
         details=tuple(options),
-        hint="; ".join(filter(None, [*options[1:], err.hint])),
+        hint="; ".join(filter(None, [*options[1:], "" if sources_listed else err.hint])),
         verdict=judged.verdict.kind,
         down=diagnosis.is_down(judged),
     )

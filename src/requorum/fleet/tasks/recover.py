@@ -106,11 +106,12 @@ def _failure(task: Task, saved: SavedPlan, journal: Journal, err: RequorumError)
 def _success(task: Task, saved: SavedPlan, report: Recovery) -> ClusterResult:
     next_args = report.remaining[0].args if report.remaining else ()
     outcome = f"{'rebuilt' if report.source else 'started as is'}: {saved.summary.loss}"
+    news = [text for text in report.warnings if text.rpartition(": ")[2] not in outcome]
     return results.of_task(
         task,
         "recovered",
         errors.DONE_WITH_WARNINGS if report.warnings else errors.DONE,
-        "; ".join([outcome, *report.warnings[:1]]),
+        "; ".join([outcome, *news[:1]]),
         details=report.warnings,
         hint=f"run `requorum cleanup {report.run}` once the old data is no longer needed",
         next_args=("fleet", "check", task.cluster.name) if next_args == ("check",) else next_args,
