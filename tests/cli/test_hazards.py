@@ -45,20 +45,20 @@ def raise_alarm(live):
     live.restart(0)
 
 
-# The cause, the words that name it, and the exit codes of `fleet recover` and of a backup.
+SLOW = pytest.mark.slow
+# The cause, the words that name it, and the exit codes of `fleet recover`, a backup and `rebuild`. A backup exits with 0
+# if the data is still worth one, and a rebuild if its snapshot is free of the hazard.
 HAZARDS = [
-    pytest.param(come_back_empty, "backup", 4, 4, id="came back empty", marks=pytest.mark.slow),
-    pytest.param(
-        lose_wal, "usable WAL", 4, 0, id="WAL re-created", marks=pytest.mark.slow
-    ),  # its data is still worth a backup
-    pytest.param(lambda live: live.spoil(0), "will crash", 4, 4, id="bad page"),
-    pytest.param(lambda live: live.db(0).unlink(), "deleted", 1, 4, id="db deleted"),
-    pytest.param(raise_alarm, "NOSPACE", 1, 3, id="alarm"),
+    pytest.param(come_back_empty, "backup", 4, 4, 3, id="came back empty", marks=SLOW),
+    pytest.param(lose_wal, "usable WAL", 4, 0, 3, id="WAL re-created", marks=SLOW),
+    pytest.param(lambda live: live.spoil(0), "will crash", 4, 4, 0, id="bad page"),
+    pytest.param(lambda live: live.db(0).unlink(), "deleted", 1, 4, 0, id="db deleted"),
+    pytest.param(raise_alarm, "NOSPACE", 1, 3, 3, id="alarm"),
 ]
 
 
-@pytest.mark.parametrize(("cause", "words", "recovery", "backup"), HAZARDS)
-def test_each_command_reports_the_hazard(tmp_path, etcd_dir, cause, words, recovery, backup):
+@pytest.mark.parametrize(("cause", "words", "recovery", "backup", "rebuild"), HAZARDS)
+def test_each_command_reports_the_hazard(tmp_path, etcd_dir, cause, words, recovery, backup, rebuild):
     commands = COMMANDS | {("fleet", "recover", FLEET, "--dry-run"): recovery}
     if backup:
         commands |= {("backup", "create"): backup, ("fleet", "backup", FLEET): backup}
@@ -76,6 +76,12 @@ def test_each_command_reports_the_hazard(tmp_path, etcd_dir, cause, words, recov
         assert report["verdict"]["kind"] != "healthy"
         assert not report["next"][0]["can_lose_data"]
         assert live.processes[0].poll() is None
+
+        live.stop(0)
+        (tmp_path / "store").mkdir(exist_ok=True)
+        options = ("-o", "rebuilt.db", "--etcd-dir", etcd_dir, "--store", tmp_path / "store", "--format", "json")
+        out, _ = finish(live.start(*options, command=["rebuild", str(live.members[0].data_dir)]), rebuild)
+        assert bool(json.loads(out)["warnings"]) == bool(rebuild)
 
 
 def test_check_finds_the_hooks_that_cannot_start(tmp_path, etcd_dir):
