@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import shlex
 import shutil
 import time
 
@@ -9,6 +10,7 @@ import pytest
 
 from tests.backup import proxy as faults
 from tests.backup import recovery_site
+from tests.backup.recovery_site import new_key
 from tests.cli.process import warning_codes
 
 pytestmark = pytest.mark.etcd
@@ -118,3 +120,13 @@ def test_backup_without_a_manifest_is_read_if_only_a_stale_minority_of_the_disks
     stale_copy.rename(stale.data_dir)
     survey = site.json("survey", "--verify", "--hosts", stale.name)["verdict"]
     assert (survey["sources"][0]["db"], survey["sources"][0]["revision"]) == (path, len(keys) + 1)
+
+
+def test_the_suggested_key_works_next_to_an_unusable_one(sites, tmp_path):
+    site, (encrypt, key) = sites(), new_key(tmp_path / "key")
+    site.configure(stores=[tmp_path / "store"])
+    path, _ = site.back_up(*encrypt)
+    (tmp_path / "empty").touch()
+    refused = site.requorum("inspect", path, *site.hosts, "--identity", tmp_path / "empty", code=1)
+    (line,) = (line for line in refused.err.splitlines() if line.startswith("next: "))
+    site.requorum(*shlex.split(line.replace("FILE", str(key[1]), 1), comments=True)[2:], code=0)

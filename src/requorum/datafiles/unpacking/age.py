@@ -30,7 +30,7 @@ def decrypt(file: IO[bytes], identities: Sequence[Path], workspace: Workspace) -
         pyrage.decrypt_io(file, writer, keys)
     except pyrage.DecryptError as err:
         problem = f"the age file cannot be decrypted with {', '.join(map(str, identities))} ({err})"
-        writer.error = writer.error or CannotUnpack("wrong-identity", problem, _CHANGE_KEY)
+        writer.error = writer.error or _load_all(identities)[1] or CannotUnpack("wrong-identity", problem, _CHANGE_KEY)
     except OSError:
         detail = "the identity matches, but the file is truncated or altered"
         writer.error = writer.error or failures.damaged("age", _COMMAND, detail)
@@ -47,29 +47,38 @@ def keys_for(head: bytes, identities: Sequence[Path]) -> list[Any]:
         raise failures.damaged("age", _COMMAND, "the header is incomplete")
     if b"\n-> scrypt " in header:
         raise failures.unsupported("a file that age encrypted with a passphrase", "age -d -o backup FILE")
-    return _load_all(identities)
+    return _load_all(identities)[0]
 
 
 def require_identity(recipients: Sequence[str], identities: Sequence[Path]) -> None:
     """Raise CannotUnpack unless an identity can decrypt what is encrypted to ``recipients``."""
     import pyrage
 
-    keys = _load_all(identities)
+    keys, unusable = _load_all(identities)
     try:
         kinds = [pyrage.ssh if text.startswith("ssh-") else pyrage.x25519 for text in recipients]
         public = [kind.Recipient.from_str(text) for kind, text in zip(kinds, recipients, strict=True)]
         pyrage.decrypt(pyrage.encrypt(b"", public), keys)
     except pyrage.DecryptError as err:
         problem = f"the backup cannot be decrypted with {', '.join(map(str, identities))}"
-        raise CannotUnpack("wrong-identity", problem, _CHANGE_KEY) from err
+        raise unusable or CannotUnpack("wrong-identity", problem, _CHANGE_KEY) from err
     except (pyrage.RecipientError, pyrage.EncryptError):
         pass  # only the file itself can tell
 
 
-def _load_all(identities: Sequence[Path]) -> list[Any]:
+def _load_all(identities: Sequence[Path]) -> tuple[list[Any], CannotUnpack | None]:
+    """Return the usable keys, and the first file's problem if there is one. A bad file must not disable a good key."""
     if not identities:
         raise CannotUnpack("no-identity", "the file is encrypted with age", _ADD_KEY)
-    return [key for path in identities for key in _load(path)]
+    keys, problems = [], []
+    for path in identities:
+        try:
+            keys += _load(path)
+        except CannotUnpack as err:
+            problems.append(err)
+    if not keys:
+        raise problems[0]
+    return keys, next(iter(problems), None)
 
 
 class _Writer:
