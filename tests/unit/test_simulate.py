@@ -287,18 +287,24 @@ def test_delete_then_put_in_one_transaction_recreates_the_key() -> None:
         Op.put(put(b"z", lease=5)),
         Op.put(put(b"z", keep_value=True)),
         Op.put(put(b"z", keep_lease=True)),
-        Op.read(read(11)),
-        Op.read(read(4)),
+        Op.txn(txn([], [Op.read(read(4))])),
+        Op.txn(txn([], [Op.read(read(-1))])),
         Op.txn(txn([], [Op.put(put(b"z", lease=5))])),
         Op.txn(txn([condition("version", EQUAL, 1)], [], [Op.read(read(99))])),
     ],
 )
 def test_one_invalid_operation_fails_the_whole_transaction(bad: bytes) -> None:
-    """The cases are an unknown lease, a missing key, and a future or compacted revision, also when nested."""
+    """The cases are an unknown lease, a missing key, and a nested read at a future or compacted revision."""
     state, outcome = apply((TXN, txn([], [Op.put(put(b"s")), bad])))
     assert outcome == Outcome(10, (), ())
     assert b"s" not in state.keys
     assert apply((TXN, txn([], [Op.put(put(b"s"))], [bad])))[1].revision == 11, "the other branch is not validated"
+
+
+@pytest.mark.parametrize("revision", [11, 4, -1])
+def test_invalid_read_at_the_top_level_leaves_the_outcome_in_doubt(revision: int) -> None:
+    _, outcome = apply((TXN, txn([], [Op.put(put(b"s")), Op.read(read(revision))])))
+    assert outcome == Outcome(11, (100,), (simulate.READ_DOUBT,))
 
 
 @pytest.mark.parametrize("revision", [0, 5, 10])
@@ -374,7 +380,7 @@ def test_empty_entries_conf_changes_and_v2_requests_add_no_revision() -> None:
 
 def test_read_below_a_compaction_fails_its_transaction() -> None:
     """A later compaction at an older revision changes nothing."""
-    body = txn([], [Op.put(put(b"s")), Op.read(read(7))])
+    body = txn([], [Op.put(put(b"s")), Op.txn(txn([], [Op.read(read(7))]))])
     _, outcome = apply(
         (TXN, body), (COMPACTION, int_field(1, 8)), (TXN, body), (COMPACTION, int_field(1, 6)), (TXN, body)
     )

@@ -80,6 +80,9 @@ class _Store(simulate.Store):
             raise UnknownOutcome
         return super().put_fails(put)
 
+    def assume_applied(self) -> bool:
+        raise UnknownOutcome
+
     def revoke(self, lease: int) -> None:
         if self.lost_up_to:
             raise UnknownOutcome
@@ -88,10 +91,8 @@ class _Store(simulate.Store):
             self.write([requests.DeleteRange(key, b"") for key in sorted(self.keys_of_lease(lease))])
 
     def write(self, operations: Sequence[requests.Op]) -> None:
-        plan: list[requests.Put | requests.DeleteRange] = []
-        self.flatten(operations, plan)
         main, records = self.revision + 1, list[Record]()
-        for request in plan:
+        for request in self.plan(operations):
             if isinstance(request, requests.Put):
                 super().write([request])
                 self.revision = main - 1

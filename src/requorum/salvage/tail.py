@@ -97,8 +97,9 @@ def compute(
     last = next(stops, log.last)
     if is_replayable(db):
         replayed = fill_replay.replay(db, start, last, log, db)
-        revision, last = replayed.certain
-        return Tail(last, [record for record in replayed.written if main_of(record.key) <= revision])
+        revision, reached = replayed.certain
+        if not guess or reached == last:
+            return Tail(reached, [record for record in replayed.written if main_of(record.key) <= revision])
     entries, last = _permitted(db, log, last)
     store = _load(db, log, entries, named)
     store.peers = peers

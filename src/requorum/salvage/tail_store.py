@@ -118,6 +118,11 @@ class PartialStore(simulate.Store):
         self._require(not put.lease or put.lease in self.leases or self.leases_known)
         return super().put_fails(put if self.leases_known else replace(put, lease=0))
 
+    def assume_applied(self) -> bool:
+        """Guess the outcome that most members have. Raises UnknownOutcome unless guessing."""
+        self._require(False)
+        return True
+
     def revoke(self, lease: int) -> None:
         """Delete a lease and the keys that are known to have it. Raises UnknownOutcome."""
         if lease in self.leases or not self.leases_known:
@@ -128,8 +133,7 @@ class PartialStore(simulate.Store):
 
     def write(self, operations: Sequence[requests.Op]) -> None:
         """Apply operations as one revision. Raises UnknownOutcome if they may or may not change anything."""
-        plan: list[requests.Put | requests.DeleteRange] = []
-        self.flatten(operations, plan)
+        plan = self.plan(operations)
         deletes = [write for write in plan if isinstance(write, requests.DeleteRange)]
         present = [name for write in deletes for name in self.keys_in_range(write.key, write.end)]
         self._require(self.unknown.isdisjoint(present))

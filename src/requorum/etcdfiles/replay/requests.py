@@ -43,7 +43,7 @@ class DeleteRange:
 
 @dataclass(frozen=True)
 class Range:
-    """A read inside a transaction. Reading a compacted or future revision fails the whole transaction."""
+    """A read inside a transaction. Reading a compacted or future revision can fail the whole transaction."""
 
     revision: int
     key: bytes = b""
@@ -237,8 +237,10 @@ def _decode_op(body: bytes, depth: int) -> Optional[Op]:
 
 
 def _decode_compare(body: bytes) -> Compare:
-    result = target = number_value = 0
-    key = end = value = b""
+    """Decode a condition. etcd ignores an operand that does not belong to the target, and compares with zero."""
+    result = target = operand_field = 0
+    key = end = b""
+    operand: Union[int, bytes] = 0
     for number, _, content in protowire.fields(body):
         if number == 1:
             result = as_int(content)
@@ -246,10 +248,12 @@ def _decode_compare(body: bytes) -> Compare:
             target = as_int(content)
         elif number == 3:
             key = as_bytes(content)
-        elif number in (4, 5, 6, 8):
-            number_value = signed(as_int(content))
-        elif number == 7:
-            value = as_bytes(content)
+        elif 4 <= number <= 8:
+            operand_field, operand = number, as_bytes(content) if number == 7 else signed(as_int(content))
         elif number == 64:
             end = as_bytes(content)
-    return Compare(result, target, key, end, number_value, value)
+    if operand_field != target + 4:
+        operand = 0
+    if isinstance(operand, bytes):
+        return Compare(result, target, key, end, 0, operand)
+    return Compare(result, target, key, end, operand, b"")

@@ -12,7 +12,7 @@ An exact count needs the live keys that the entries touch. :func:`required_keys`
 """
 
 from dataclasses import dataclass, field
-from typing import Dict, Iterable, List, Optional, Sequence, Set, Tuple, Union
+from typing import Dict, Iterable, Iterator, List, Optional, Sequence, Set, Tuple, Union
 
 from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.mvcc.records import KeyFilter
@@ -34,6 +34,10 @@ from requorum.etcdfiles.replay.requests import (
 
 NO_END = b"\0"
 AUTH_DOUBT = "the result is an upper bound: etcd's permission checks may have denied some of the writes in the WAL"
+READ_DOUBT = (
+    "the result is an upper bound: a transaction in the WAL reads at an invalid revision, and whether it still writes "
+    "depends on the member and on etcd's release"
+)
 MAX_LEASE_TTL = 9_000_000_000
 """The longest lease TTL that etcd accepts, in seconds (lease/lessor.go)."""
 
@@ -203,7 +207,7 @@ class Store:
         elif isinstance(request, DeleteRange):
             self.write([request])
         elif isinstance(request, Txn):
-            if not self.txn_fails(request):
+            if not self.txn_fails(request) and (not self.may_fail(request) or self.assume_applied()):
                 self.write([request])
         elif isinstance(request, Grant):
             if request.ttl <= MAX_LEASE_TTL:
@@ -223,29 +227,47 @@ class Store:
             return True
         return (put.ignore_value or put.ignore_lease) and put.key not in self.keys
 
-    def txn_fails(self, txn: Txn) -> bool:
-        """Return whether etcd rejects a transaction because an operation in a selected branch is invalid."""
+    def txn_fails(self, txn: Txn, nested: bool = False) -> bool:
+        """Return whether every member rejects a transaction, because an operation in a selected branch is invalid."""
         for request in self.branch(txn):
             if isinstance(request, Put) and self.put_fails(request):
                 return True
-            if isinstance(request, Range) and (
-                request.revision > self.revision or 0 < request.revision < self.compact_revision
-            ):
+            if isinstance(request, Range) and nested and self.can_read(request) is False:
                 return True
-            if isinstance(request, Txn) and self.txn_fails(request):
+            if isinstance(request, Txn) and self.txn_fails(request, nested=True):
                 return True
         return False
+
+    def may_fail(self, txn: Txn) -> bool:
+        """Return whether a transaction that :meth:`txn_fails` accepts has a write that a read may still prevent.
+
+        Up to etcd 3.6, only the member that answers the client checks the top-level reads. The other members, and every
+        replay, remove them first (removeNeedlessRangeReqs in etcdserver/util.go). From 3.7 on, every member checks them.
+        """
+        if all(self.can_read(read) for read in _reads_in(txn)):
+            return False
+        operations = list(self.selected([txn]))
+        reads = [operation for operation in operations if isinstance(operation, Range)]
+        return len(reads) < len(operations) and not all(self.can_read(read) for read in reads)
+
+    def assume_applied(self) -> bool:
+        """Handle a transaction that :meth:`may_fail`, and return whether to apply its writes."""
+        self.add_doubt(READ_DOUBT)
+        self.revision += 1
+        return False
+
+    def can_read(self, read: Range) -> Optional[bool]:
+        """Return whether a read's revision is valid, or None if that is unknown."""
+        return is_readable(read.revision, self.compact_revision, self.revision)
 
     def branch(self, txn: Txn) -> Tuple[Op, ...]:
         return txn.success if all(self.evaluate(compare) for compare in txn.compares) else txn.failure
 
     def write(self, operations: Sequence[Op]) -> None:
-        """Apply operations as one revision. Conditions of nested transactions see the state before any operation."""
-        plan: List[Union[Put, DeleteRange]] = []
-        self.flatten(operations, plan)
+        """Apply operations as one revision."""
         main = self.revision + 1
         changed = False
-        for request in plan:
+        for request in self.plan(operations):
             if isinstance(request, Put):
                 old = self.keys.get(request.key)
                 self.keys[request.key] = KeyValue(
@@ -264,12 +286,17 @@ class Store:
         if changed:
             self.revision = main
 
-    def flatten(self, operations: Sequence[Op], plan: List[Union[Put, DeleteRange]]) -> None:
+    def selected(self, operations: Sequence[Op]) -> Iterator[Union[Put, DeleteRange, Range]]:
+        """Yield the operations of the branches that the conditions select."""
         for operation in operations:
             if isinstance(operation, Txn):
-                self.flatten(self.branch(operation), plan)
-            elif not isinstance(operation, Range):
-                plan.append(operation)
+                yield from self.selected(self.branch(operation))
+            else:
+                yield operation
+
+    def plan(self, operations: Sequence[Op]) -> List[Union[Put, DeleteRange]]:
+        """Return the writes that will run. Every condition, even a nested one, sees the state before any of them."""
+        return [operation for operation in self.selected(operations) if not isinstance(operation, Range)]
 
     def revoke(self, lease: int) -> None:
         if lease not in self.leases:
@@ -299,7 +326,26 @@ class Store:
         return all(_compare(compare, kv) for kv in pairs)
 
 
+def is_readable(revision: int, compacted: int, newest: int) -> Optional[bool]:
+    """Return whether a transaction may read at ``revision``, where 0 means the newest. Return None if that is unknown.
+
+    etcd's compact revision starts at -1, which a ``compacted`` of 0 does not tell from a compaction at revision 0.
+    """
+    if revision == -1 and not compacted:
+        return None
+    return not revision or compacted <= revision <= newest
+
+
+def _reads_in(txn: Txn) -> Iterator[Range]:
+    for operation in (*txn.success, *txn.failure):
+        if isinstance(operation, Txn):
+            yield from _reads_in(operation)
+        elif isinstance(operation, Range):
+            yield operation
+
+
 def _compare(compare: Compare, kv: Optional[KeyValue]) -> bool:
+    """Evaluate a condition on one key. As in etcd, an unknown target is equal, and an unknown operator holds."""
     left: Union[int, bytes] = 0
     right: Union[int, bytes] = compare.number
     if kv is not None:
@@ -318,7 +364,7 @@ def _compare(compare: Compare, kv: Optional[KeyValue]) -> bool:
         return left != right
     if compare.result == requests.GREATER:
         return left > right  # type: ignore[operator]
-    return left < right  # type: ignore[operator]
+    return compare.result != requests.LESS or left < right  # type: ignore[operator]
 
 
 def possible_changes(request: Request) -> List[Tuple[Tuple[bool, bytes, bytes], ...]]:

@@ -13,7 +13,7 @@ from requorum.etcdfiles.replay.past.stored import Stored
 from requorum.etcdfiles.replay.past.timeline import Bounds, Contradiction, Timeline
 from requorum.etcdfiles.replay.past.versions import WAL, Change, Values
 from requorum.etcdfiles.replay.requests import Compaction, DeleteRange, Grant, Range, Revoke
-from requorum.etcdfiles.replay.simulate import MAX_LEASE_TTL
+from requorum.etcdfiles.replay.simulate import MAX_LEASE_TTL, is_readable
 
 _ABSENT = Change(b"", 0, 0, True, WAL, 0, 0, 0)
 _OPERATORS = {
@@ -124,11 +124,18 @@ class Sweep:
             plan += self._flatten(branch, sure and holds is not None)
         return plan
 
-    def _is_valid(self, op: Op) -> Optional[bool]:
+    def _can_read(self, read: Range, top_level: bool) -> Optional[bool]:
+        """Return whether a read lets its transaction run. See ``simulate.Store.may_fail`` for one at the top level."""
+        compacted = self.compacted or 0
+        if is_readable(read.revision, compacted, self.bounds.high[self.at - 1]) is False:
+            return None if top_level else False
+        return (
+            self.compacted is not None and is_readable(read.revision, compacted, self.bounds.low[self.at - 1])
+        ) or None
+
+    def _is_valid(self, op: Op, txn: Txn) -> Optional[bool]:
         if isinstance(op, Range):
-            if op.revision > self.bounds.high[self.at - 1] or 0 < op.revision < (self.compacted or 0):
-                return False
-            return (self.compacted is not None and 0 < op.revision <= self.bounds.low[self.at - 1]) or None
+            return self._can_read(op, any(op is top for top in (*txn.success, *txn.failure)))
         if not isinstance(op, Put):
             return True
         has_lease = self._lease(op.lease) if op.lease else True
@@ -148,8 +155,8 @@ class Sweep:
         elif wrote and not any(writes_in(txn.success)) and not _all(map(self._holds, txn.conditions)):
             operations = txn.failure
         plan = self._flatten(operations, True)
-        valid = _all(self._is_valid(op) if sure else self._is_valid(op) or None for op, sure in plan)
-        if not wrote and allowed and all(not isinstance(op, Txn) and self._is_valid(op) for op in txn.success):
+        valid = _all(self._is_valid(op, txn) if sure else self._is_valid(op, txn) or None for op, sure in plan)
+        if not wrote and allowed and all(not isinstance(op, Txn) and self._is_valid(op, txn) for op in txn.success):
             self.bounds.accepted[self.at] = True
         runs = bool(wrote or (allowed and valid))
         effects: List[_Effect] = []
