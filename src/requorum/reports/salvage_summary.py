@@ -2,6 +2,7 @@
 
 import glob
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from pathlib import Path
 
 from requorum.grammar import format_count
@@ -17,6 +18,7 @@ from requorum.survey.salvage_paths import Inputs
 __all__ = ["summarize"]
 
 _MAX_RANGES = 8
+_UNCHECKED = "a db has no checksums, so an altered record can go unnoticed unless another input has it"
 _REPLACEABLE = ("alarm", "cluster", "members", "members_removed")
 """The buckets that a restore or the restored cluster rewrites."""
 
@@ -58,6 +60,8 @@ def summarize(combined: Combined, inputs: Inputs, target: Path, rebuild_command:
         notes=tuple(_notes(combined, inputs)),
         next_command=f"requorum restore {quote(str(target))}",
     )
+    if not warnings:
+        report = replace(report, notes=(*report.notes, _UNCHECKED))
     return with_warnings(report, warnings)
 
 
@@ -132,7 +136,7 @@ def _tail_warnings(combined: Combined, rebuild_command: str) -> Iterator[Reason]
         text = (
             f"the snapshot lacks {len(omitted)} of the WAL's entries from {omitted[0]} to {omitted[-1]}, with at most "
             f"{format_count(findings.omitted_writes, 'write')}, because their outcome or revision depends on lost data, "
-            "permissions or an alarm"
+            "permissions, an alarm or the member that applied them"
         )
         if lost := findings.unreadable_entries:
             text += (

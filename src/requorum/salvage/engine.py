@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from requorum.etcdfiles import faults
-from requorum.salvage import leaves, pages, pieces, ranges, writer
+from requorum.salvage import leaves, pages, pieces, ranges, trailer, writer
 from requorum.salvage.keytree import Advance
 from requorum.salvage.ledger import Ledger
 from requorum.salvage.model import Filler, Gap, NothingToSalvage, PageDamage, SalvageResult, main_of
@@ -45,7 +45,9 @@ def _open(db: Path) -> Iterator[pages.PageFile]:
     except OSError as err:
         raise NothingToSalvage(f"cannot open the file: {err.strerror}") from err
     try:
-        yield pages.PageFile(fd)
+        file = pages.PageFile(fd)
+        file.has_valid_checksum = file.is_snapshot and len(file.metas) == 2 and trailer.matches(file, (), {})
+        yield file
     finally:
         os.close(fd)
 

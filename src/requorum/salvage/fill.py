@@ -79,6 +79,8 @@ class Filling:
         self._mode, self._uncompacted, self._changed = mode, False, False
         self.db, self.log, self.findings, self._take = db, log, findings, take
         self._audited: set[str] = set()
+        self._uncounted: list[Record] = []
+        """The puts from the WAL that are known except for their version and creation revision."""
         self._withheld: dict[bytes, tuple[bytes, str]] = {}
         self._bases: list[Remains] = [Replayed()] if log.starts_empty else []
         """The dbs whose consistent index refers to the same raft log as this db's."""
@@ -88,6 +90,7 @@ class Filling:
         db = self.db
         self._uncompacted = fill_log.own_wal(path) in self.log.dirs and self.log.never_compacted()
         if not is_sealed(db):
+            db.mark_undecodable()
             self._check_values()
             self._audit(db)
         # A checksummed donor comes last, so that it also checks what the others supplied.
@@ -109,6 +112,7 @@ class Filling:
                     self._use_donor(name, donor)  # the records added since may prove more, or settle what it withheld
             if self._check_changes():
                 self._replay_gaps()
+            db.keep_suspects()
         self._fill_buckets()
         if db.checksum_unconfirmed and not (db.gaps or db.basis.rolled_back):
             db.checksum_unconfirmed = not any(map(db.matches_trailer, lost_pages.guesses(db)))
@@ -123,6 +127,7 @@ class Filling:
         self._add_leases(related)
         for name in disputed:
             self._set_bucket(name, db.buckets[name], BucketState.STALE)
+        self._keep_uncounted()
         self._name_withheld()
 
     def compact_gaps(self) -> None:
@@ -307,8 +312,24 @@ class Filling:
         anchors = self.log.anchors(db) if db.gaps and db.states["meta"].exact else []
         if anchors and any(gap.last and gap.last >= anchors[0].revision - 1 for gap in db.gaps):
             with contextlib.suppress(EtcdFileError):
-                self._fill(WAL, fill_past.deduce(db, path, self.log.dirs[0]), db.revision)
+                exact, self._uncounted = fill_past.deduce(db, path, self.log)
+                self._fill(WAL, exact, db.revision)
             self._replay_gaps()
+
+    def _keep_uncounted(self) -> None:
+        """Add each uncounted put that is still in a gap, and newer than every record of its key. The gaps stay open."""
+        db, gaps = self.db, self.db.gaps
+        puts = {name_of(put): put for put in self._uncounted if ranges.contains(gaps, put.key)}
+        taken = {put.key for put in puts.values() if any(db.records(put.key, ranges.after(put.key)))}
+        for record in db.records() if puts else ():
+            if (put := puts.get(name := name_of(record))) and record.key >= put.key:
+                del puts[name]
+        for name, put in puts.items():
+            if put.key not in taken:
+                db.gaps = [Gap(put.key, ranges.after(put.key))]
+                self._take(RecordFiller(WAL, Replayed(), Replayed(written=[put]), main_of(put.key)))
+                self.findings.applied.uncounted_keys.add(name)
+        db.gaps = gaps
 
     def _set_bucket(self, name: str, items: Mapping[bytes, bytes], state: BucketState | None = None) -> None:
         self.db.buckets = {**self.db.buckets, name: items}

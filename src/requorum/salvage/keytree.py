@@ -27,6 +27,8 @@ class KeyTree:
         self.leaf_depth: int | None = None
         self.odd: set[bytes] = set()
         """The revision keys of records whose values look like damage."""
+        self.suspects: dict[bytes, pieces.Piece] = {}
+        """The well-formed puts that were left out because their values look damaged, by revision key."""
         self.holes: dict[Gap, list[Item]] = {}
         """The damaged items of each gap that has no other losses."""
         self.named: dict[bytes, bytes] = {}
@@ -103,6 +105,7 @@ class KeyTree:
         self.lost_depths |= other.lost_depths
         self.odd |= other.odd
         self.holes |= other.holes
+        self.suspects |= other.suspects
         self.misplaced |= other.misplaced
         self.misnumbered |= other.misnumbered
         self.named |= other.named
@@ -158,11 +161,13 @@ class KeyTree:
             if item.verdict == values.DAMAGED or (
                 jumps and item.key != slot.first and self._is_stray(item, following, compact)
             ):
-                self.damage[slot.pgid] = "some records of the leaf are damaged"
+                self.damage[slot.pgid] = f"some records of the leaf {'look' if item.suspect else 'are'} damaged"
                 self.lost_depths.add(slot.depth)
                 self._open_gap(item.key[:17] if item.name and item.key[9:] == bytes(8) and not jumps else None, item)
                 if item.name:
                     self.named[item.key] = item.name
+                if item.name and item.suspect and item.key > self._previous:
+                    self.suspects[item.key] = pieces.of_record(item, base, pieces.PARTIAL_LEAF)
                 continue
             if jumps:
                 self.damage.setdefault(slot.pgid, f"records are missing before revision {main_of(item.key)}")

@@ -25,13 +25,17 @@ Fields = tuple[bytes, int, int, int, int, int, int]
 
 
 class Item(NamedTuple):
-    """A record at [start, end) of a buffer. ``name`` is its etcd key, or empty if that is unreadable."""
+    """A record at [start, end) of a buffer. ``name`` is its etcd key, or empty if that is unreadable.
+
+    A ``suspect`` is DAMAGED only because of how its value looks. A real value can look like that too.
+    """
 
     key: bytes
     start: int
     end: int
     name: bytes
     verdict: int
+    suspect: bool = False
 
 
 class _Varints(dict[bytes, int]):
@@ -92,12 +96,13 @@ def read(file: pages.PageFile, raw: bytes, pgid: int | None) -> list[Item]:
         key = raw[start:middle]
         valid_key = len(key) == middle - start and KEY.fullmatch(key)
         fields = parse(raw, key, middle) if valid_key else None
-        verdict = values.DAMAGED
+        verdict, suspect = values.DAMAGED, False
         if fields and fields[6] == end <= len(raw):
-            large = end - start > values.SECTOR and pgid is not None
+            large = end - start > values.SECTOR and pgid is not None and not file.has_valid_checksum
             verdict = values.assess(raw, fields[4], fields[5], file.page_size) if large else values.SOUND
             if large and verdict == values.SOUND and _holds_record(raw, fields[4], fields[5], file.page_size):
                 verdict = values.ODD
+            suspect = verdict == values.DAMAGED
         elif valid_key and middle == end and key[9:] == bytes(8):
             verdict = values.SOUND  # the empty record that --bump-revision writes
         elif fields and fields[6] <= len(raw) < end:
@@ -106,14 +111,14 @@ def read(file: pages.PageFile, raw: bytes, pgid: int | None) -> list[Item]:
             file.suspects.add(key)
         elif items and not valid_key and middle < len(raw) and not parse(raw, key, middle):
             _condemn(items, -1)  # the damage may begin inside the previous value
-        items.append(Item(key, start, end, fields[0] if fields and fields[2] else b"", verdict))
+        items.append(Item(key, start, end, fields[0] if fields and fields[2] else b"", verdict, suspect))
         if verdict != values.DAMAGED:
             if key[:17] <= previous:
                 _condemn_unordered(items)
             previous = key[:17]
-    if items and pgid is not None:
+    if items and pgid is not None and not file.has_valid_checksum:
         if not _ends_cleanly(raw, items[-1], file.page_size):
-            _condemn(items, -1)
+            _condemn(items, -1, suspect=items[-1].suspect or items[-1].verdict != values.DAMAGED)
         elif items[-1].verdict == values.SOUND and values.ends_like_another_page(raw, items[-1].start, items[-1].end):
             items[-1] = items[-1]._replace(verdict=values.ODD)
         for number, item in enumerate(items) if file.bad_blocks.starts else ():
@@ -180,8 +185,8 @@ def _is_listed(raw: bytes, item: Item) -> bool:
     return element > 0 and element + int.from_bytes(raw[element + 4 : element + 8], "little") == item.start
 
 
-def _condemn(items: list[Item], number: int) -> None:
-    items[number] = items[number]._replace(verdict=values.DAMAGED)
+def _condemn(items: list[Item], number: int, *, suspect: bool = False) -> None:
+    items[number] = items[number]._replace(verdict=values.DAMAGED, suspect=suspect)
 
 
 def _condemn_unordered(items: list[Item]) -> None:

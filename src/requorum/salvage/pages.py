@@ -53,6 +53,8 @@ class PageFile:
         self.truncated = bool(self.metas) and self.metas[0].size > self.size
         self.is_snapshot = self.size % self.page_size == dbfile.TRAILER and not self.truncated
         self.pages -= self.is_snapshot
+        self.has_valid_checksum = False
+        """Whether the file is a snapshot whose SHA-256 matches. No value in it is then taken for damage."""
         self._window, self._window_at = b"", 0
 
     def read(self, offset: int, size: int) -> bytes:

@@ -4,9 +4,11 @@ import errno
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from itertools import pairwise
 
 from requorum.etcdfiles.bolt import bbolt
-from requorum.salvage import basis, buckets, pages, pieces, ranges, staleness, trailer, values
+from requorum.kubernetes.storage import decoding
+from requorum.salvage import basis, buckets, leaves, pages, pieces, ranges, staleness, trailer, values
 from requorum.salvage.adoption import Adoption
 from requorum.salvage.keytree import KeyTree
 from requorum.salvage.model import END, START, BucketState, Gap, NothingToSalvage, Record, main_of, revision_key
@@ -43,7 +45,7 @@ class DbRemains:
         self._note_damage(contents)
         intact = self.damage.keys() <= {0, 1} and not self.tree.damage
         checked = file.is_snapshot and intact and (bool(file.metas) or root.whole)
-        self.checksum_mismatch = checked and not self.matches_trailer({})
+        self.checksum_mismatch = checked and not (file.has_valid_checksum or self.matches_trailer({}))
         self.checksum_unconfirmed = file.is_snapshot and not checked
         sealed = checked and not self.checksum_mismatch
         if self.basis.rolled_back:
@@ -94,6 +96,32 @@ class DbRemains:
         root = self.basis.root
         equal = [other.pgid for other in self.orphans.roots if (other.meta, other.last) == (root.meta, root.last)]
         return trailer.matches(self.file, [*dict.fromkeys([root.pgid, *equal])], rebuilt)
+
+    def keep_suspects(self) -> None:
+        """Keep, as unverified, each record that only looks damaged and that no other input has replaced."""
+        tree, kept = self.tree, set()
+        for key, piece in tree.suspects.items():
+            if ranges.contains(self.gaps, key) and not any(self.records(key, ranges.after(key))):
+                tree.pieces.add(piece)
+                tree.odd.add(key)
+                del tree.named[key]
+                kept.add(key)
+        closed = []
+        for gap, hole in tree.holes.items():
+            keys = [item.key for item in hole]
+            # Other doubts may have been added to a gap that reaches the end, so that one stays open.
+            if kept.issuperset(keys) and gap.high != END and not self.basis.loose:
+                chain = pairwise([tree.pieces.last_before(keys[0]), *keys, gap.high])
+                closed += [gap] if all(ranges.follows(*pair, self.compact_revision) for pair in chain) else []
+        self.gaps = ranges.subtract(self.gaps, closed)
+        self.revision = max(self.revision, main_of(tree.pieces.last))
+
+    def mark_undecodable(self) -> None:
+        """Mark the Kubernetes objects that the API server could not decode as unverified."""
+        for key, value in self.records():
+            fields = leaves.parse(value, key, 0)
+            if fields and decoding.is_malformed(fields[0], value[fields[4] : fields[5]]):
+                self.tree.odd.add(key)
 
     def open_end(self, low: bytes) -> None:
         """Add a gap from revision key ``low`` on."""

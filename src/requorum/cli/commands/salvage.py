@@ -109,7 +109,6 @@ def _lines(report: Salvage) -> Iterator[str]:
     yield from (f"warning: {warning}" for warning in report.warnings)
     if report.complete:
         yield f"no loss was found in these inputs up to revision {report.revision}"
-        yield "a db has no checksums, so an altered record can go unnoticed unless another input has it"
     yield f"to replace the cluster's data with this snapshot, run `{report.next_command}` with your host options"
 
 

@@ -32,6 +32,21 @@ def decode(key: bytes, value: bytes, keyring: encryption.Keyring | None = None) 
     return Decoded(keys.parse(key, value), obj, problems)
 
 
+def is_malformed(key: bytes, value: bytes) -> bool:
+    """Return whether a value begins like a Kubernetes object, but is none. This is much faster than decoding it."""
+    if value.startswith(keys.PROTOBUF):
+        from requorum.kubernetes.storage import protobuf
+
+        return protobuf.is_malformed(value)
+    if not (value.startswith(b'{"') and key.startswith(b"/registry/") and keys.parse(key)):
+        return False
+    try:
+        decoding.from_json(value, dict[str, Any])
+    except decoding.ERRORS:
+        return True
+    return False
+
+
 def _decode_plaintext(value: bytes) -> tuple[dict[str, Any], tuple[Problem, ...]]:
     if value.startswith(keys.PROTOBUF):
         from requorum.kubernetes.storage import protobuf

@@ -92,15 +92,8 @@ def decode(value: bytes) -> tuple[dict[str, Any], tuple[Problem, ...]]:
     """Return the object in a value that starts with the protobuf marker, and what it lacks. Raises Undecodable."""
     problems: list[Problem] = []
     try:
-        envelope = _message_class("Unknown").FromString(value.removeprefix(keys.PROTOBUF))
-        api_version, kind = envelope.typeMeta.apiVersion, envelope.typeMeta.kind
-        if not re.fullmatch(r"[\w./-]{1,300} \w{1,63}", f"{api_version} {kind}") or len(UnknownFieldSet(envelope)):
-            raise DecodeError
-        if envelope.contentEncoding or envelope.contentType not in ("", "application/vnd.kubernetes.protobuf"):
-            raise Undecodable("unknown-encoding", "the value's envelope declares an unsupported encoding")
-        if not (message_class := _message_class(message_name(api_version, kind))):
-            raise Undecodable("unknown-kind", f"this version of requorum has no schema for {kind} in {api_version}")
-        fields = _convert(message_class.FromString(envelope.raw), "", problems)
+        api_version, kind, message = _parse(value)
+        fields = _convert(message, "", problems)
         if "metadata" not in fields:
             raise DecodeError
     except (DecodeError, OverflowError, *decoding.ERRORS):
@@ -143,6 +136,30 @@ def _convert_value(field: Any, value: Any, path: str, problems: list[Problem]) -
         return base64.b64encode(value).decode()
     problems.append(Problem("malformed", f"invalid UTF-8 in {path[1:]} is replaced"))
     return value.decode(errors="replace")
+
+
+def is_malformed(value: bytes) -> bool:
+    """Return whether a value that starts with the protobuf marker cannot be parsed. An unknown kind does not count."""
+    try:
+        _parse(value)
+    except DecodeError:
+        return True
+    except Undecodable:
+        pass
+    return False
+
+
+def _parse(value: bytes) -> tuple[str, str, Message]:
+    """Return a value's apiVersion, kind and message. Raises DecodeError, or Undecodable for an unknown format."""
+    envelope = _message_class("Unknown").FromString(value.removeprefix(keys.PROTOBUF))
+    api_version, kind = envelope.typeMeta.apiVersion, envelope.typeMeta.kind
+    if not re.fullmatch(r"[\w./-]{1,300} \w{1,63}", f"{api_version} {kind}") or len(UnknownFieldSet(envelope)):
+        raise DecodeError
+    if envelope.contentEncoding or envelope.contentType not in ("", "application/vnd.kubernetes.protobuf"):
+        raise Undecodable("unknown-encoding", "the value's envelope declares an unsupported encoding")
+    if not (message_class := _message_class(message_name(api_version, kind))):
+        raise Undecodable("unknown-kind", f"this version of requorum has no schema for {kind} in {api_version}")
+    return api_version, kind, message_class.FromString(envelope.raw)
 
 
 def as_version(obj: dict[str, Any], api_version: str) -> dict[str, Any] | None:

@@ -1,0 +1,94 @@
+"""Salvage keeps every record that it can read, and marks those that it doubts."""
+
+import base64
+import gzip
+import json
+from random import Random
+
+import pytest
+
+from tests.backup import recovery_site
+from tests.damage.cases import fill_wal_file
+from tests.fixtures import kubernetes
+from tests.salvage.campaign import contents
+
+pytestmark = pytest.mark.etcd
+sites = recovery_site.sites
+
+
+def b64(data):
+    return base64.b64encode(data).decode()
+
+
+def salvage(site, path, code):
+    (target := site.requorum.state / "out.db").unlink(missing_ok=True)
+    result = site.requorum("salvage", path, "-o", target, "--format", "json", code=code)
+    return target, json.loads(result.out)
+
+
+def problems(report):
+    return {(key["key"], key["problem"]) for key in report["keys"]}
+
+
+def test_an_undamaged_file_keeps_values_that_look_like_damage(sites):
+    site, rng = sites(), Random(1)
+    for batch in range(20):
+        values = [gzip.compress(rng.randbytes(rng.randrange(300, 1500)).hex().encode(), mtime=0) for _ in range(99)]
+        values.append(b"text" * rng.randrange(200) + bytes(2048))
+        puts = [{"key": b64(b"/%d/%d" % (batch, n)), "value": b64(value)} for n, value in enumerate(values)]
+        site.cluster.call("/v3/kv/txn", success=[{"request_put": put} for put in puts])
+    site.write()
+    site.cluster.save_snapshot()
+    original = contents.buckets(site.cluster.saved)["key"]
+
+    target, report = salvage(site, site.cluster.saved, 0)
+    assert (contents.buckets(target)["key"], report["damage"]) == (original, [])
+    assert any("no checksums" in note for note in report["notes"])
+
+    (bare := site.requorum.state / "bare.db").write_bytes(site.cluster.saved.read_bytes()[:-32])
+    target, report = salvage(site, bare, 3)
+    assert (contents.buckets(target)["key"], report["gaps"]) == (original, [])
+    assert {problem for _, problem in problems(report)} == {"unverified"}
+
+
+def test_an_object_that_kubernetes_cannot_decode_is_unverified(sites, tmp_path):
+    stored, key = kubernetes.unpack(tmp_path), b"/registry/configmaps/shop/settings"
+    value, raw = stored.values["created"][key], stored.snapshot.read_bytes()[:-32]
+    length = value.index(b"\x05color")
+    altered = value[:length] + b"\x7f" + value[length + 1 :]
+    (db := tmp_path / "alone.db").write_bytes(raw.replace(value, altered))
+    assert problems(salvage(sites(start=False), db, 3)[1]) == {(key.decode(), "unverified")}
+
+
+def test_a_value_in_the_wal_is_kept_although_its_version_is_unknown(sites):
+    site, mods = sites(start=False), {}
+    site.cluster.set(site.cluster.first, snapshot_count="20")
+    site.cluster.start()
+
+    def write(key, value):
+        compare = {"key": b64(key), "target": "MOD", "mod_revision": mods.get(key, 0)}
+        site.cluster.call(
+            "/v3/kv/txn", compare=[compare], success=[{"request_put": {"key": b64(key), "value": b64(value)}}]
+        )
+        mods[key] = site.cluster.revision()
+
+    def traffic(name):
+        for number in range(20):
+            write(b"/%s/%d" % (name, number), b"%s%d" % (name, number) + b"v" * 900)
+        site.cluster.call("/v3/kv/compaction", revision=site.cluster.revision(), physical=True)
+
+    write(b"/web", b"created")
+    fill_wal_file(site.cluster.first)
+    traffic(b"a")
+    write(b"/web", new := b"updated-" + b"n" * 900)
+    traffic(b"b")
+    site.write()
+    site.cluster.call("/v3/maintenance/defragment")
+    site.cut()
+    min(site.cluster.data.glob("member/wal/*.wal")).unlink()
+    raw = bytearray(site.cluster.db.read_bytes())
+    page = raw.index(new) // 4096 * 4096
+    raw[page : page + 4096] = bytes(4096)
+    site.cluster.db.write_bytes(raw)
+    target, report = salvage(site, site.cluster.data, 3)
+    assert (new in target.read_bytes(), ("/web", "recounted") in problems(report)) == (True, True)
