@@ -17,6 +17,7 @@ from requorum.warning_codes import WarningCode
 PLAIN = "key"
 """The kind that a plain key is counted as."""
 NAMESPACES, DEFINITIONS = ("", "namespaces"), ("apiextensions.k8s.io", "customresourcedefinitions")
+_MAX_LEADING_TITLES = 3
 _ESCAPES = {code: f"\\x{code:02x}" for code in (*range(32), 127)}
 
 
@@ -45,7 +46,7 @@ class Warnings:
     def reasons(self) -> tuple[Reason, ...]:
         """Return the warnings. The text may abridge the objects, but the subject lists them all."""
         return tuple(
-            Reason(code=code, subject=", ".join(titles), text=f"{abridged([*titles])}: {text}" if titles else text)
+            Reason(code=code, subject=", ".join(titles), text=_with_titles(text, [*titles]))
             for (code, text), titles in self._titles.items()
         )
 
@@ -122,6 +123,13 @@ def key_text(key: bytes) -> str:
 def count_kinds(objects: Iterable[Identity]) -> dict[str, int]:
     """Count objects by kind, in alphabetical order."""
     return dict(sorted(Counter(item.kind for item in objects).items()))
+
+
+def _with_titles(text: str, titles: list[str]) -> str:
+    """Name the objects that a warning is about. A long list must not hide the reason."""
+    if len(titles) > _MAX_LEADING_TITLES:
+        return f"{text} ({len(titles)} objects: {abridged(titles)})"
+    return f"{abridged(titles)}: {text}" if titles else text
 
 
 def _field(name: str, data: bytes) -> Object:

@@ -51,7 +51,12 @@ def documents(
         else:
             warnings.add("object-left-out", f"left out: {note.text}; to get one, name it as KIND/NAME", note.title)
     notes = [f"left out what Kubernetes generates: {abridged(generated)}"] if generated else []
-    notes += [f"{note.title}: {note.text}" for note in prepared.notes]
+    unprinted = {applicable.title_of(obj) for obj in prepared.objects if secrets.is_secret(obj) and not show_secrets}
+    advice = Warnings()
+    for note in prepared.notes:
+        if note.title not in unprinted:
+            advice.add("object-uncertain", note.text, note.title)
+    notes += [reason.text for reason in advice.reasons()]
     items, hidden = [], []
     for obj in prepared.objects:
         if show_secrets or not secrets.is_secret(obj):

@@ -1,5 +1,6 @@
 """Turn stored objects into a list that ``kubectl apply`` accepts."""
 
+import json
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Literal
@@ -18,8 +19,11 @@ NoteCode = Literal[
     "needs-volume",
     "needs-definition",
     "prerelease-version",
+    "too-large",
 ]
 
+MAX_ANNOTATION_BYTES = 256 * 1024 - 100
+"""The API server's limit on all annotations, less the name of the one that kubectl adds."""
 _ORDER = (
     *("Namespace", "CustomResourceDefinition", "PriorityClass", "RuntimeClass", "StorageClass", "IngressClass"),
     *("ServiceCIDR", "NetworkPolicy", "LimitRange", "ServiceAccount", "Secret", "ConfigMap"),
@@ -79,27 +83,30 @@ def prepare(
     types = {(group_of(obj), text(obj, "kind")) for obj in ordered}
     kept, left_out, notes = [], [], []
     for original in ordered:
-        title = _title(original)
+        title = title_of(original)
         if not keep_all and (reason := _reason_to_leave_out(original, available)):
             left_out.append(Note(title, *reason))
             continue
         obj, served = conversion.in_served_version(stripping.strip(original, live), original)
         if not served:
             advice = f"it is stored as {original['apiVersion']}; check that the cluster serves {obj['apiVersion']}"
+            if not conversion.is_stable(obj["apiVersion"]):
+                advice += ", because Kubernetes removes alpha and beta versions; if not, try `v1` in its place"
             notes.append(Note(title, "prerelease-version", advice))
         notes += [Note(title, *caveat) for caveat in _caveats(original, obj, types)]
         kept.append(obj)
     return Prepared(tuple(kept), tuple(left_out), tuple(notes))
 
 
-def _title(obj: Object) -> str:
+def title_of(obj: Object) -> str:
+    """Return an object's name for display."""
     path = f"{text(obj, 'metadata', 'namespace')}/{text(obj, 'metadata', 'name')}"
     return f"{text(obj, 'kind')} {path.lstrip('/')}"
 
 
 def _rank(obj: Object) -> tuple[int, str]:
     kind = built_in_kind(obj)
-    return _ORDER.index(kind if kind in _ORDER else "other built-in kinds"), _title(obj)
+    return _ORDER.index(kind if kind in _ORDER else "other built-in kinds"), title_of(obj)
 
 
 def _reason_to_leave_out(obj: Object, available_uids: Collection[str]) -> tuple[NoteCode, str] | None:
@@ -162,6 +169,9 @@ def _caveats(original: Object, obj: Object, types: Collection[tuple[str, str]]) 
                 "owner-removed",
                 f"the reference to its owner, {text(owner, 'kind')} {text(owner, 'name')}, is removed",
             )
+    annotations = mapping(obj, "metadata", "annotations")
+    if len(json.dumps([obj, annotations], default=str)) > MAX_ANNOTATION_BYTES:  # kubectl adds a copy of the object
+        yield "too-large", "it is too large for a client-side apply; use `kubectl apply --server-side`"
     if _has_finished(original):
         yield "finished", "it had finished, and runs again if it is re-created"
     match built_in_kind(obj):

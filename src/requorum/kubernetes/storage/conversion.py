@@ -42,14 +42,20 @@ def _convert_definition(spec: Object) -> None:
         conversion["webhook"] = webhook
 
 
+def is_stable(api_version: str) -> bool:
+    """Return whether an API version is neither alpha nor beta."""
+    return api_version.rpartition("/")[2][1:].isdigit()
+
+
 def in_served_version(stripped: Object, original: Object) -> tuple[Object, bool]:
     """Return an object in the version that its cluster most likely serves, and whether there is evidence for that.
 
     For a release after a kind becomes stable, it is stored in a beta version that is not served by default. The
-    managedFields of ``original`` show which versions its clients used.
+    managedFields of ``original`` show which versions its clients used. An upgrade may have removed such a
+    version since, unless it is stable.
     """
     stored = text(stripped, "apiVersion")
-    if not built_in_kind(stripped) or stored.rpartition("/")[2][1:].isdigit():
+    if not built_in_kind(stripped) or is_stable(stored):
         return stripped, True
 
     from requorum.kubernetes.storage import protobuf
@@ -59,5 +65,5 @@ def in_served_version(stripped: Object, original: Object) -> tuple[Object, bool]
         if group_of(writer) == group_of(stripped) and (
             obj := protobuf.as_version(stripped, text(writer, "apiVersion"))
         ):
-            return obj, True
+            return obj, is_stable(obj["apiVersion"])
     return protobuf.as_version(stripped, f"{group_of(stripped)}/v1") or stripped, False
