@@ -48,8 +48,8 @@ class Suggestion:
 
     @property
     def args(self) -> tuple[str, ...]:
-        """The arguments of a requorum command, or nothing for a command on a host."""
-        return () if self.host else self.argv[1:]
+        """The arguments of a requorum command, or nothing for any other command."""
+        return self.argv[1:] if self.argv[0] == "requorum" else ()
 
     @property
     def command(self) -> str:

@@ -1,5 +1,6 @@
-"""Parse the durations, dates and names that people type, in the same way for options and for files."""
+"""Parse the durations, times and names that people type, in the same way for options and for files."""
 
+import contextlib
 import datetime
 import re
 import unicodedata
@@ -35,6 +36,26 @@ def parse_date(text: str) -> datetime.date:
         return datetime.date.fromisoformat(date)
     except ValueError:
         raise ValueError(f"invalid date {text[:80]!r}; use the form YYYY-MM-DD") from None
+
+
+def parse_time(text: str) -> float:
+    """Convert ``30m``, ``03:14`` or an ISO 8601 date and time to a Unix time. Raises ValueError.
+
+    A duration counts back from now. A time without a date is the most recent one, and one without a zone is local.
+    """
+    now, moment = datetime.datetime.now().astimezone(), re.sub(r"(?i) ?(UTC|Z)$", "+00:00", text.strip())
+    with contextlib.suppress(ValueError):
+        return max(now.timestamp() - parse_duration(moment.removesuffix(" ago")), 0)
+    with contextlib.suppress(ValueError, OverflowError):
+        if re.match(r"[0-9]{1,2}:", moment):
+            clock = datetime.time.fromisoformat(moment if moment[2] == ":" else f"0{moment}")
+            today = now.astimezone(clock.tzinfo).date()
+            days = (today - datetime.timedelta(days=count) for count in (0, 1))
+            times = [datetime.datetime.combine(day, clock).timestamp() for day in days]
+            return max(time for time in times if time <= now.timestamp())
+        if re.match(r"[0-9]{4}-", moment):
+            return datetime.datetime.fromisoformat(moment).timestamp()
+    raise ValueError(f"invalid time {text[:80]!r}; use a form such as 30m, 03:14, or 2026-01-31T03:14:07Z")
 
 
 def pasting_problem(text: str, *, from_disk: bool = False) -> str:

@@ -200,3 +200,28 @@ def test_revision_that_a_restore_skipped_is_not_passed_off_as_known(stored, requ
     assert codes(requorum.json("extract", restored, "cm/settings", "--at", at + 500, code=3)) == {"history-incomplete"}
     requorum("extract", restored, "cm/settings", "--at", at, code=0)
     requorum("extract", restored, "cm/settings", code=0)
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        (["deploy", "web"], ["Deployment/web"]),
+        (["deploy/web", "cm/settings"], ["ConfigMap/settings", "Deployment/web"]),
+        (["namespace", "shop", "-A"], ["Namespace/shop"]),
+    ],
+)
+def test_objects_are_named_as_in_kubectl(stored, requorum, words, expected):
+    assert titles(requorum.json("extract", stored.snapshot, *words)["items"]) == expected
+
+
+def test_kinds_are_combined_and_filtered_as_in_kubectl(stored, requorum):
+    def found(*words):
+        versions = requorum.json("history", stored.snapshot, "-n", "shop", *words)["versions"]
+        return {(item["object"]["kind"], item["object"]["name"]) for item in versions}
+
+    both = found("deploy,svc")
+    assert {kind for kind, _ in both} == {"Deployment", "Service"}
+    assert both < found("all") < found()
+    assert found("-l", "app=web") | found("-l", "app!=web") == found()
+    assert found("-l", "app=web") < found()
+    assert "found no object of the kind" in requorum("history", stored.snapshot, "deploy,scv", code=2).err

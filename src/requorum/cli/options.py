@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import math
 import sys
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -127,6 +129,28 @@ def _parse_seconds(
     if not 0 <= seconds < below:
         raise click.BadParameter(f"invalid duration {value!r}; use a value such as {examples}")
     return seconds
+
+
+def parse_time(_ctx: click.Context, _param: click.Parameter, text: str | None) -> float | None:
+    """Convert an option's value to a Unix time in the past."""
+    try:
+        moment = None if text is None else typed.parse_time(text)
+    except ValueError as err:
+        raise click.BadParameter(str(err)) from None
+    if moment and moment > time.time():
+        raise click.BadParameter(f"{text!r} is in the future; a time without a zone is this machine's local time")
+    return moment
+
+
+def parse_point(ctx: click.Context, param: click.Parameter, text: str | None) -> int | float | None:
+    """Convert an option's value to a revision, which is an int, or to a Unix time, which is a float."""
+    with contextlib.suppress(ValueError):
+        return None if text is None else int(text)
+    try:
+        return float(parse_time(ctx, param, text) or 0)
+    except click.BadParameter as err:
+        advice = "to find a revision number instead, run `requorum history live --deleted`"
+        raise click.BadParameter(f"{err.message}; {advice}") from None
 
 
 def selection_args(where: HostSelection, powered_off: Sequence[str] = ()) -> list[str]:

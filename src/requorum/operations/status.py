@@ -16,6 +16,7 @@ from requorum.hosts.system import cleanup
 from requorum.operations import survey as surveys
 from requorum.operations.blockers import Blockers, run_age
 from requorum.operations.hosts import ClusterAccess
+from requorum.operations.objects import kept
 from requorum.reports.runs import IncompleteHost
 from requorum.reports.status import Item, ItemKind, Status
 from requorum.run.history import run_order
@@ -66,6 +67,7 @@ def status(world: ClusterAccess, *, powered_off: Sequence[str] = (), options: Se
     items += [blockers.unfinished(run) for run in runs if blockers.is_unfinished(run)]
     for listing in listings:
         items += [*_pin_items(blockers, listing), *_file_items(blockers, listing)]
+    items += _kept_items(world)
     kinds = typing.get_args(ItemKind)
     by_run = kinds.index("set-aside")
     return Status(
@@ -100,6 +102,22 @@ def _list_host(blockers: Blockers, host: HostEvidence) -> _HostListing:
     except (RequorumError, OSError) as err:
         listing.faults.append(f"the pinned container images could not be listed: {err}")
     return listing
+
+
+def _kept_items(world: ClusterAccess) -> Iterator[Item]:
+    for path in kept.snapshots(world.inventory):
+        with contextlib.suppress(FileNotFoundError):
+            facts = path.stat()
+            yield Item(
+                kind="kept-snapshot",
+                host="",
+                run="",
+                what="this machine keeps a snapshot with deleted values, and with every Secret",
+                age_seconds=max(int(time.time() - facts.st_mtime), 0),
+                size=facts.st_size,
+                command=shellwords.join(["rm", path]),
+                paths=(str(path),),
+            )
 
 
 def _hook_items(blockers: Blockers, runs: Collection[str]) -> Iterator[Item]:

@@ -35,13 +35,16 @@ class Diff:
 class ObjectVersion:
     """A put or a deletion. ``written`` is a put that may have created the key.
 
-    If ``origin`` is ``inferred``, the key was deleted at or before ``revision``.
+    If ``origin`` is ``inferred``, the key was deleted at or before ``revision``. The revision was written between
+    ``earliest`` and ``latest``, each of which is empty if it is unknown.
     """
 
     object: Identity
     revision: int
     change: Literal["created", "changed", "written", "deleted"]
     origin: str
+    earliest: str = ""
+    latest: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +63,7 @@ class DeletionBurst:
     """Deletions from revision ``first`` to ``last``, which began after ``before``.
 
     Unless ``exact``, their revisions are unknown. A ``routine`` burst has only Events, Leases and expired keys.
+    The burst began after ``earliest`` and ended before ``latest``, each of which is empty if it is unknown.
     """
 
     before: int
@@ -69,6 +73,8 @@ class DeletionBurst:
     routine: bool
     counts: dict[str, int]
     deletions: tuple[DeletedObject, ...]
+    earliest: str = ""
+    latest: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,6 +82,7 @@ class ObjectHistory:
     """The surviving ``versions`` or, with ``--deleted``, the ``bursts``, oldest first.
 
     Nothing is missing from revision ``complete_from`` on. Some changes are known from ``partial_from`` on.
+    ``kept_snapshot`` is the file that preserves the deleted values which only the running cluster's db has.
     """
 
     schema: str = "requorum/ObjectHistory/v1"
@@ -89,6 +96,8 @@ class ObjectHistory:
     bursts: tuple[DeletionBurst, ...]
     warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
+    notes: tuple[str, ...] = ()
+    kept_snapshot: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,14 +9,16 @@ from requorum.suggestion import Suggestion, on_host, suggest
 
 __all__ = ["Item", "ItemKind", "Status"]
 
-ItemKind = Literal["unfinished-run", "fence", "lock", "hook", "image-pin", "set-aside", "snapshot", "run-files"]
+ItemKind = Literal[
+    "unfinished-run", "fence", "lock", "hook", "image-pin", "set-aside", "snapshot", "run-files", "kept-snapshot"
+]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Item:
     """One thing that requorum has left behind, such as a fence, a lock or set-aside data.
 
-    - ``host``: the host that has the item; empty for an unfinished run and for pending hooks
+    - ``host``: the host that has the item; empty for an unfinished run, pending hooks, and a kept snapshot on this machine
     - ``run``: the run that owns the item, if any
     - ``what``: a description of the item
     - ``age_seconds``: the time since the run started, or None if unknown or not applicable
@@ -44,7 +46,7 @@ class Item:
     def suggestion(self) -> Suggestion | None:
         """``command`` as a value, or None if there is nothing to run."""
         purpose = f"clear the {self.kind.replace('-', ' ')}"
-        if self.on_host:
+        if self.on_host or self.kind == "kept-snapshot":
             return on_host(self.host, self.command, purpose=purpose, can_lose_data=self.kind not in ("fence", "lock"))
         return suggest(*shellwords.split(self.command)[1:]) if self.command else None
 

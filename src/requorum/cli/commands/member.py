@@ -74,7 +74,7 @@ def replace_member(
             )
         planned = operation.plan_replacement(access, name, on=on, powered_off=powered_off)
     if options.is_machine_readable(output):
-        render.print_plan_data(planned.plan, output, suggest(*current_call.again(without="--dry-run")))
+        render.print_plan_data(planned.plan, output, suggest(*current_call.again(without=["--dry-run"])))
     else:
         render_recovery.print_plan(planned, wide=output == "wide", commands=True)
     return errors.DONE

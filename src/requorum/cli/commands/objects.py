@@ -21,12 +21,17 @@ if TYPE_CHECKING:
 _SOURCES = """A source is a data dir, db or snapshot (a local path or HOST:/PATH), a stored backup's ID or `latest`, a
 member's name, a source ID from `requorum survey`, or `live` for the running cluster. Sources are only read.
 
-In place of KIND/NAME, you can give only a KIND, or an etcd key."""
+As in kubectl, objects can also be named as `deploy web`, `deploy,svc` or `all`. An etcd key works too."""
 
 _show_secrets = click.option("--show-secrets", is_flag=True, help="Print the values of Secrets.")
 _wal_dir = click.option(
     "--wal-dir", default="", metavar="DIR", help="The source's WAL, if it is kept elsewhere: a path or HOST:/PATH."
 )
+
+
+def _point_to_extract(_ctx: click.Context, _param: click.Parameter, value: str | None) -> None:
+    if value is not None:
+        raise errors.UsageError("history has no --at", hint="use `--since TIME`, or `extract` in place of `history`")
 
 
 def _shared(func: Callable[..., int]) -> Callable[..., int]:
@@ -37,12 +42,14 @@ def _shared(func: Callable[..., int]) -> Callable[..., int]:
         from requorum.history.objects.selection import Selector
         from requorum.operations.objects.opening import Inputs
 
-        filters = [kwargs.pop(name) for name in ("target", "namespace", "prefix")]
-        if "" in filters:  # an unset shell variable must not select everything
+        targets, namespace, prefix, labels = (kwargs.pop(name) for name in ("target", "namespace", "prefix", "labels"))
+        if "" in (*targets, namespace, prefix, *labels):  # an unset shell variable must not select everything
             raise errors.UsageError("the object, namespace or prefix is empty", hint="give it a value, or omit it")
+        namespace = None if kwargs.pop("all_namespaces") else namespace
+        selector = Selector("".join(targets[:1]), namespace or "", prefix or "", targets[1:], labels)
         given = {name: kwargs.pop(name) for name in ("where", "snapshots", "survey_dirs", "encryption_config")}
         inputs = Inputs(wal_dir=kwargs.pop("wal_dir", ""), **given)
-        return func(selector=Selector(*(text or "" for text in filters)), inputs=inputs, **kwargs)
+        return func(selector=selector, inputs=inputs, **kwargs)
 
     command: Callable[..., int] = options.cluster_selection(options.stores(wrapped))
     for option in (
@@ -70,7 +77,16 @@ def _shared(func: Callable[..., int]) -> Callable[..., int]:
         ),
         click.option("--prefix", metavar="KEY", help="Select the etcd keys that start with this."),
         click.option("-n", "--namespace", metavar="NAME", help="Select this namespace and the objects in it."),
-        click.argument("target", metavar="[KIND/NAME]", required=False),
+        click.option("-A", "--all-namespaces", is_flag=True, help="Select every namespace, which is the default."),
+        click.option(
+            "-l",
+            "--selector",
+            "labels",
+            multiple=True,
+            metavar="SELECTOR",
+            help="Select objects by label, as in kubectl.",
+        ),
+        click.argument("target", metavar="[KIND/NAME]...", nargs=-1),
     ):
         command = option(command)
     return command
@@ -98,30 +114,38 @@ def diff(a: str, b: str, selector: Selector, inputs: Inputs, unified: bool, show
 @click.command(epilog=_SOURCES)
 @click.argument("source")
 @click.option("--deleted", is_flag=True, help="List bursts of deletions, with the revision just before each.")
+@click.option(
+    "--since", callback=options.parse_time, metavar="TIME", help="Omit what is known to be older, such as 30m or 03:14."
+)
+@click.option("--at", hidden=True, expose_value=False, callback=_point_to_extract)
 @_wal_dir
 @_shared
 @options.output()
-def history(source: str, selector: Selector, inputs: Inputs, deleted: bool, output: str) -> int:
+def history(source: str, selector: Selector, inputs: Inputs, deleted: bool, since: float | None, output: str) -> int:
     """List the versions and deletions that survive in SOURCE, and how far back they reach.
 
-    The WAL usually reaches further back than the last compaction. No values are printed.
+    The WAL usually reaches further back than the last compaction. No values are printed. Times come from the
+    timestamps in Kubernetes objects. If only the db of `live` has a deleted value, a private snapshot is kept.
     """
     from requorum.cli.render import objects as render
     from requorum.operations.objects import queries
 
-    report = queries.history(source, selector, inputs, deleted=deleted)
+    report = queries.history(source, selector, inputs, deleted=deleted, since=since)
     advice = (
         "to print the newest burst as YAML, repeat this command with `extract` in place of `history`; "
         "add `--at REVISION` for everything deleted since that revision"
     )
-    notes = [advice] if report.bursts and not options.is_machine_readable(output) else []
+    notes = [*report.notes, advice] if report.bursts and not options.is_machine_readable(output) else report.notes
     return _finish(report, output, render.history_rows(report, deleted=deleted, wide=output == "wide"), notes)
 
 
 @click.command(epilog=_SOURCES)
 @click.argument("source")
 @click.option(
-    "--at", type=click.IntRange(min=1), metavar="REVISION", help="Print the objects as they were at this revision."
+    "--at",
+    callback=options.parse_point,
+    metavar="REVISION|TIME",
+    help="Print the objects as they were at this revision, or at a time such as 30m, 03:14 or 2026-01-31T03:14:07Z.",
 )
 @click.option(
     "--deleted",
@@ -140,7 +164,7 @@ def history(source: str, selector: Selector, inputs: Inputs, deleted: bool, outp
     help="Print YAML for kubectl (the default), or a JSON report.",
 )
 def extract(
-    source: str, selector: Selector, inputs: Inputs, at: int | None, deleted: bool, show_secrets: bool, output: str
+    source: str, selector: Selector, inputs: Inputs, at: float | None, deleted: bool, show_secrets: bool, output: str
 ) -> int:
     """Print objects from SOURCE as YAML that `kubectl apply` accepts. Nothing is written to a cluster.
 
@@ -150,7 +174,13 @@ def extract(
     from requorum.cli.render import objects as render
     from requorum.operations.objects import queries
 
-    report = queries.extract(source, selector, inputs, at=at, deleted=deleted, show_secrets=show_secrets)
+    revision = at if isinstance(at, int) else None
+    time = at if revision is None else None
+    if revision is not None and revision < 1:
+        raise errors.UsageError("--at: a revision is at least 1")
+    report = queries.extract(
+        source, selector, inputs, at=revision, at_time=time, deleted=deleted, show_secrets=show_secrets
+    )
     return _finish(report, "table" if output == "yaml" else output, render.manifest_rows(report), report.notes)
 
 

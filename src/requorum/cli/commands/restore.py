@@ -13,25 +13,17 @@ from requorum.cli.terminal import current_call
 from requorum.suggestion import suggest
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import HostSelection
-
-
-def _parse_revision(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
-    try:
-        return None if text is None else int(text)
-    except ValueError:
-        raise click.BadParameter(
-            f"{text!r} is not a revision number; to find one, run `requorum history live --deleted`"
-        ) from None
+    from requorum.operations.hosts import ClusterAccess, HostSelection
 
 
 @click.command(context_settings={"allow_extra_args": True})  # to explain a pattern that the shell has expanded
 @click.argument("snapshot", type=click.Path(readable=False), required=False)
 @click.option(
     "--at",
-    callback=_parse_revision,
-    metavar="REVISION",
-    help="Go back to this revision, using a db's own history, or a backup and the WAL. SNAPSHOT is then optional.",
+    callback=options.parse_point,
+    metavar="REVISION|TIME",
+    help="Go back to this revision, or to a time such as 30m, 03:14 or 2026-01-31T03:14:07Z. The data comes from a db's "
+    "own history, or from a backup and the WAL. SNAPSHOT is then optional.",
 )
 @click.option(
     "--from-other-cluster",
@@ -49,7 +41,7 @@ def _parse_revision(_context: click.Context, _option: click.Parameter, text: str
 @options.output("name")
 def restore(
     snapshot: str | None,
-    at: int | None,
+    at: float | None,
     from_other_cluster: bool,
     where: HostSelection,
     powered_off: tuple[str, ...],
@@ -94,6 +86,8 @@ def restore(
             "--cluster all cannot be used, because a snapshot or revision belongs to a single cluster"
         )
     with hosts.open_cluster(where, powered_off) as access:
+        if at is not None and not isinstance(at, int):
+            at = _revision_at(access, snapshot, at)
         if not dry_run:
             operator = cli_confirm.make_operator(yes, confirm, output, explain=explain)
             report = operation.restore(
@@ -117,9 +111,21 @@ def restore(
             from_other_cluster=from_other_cluster,
         )
     if options.is_machine_readable(output):
-        render.print_plan_data(planned.plan, output, suggest(*current_call.again(without="--dry-run")))
+        again = current_call.again(*(("--at", str(at)) if at else ()), without=("--dry-run", "--at"))  # time moves on
+        render.print_plan_data(planned.plan, output, suggest(*again))
     else:
         render_recovery.print_plan(planned, wide=output == "wide", explain=explain, commands=True)
     for note in planned.notes:
         where.tell(note)
     return errors.DONE
+
+
+def _revision_at(access: ClusterAccess, snapshot: str, time: float) -> int:
+    """Return the revision that a time stands for in the snapshot, or else in the cluster, and say how certain it is."""
+    from requorum.operations.objects import queries
+    from requorum.operations.objects.opening import LIVE, Inputs
+
+    members = [host.name for host in access.inventory.hosts if "etcd" in host.roles]
+    moment = queries.moment([snapshot] if snapshot else [LIVE, *members], Inputs(where=access.where), time)
+    access.where.tell(f"note: {moment.note}")
+    return moment.revision

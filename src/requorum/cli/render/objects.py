@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator
 from requorum.cli.terminal import console, text
 from requorum.etcdfiles.replay.past.versions import INFERRED
 from requorum.grammar import format_count
+from requorum.history.objects.times import describe_bounds
 from requorum.kubernetes.storage import kinds, manifests
 from requorum.reports.objects import DeletionBurst, Diff, Extraction, ObjectHistory
 
@@ -45,10 +46,11 @@ def history_rows(report: ObjectHistory, *, deleted: bool, wide: bool) -> Iterato
             yield "no deletions were found"
     else:
         versions = report.versions if wide else report.versions[-_MAX_VERSIONS:]
-        yield f"{'revision':>12}  change   found in    object"
+        width = max((len(item.latest) + 2 for item in versions if item.latest), default=0)
+        yield f"{'revision':>12}  {'written by' if width else '':{width}}change   found in    object"
         for item in versions:
             revision = f"{'<=' if item.origin == INFERRED else ''}{item.revision}"
-            yield f"{revision:>12}  {item.change}  {item.origin:10}  {item.object.title}"
+            yield f"{revision:>12}  {item.latest:{width}}{item.change}  {item.origin:10}  {item.object.title}"
         yield ""
         if older := len(report.versions) - len(versions):
             yield f"`-o wide` also lists {format_count(older, 'older version')}"
@@ -73,6 +75,8 @@ def _burst_rows(burst: DeletionBurst, *, wide: bool) -> Iterator[str]:
         yield f"{count} at {span}; the revision just before is {burst.before}"
     else:
         yield f"{count} at unknown revisions from {burst.first} to {burst.last}; last seen at revision {burst.before}"
+    if burst.earliest or burst.latest:
+        yield f"  {describe_bounds(burst.earliest, burst.latest)}"
     yield "  " + ", ".join(format_count(number, kind, kinds.plural(kind)) for kind, number in burst.counts.items())
     ordered = sorted(burst.deletions, key=lambda d: (d.object.kind != "Namespace", d.object.kind in ("Event", "Pod")))
     for item in ordered if wide else ordered[:_MAX_DELETIONS]:

@@ -54,7 +54,7 @@ def _describe_group(group: Sequence[Item]) -> str:
         "age unknown" if item.age_seconds is None else f"{format_duration(item.age_seconds)} old",
         *([render.format_size(sum(sizes))] if sizes else []),
     ]
-    subject = f"{', '.join(other.host for other in group)}: " if item.host else "the run "
+    subject = f"{', '.join(other.host for other in group)}: " if item.host else "the run " if item.run else ""
     return f"{', '.join(facts)}: {subject}{item.what}"
 
 

@@ -137,12 +137,12 @@ def add_to_commands(message: str) -> str:
     return CallOptions(_current_args).add_to_commands(message)
 
 
-def again(*more: str, without: str = "") -> tuple[str, ...]:
-    """Return the arguments of the current call, without its confirmation, its output options and the flag ``without``."""
+def again(*more: str, without: Sequence[str] = ()) -> tuple[str, ...]:
+    """Return the arguments of the current call, without its confirmation, its output options and the flags ``without``."""
     call = _parse(sys.argv[1:])
     if call is None:
         return ()
-    dropped = {*_PRESENTATION, without} - ({"-o"} if call.name in ("rebuild", "salvage") else set())  # it names a file
+    dropped = {*_PRESENTATION, *without} - ({"-o"} if call.name in ("rebuild", "salvage") else set())  # it names a file
     options = [word for option in call.options if option[0] not in dropped for word in option]
     plain = not any(word.startswith("-") for word in call.operands)
     rest = (*call.operands, *options, *more) if plain else (*options, *more, "--", *call.operands)

@@ -13,6 +13,7 @@ from requorum.fleet.model import Cluster
 from requorum.inventory import limits
 from requorum.inventory.ansible.directories import Lister
 from requorum.inventory.fields import Field
+from requorum.label_selectors import LABEL_KEY
 
 _EXAMPLE = "list inventories or globs, as in `clusters: [sites/*/requorum.yaml]`"
 _Matches = dict[tuple[Path, str], tuple[Field, Cluster]]
@@ -130,7 +131,7 @@ def _labels(section: Field) -> dict[str, str]:
     labels = section.named_entries()
     limits.FLEET_LABELS.check(len(labels))
     for key, label in labels.items():
-        if not names.LABEL_KEY.fullmatch(key):
+        if not LABEL_KEY.fullmatch(key):
             raise label.invalid(
                 "a label's key must consist of letters, digits, hyphens, underscores, periods and slashes",
                 "write labels as {site: berlin}, with a space after the colon",

@@ -11,7 +11,6 @@ from requorum.inventory.fields import CONTROL_CHARS, Field
 
 MAX_LENGTH = 253
 SUFFIXES = (".yaml", ".yml", ".ini", ".json", ".toml", ".cfg")
-LABEL_KEY = re.compile(r"\w[\w./-]*")
 _GENERIC = ("requorum", "inventory", "hosts")
 
 

@@ -1,4 +1,4 @@
-"""Group deletions into bursts, and find the revision just before each. etcd records no times, only an order."""
+"""Group deletions into bursts, and find the revision just before each."""
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
@@ -49,17 +49,17 @@ def find(catalog: Catalog, deletions: Sequence[Deletion] | None = None) -> list[
         name = catalog.names[deletion.key]
         periods = namespaces.get(name.namespace, ()) if name else ()
         began = next((first for first, last in periods if first <= deletion.revision <= last), None)
-        is_routine = deletion.expired or (began is None and _is_routine(catalog, deletion.key))
+        unimportant = deletion.expired or (began is None and is_routine(catalog, deletion.key))
         if not deletion.exact:
-            inferred.setdefault((deletion.revision, is_routine), []).append(deletion)
-        elif is_routine:
+            inferred.setdefault((deletion.revision, unimportant), []).append(deletion)
+        elif unimportant:
             routine.append((deletion.revision, deletion))
         else:
             deliberate.append((began or marked_at(catalog, deletion.key, deletion.revision), deletion))
     bursts = _group(deliberate, pauses, routine=False) + _group(routine, pauses, routine=True)
-    for (last, is_routine), group in inferred.items():
+    for (last, unimportant), group in inferred.items():
         seen = [deletion.last.revision for deletion in group if deletion.last]
-        bursts.append(Burst(max(seen), min(seen) + 1, last, tuple(group), False, is_routine))
+        bursts.append(Burst(max(seen), min(seen) + 1, last, tuple(group), False, unimportant))
     return sorted(bursts, key=lambda burst: (burst.last, burst.first))
 
 
@@ -87,7 +87,8 @@ def _is_terminating(value: bytes) -> bool:
     return isinstance(metadata, dict) and bool(metadata.get("deletionTimestamp"))
 
 
-def _is_routine(catalog: Catalog, key: bytes) -> bool:
+def is_routine(catalog: Catalog, key: bytes) -> bool:
+    """Return whether a key is an Event, a Lease or a heartbeat."""
     name = catalog.names[key]
     return (name.group, name.resource) in _ROUTINE if name else keys.is_heartbeat(key)
 
@@ -122,7 +123,7 @@ class _Pauses:
             put = self.puts[position]
             if put.revision >= before:
                 break
-            if _is_routine(self.catalog, put.key):
+            if is_routine(self.catalog, put.key):
                 renewals[put.key] = renewals.get(put.key, 0) + 1
             else:
                 others.add(put.revision)

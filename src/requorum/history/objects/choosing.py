@@ -32,7 +32,10 @@ class Chooser:
             return versions
         puts = [put.revision for key in self._selected.keys if (put := self._catalog.newest_put(key))]
         hints = ["add `--deleted` for what was deleted"] if self._deletions else []
-        hints += [f"use `--at {max(puts)}` for the newest version"] if puts else []
+        if len(self._selected.keys) > 1 and (found := bursts.find(self._catalog, self._deletions)):
+            hints.append(f"use `--at {found[-1].before}` for the state before the last deletions")
+        elif puts:
+            hints.append(f"use `--at {max(puts)}` for the newest version")
         complete = self._history.is_complete_at(revision)
         hints += [] if complete else ["add an older backup with `--snapshot`"]
         verb = "exists at" if complete else "survives from"

@@ -3,36 +3,77 @@
 import difflib
 import os
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from requorum import label_selectors
 from requorum.abridge import abridged
 from requorum.errors import UsageError
 from requorum.history.objects.catalog import DEFINITIONS, NAMESPACES, Catalog, key_text
 from requorum.kubernetes.storage.fields import mapping
 from requorum.kubernetes.storage.keys import ObjectName
+from requorum.kubernetes.storage.kinds import BUILT_IN
 
 OLDER = "if it was deleted before this history begins, use a source with a WAL, such as `live`, or an older backup"
+_ALL = (
+    *("pods.core", "replicationcontrollers.core", "services.core", "horizontalpodautoscalers.autoscaling"),
+    *("daemonsets.apps", "deployments.apps", "replicasets.apps", "statefulsets.apps", "cronjobs.batch", "jobs.batch"),
+)
+"""The built-in kinds that kubectl lists for ``all``."""
 
 
 @dataclass(frozen=True)
 class Selector:
-    """Filters that must all match. ``target`` is ``KIND``, ``KIND/NAME`` or an etcd key."""
+    """Filters that must all match.
+
+    - ``target``: ``KIND``, ``KIND,KIND``, ``all``, ``KIND/NAME`` or an etcd key
+    - ``more``: names of that kind or, as in kubectl, more targets of the form ``KIND/NAME``
+    - ``labels``: label selectors, which any surviving version of an object may match
+    """
 
     target: str = ""
     namespace: str = ""
     prefix: str = ""
+    more: tuple[str, ...] = ()
+    labels: tuple[str, ...] = ()
+
+    @property
+    def targets(self) -> list[str]:
+        """Each ``KIND``, ``KIND/NAME`` or key that is asked for."""
+        if "/" in self.target or not self.more:
+            return [self.target, *self.more]
+        return [f"{kind}/{name}" for kind in self.target.split(",") for name in self.more]
 
 
 @dataclass(frozen=True)
 class Selected:
-    """The matching keys, and whether they were asked for by name."""
+    """The matching keys, and whether they were asked for by name. ``ambiguous`` has those that share one name."""
 
     keys: frozenset[bytes]
     named: bool
+    ambiguous: frozenset[bytes] = frozenset()
 
 
 def select(selector: Selector, *catalogs: Catalog) -> Selected:
     """Return the keys that match in any catalog. Raises UsageError if a filter matches nothing."""
+    requirements = label_selectors.parse(selector.labels)
+    parts = [_select_one(replace(selector, target=target), catalogs) for target in selector.targets]
+    keys = frozenset().union(*(part.keys for part in parts))
+    if requirements and not (keys := frozenset(key for key in keys if _has_labels(key, requirements, catalogs))):
+        raise UsageError(f"found no object that matches {','.join(selector.labels)!r}", hint=OLDER)
+    ambiguous = (part.keys & keys for part in parts if part.named and len(part.keys & keys) > 1)
+    return Selected(keys, all(part.named for part in parts), next(ambiguous, frozenset()))
+
+
+def _has_labels(key: bytes, requirements: Sequence[label_selectors.Requirement], catalogs: Sequence[Catalog]) -> bool:
+    for catalog in catalogs:
+        for version in reversed(catalog.history.versions[key]) if catalog.names.get(key) else ():
+            document = None if version.deleted else catalog.document(version)
+            if document and all(rule.matches(mapping(document, "metadata", "labels")) for rule in requirements):
+                return True
+    return False
+
+
+def _select_one(selector: Selector, catalogs: Sequence[Catalog]) -> Selected:
     names: dict[bytes, ObjectName | None] = {}
     for catalog in catalogs:
         names |= {key: name or names.get(key) for key, name in catalog.names.items()}
@@ -60,7 +101,7 @@ def select(selector: Selector, *catalogs: Catalog) -> Selected:
         if not found:
             raise UsageError(f"found no {target} in namespace {namespace}", hint=f"it is in {abridged(elsewhere)}")
     if prefix and not (found := {key for key in found if key_text(key).startswith(prefix)}):
-        starts = (key_text(key)[: len(prefix)] for key in names)
+        starts = (text[: text.find("/", len(prefix) - 1) + 1 or None] for text in map(key_text, names))
         raise _not_found("matching key with the prefix", prefix, starts)
     return Selected(frozenset(found), named)
 
@@ -74,16 +115,27 @@ def _by_kind(target: str, objects: dict[bytes, ObjectName], catalogs: Sequence[C
     if "/" in wanted:
         raise UsageError(f"found no key {target!r}", hint="name an object as `KIND/NAME -n NAMESPACE`")
     samples = {(name.group, name.resource, name.kind): name for name in objects.values()}.values()
-    types = {(name.group, name.resource) for name in samples if name.matches(kind)}
-    if not types:
-        aliases = _aliases(catalogs)
-        types = {(n.group, n.resource) for n in samples if n.matches(kind, aliases.get(f"{n.resource}.{n.group}", ()))}
+    types = set()
+    for word in (word for part in kind.split(",") for word in (_ALL if part == "all" else [part])):
+        matching = [name for name in samples if name.matches(word)]
+        if not matching and word not in _ALL:
+            aliases = _aliases(catalogs)
+            matching = [
+                name for name in samples if name.matches(word, aliases.get(f"{name.resource}.{name.group}", ()))
+            ]
+        if not (matching or word in _ALL or _is_built_in(word)):
+            raise _not_found("object of the kind", word.lower(), (name.kind.lower() for name in samples))
+        types |= {(name.group, name.resource) for name in matching}
     if not types:
         raise _not_found("object of the kind", kind.lower(), (name.kind.lower() for name in samples))
     of_kind = {key: name for key, name in objects.items() if (name.group, name.resource) in types}
     if not (found := {key for key, name in of_kind.items() if not slash or name.name == wanted}):
         raise _not_found(f"{kind} named", wanted, (name.name for name in of_kind.values()))
     return found
+
+
+def _is_built_in(word: str) -> bool:
+    return any(ObjectName(kind.group, kind.resource, kind.kind, "", "").matches(word) for kind in BUILT_IN.values())
 
 
 def _aliases(catalogs: Sequence[Catalog]) -> dict[str, list[str]]:

@@ -2,18 +2,21 @@
 
 import contextlib
 import difflib
+import math
 import os
 import re
-from collections.abc import Iterator
+import time
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError, UsageError
 from requorum.etcdfiles.faults import EtcdFileError
+from requorum.etcdfiles.replay.past import versions
 from requorum.grammar import format_count
 from requorum.history import reading, sources
-from requorum.history.model import History
+from requorum.history.model import Deletion, History
 from requorum.history.sources import Files
 from requorum.hosts import activity
 from requorum.hosts.connection import Connection
@@ -21,7 +24,7 @@ from requorum.hosts.location import Location
 from requorum.operations.hosts import HostSelection
 from requorum.operations.inputs import NamedInputs, exists, is_remote
 from requorum.operations.inputs import reading as input_errors
-from requorum.operations.objects import cluster_sources, stored_sources
+from requorum.operations.objects import cluster_sources, kept, stored_sources
 from requorum.reasons import Reason
 
 __all__ = ["LIVE", "Inputs", "Opened", "Opener", "opener"]
@@ -49,12 +52,14 @@ class Inputs:
 
 @dataclass(frozen=True)
 class Opened:
-    """A source's history, whose values are readable until its opener closes."""
+    """A source's history, whose values are readable until its opener closes. ``read_at`` is set for ``live``."""
 
     label: str
     history: History
     live: bool
     has_wal: bool
+    db: Path | None = None
+    read_at: float = math.inf
 
 
 @contextlib.contextmanager
@@ -96,6 +101,10 @@ class Opener:
                 found = replace(found, wal_dir=wal_dir, committed=0)
                 if not found.wal_dir:
                     raise UsageError(f"--wal-dir: {self._inputs.wal_dir} has no WAL files")
+        read_at = time.time() if source == LIVE else math.inf
+        for path in kept.snapshots(self._names.require_cluster(LIVE).inventory) if source == LIVE and past else ():
+            self._inputs.where.tell(f"note: also reading the kept snapshot {path}")
+            backups.append(Files(str(path), path))
         history = _read(found, backups, past=past)
         problems = [*found.problems, *(problem for backup in backups for problem in backup.problems), *history.notes]
         if found.needs_wal and not found.wal_dir:
@@ -111,7 +120,31 @@ class Opener:
             Reason(code="history-incomplete", subject=source, text=f"{found.label}: {self._files.as_given(problem)}")
             for problem in problems
         )
-        return Opened(found.label, history, source == LIVE, bool(found.wal_dir))
+        return Opened(found.label, history, source == LIVE, bool(found.wal_dir), found.db, read_at)
+
+    def preserve(self, opened: Opened, deletions: Iterable[Deletion]) -> tuple[str, tuple[str, ...]]:
+        """Keep the snapshot of ``live`` if only its db has deleted values. Return the file, and what to tell the user."""
+        if not (opened.live and opened.db):
+            return "", ()
+        past, inventory = opened.history, self._names.require_cluster(LIVE).inventory
+        values = [item.last for item in deletions if item.last and item.last.origin == versions.DB]
+        covered = kept.newest_revision(inventory)  # compaction only removes, so an earlier snapshot has these too
+        at_risk = {value.key for value in values if value.revision not in past.indexes and value.revision > covered}
+        if not at_risk:
+            return "", ()
+        danger = (
+            f"only the cluster's db has the values of {format_count(len(at_risk), 'deleted key')}. Kubernetes compacts "
+            "it every 5 minutes, which removes them 5 to 10 minutes after the deletion"
+        )
+        try:
+            stored = (item.revision for items in past.versions.values() for item in items if item.origin == versions.DB)
+            path = kept.keep(inventory, opened.db, max(stored))
+        except OSError as err:
+            text = f"{danger}. No snapshot could be kept ({err.strerror}), so run `requorum backup create` now"
+            self.warnings.append(Reason(code="history-incomplete", subject=LIVE, text=text))
+            return "", ()
+        advice = "It holds every Secret, so delete it when you are done"
+        return str(path), (f"{danger}. A snapshot is kept in {path}, and is read with `live` from now on. {advice}",)
 
     def _report_unused(self) -> None:
         """Name the options that no source needed."""

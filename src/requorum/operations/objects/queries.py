@@ -1,18 +1,22 @@
 """Compare two sources, list the history of one, or extract its objects."""
 
+import math
+from collections.abc import Sequence
+
 from requorum.abridge import abridged
-from requorum.errors import UsageError
+from requorum.errors import RequorumError, UsageError
+from requorum.etcdfiles.replay.past.versions import INFERRED
 from requorum.history.model import Version
-from requorum.history.objects import bursts, comparison, extraction
+from requorum.history.objects import bursts, comparison, extraction, times
 from requorum.history.objects.catalog import DEFINITIONS, NAMESPACES, Catalog, Warnings, count_kinds
 from requorum.history.objects.choosing import Chooser
 from requorum.history.objects.selection import Selector, select
 from requorum.kubernetes.storage import encryption
-from requorum.operations.objects.opening import Inputs, Opened, opener
+from requorum.operations.objects.opening import Inputs, Opened, Opener, opener
 from requorum.reasons import with_warnings
 from requorum.reports import objects as reports
 
-__all__ = ["diff", "extract", "history"]
+__all__ = ["diff", "extract", "history", "moment"]
 
 
 def diff(
@@ -32,14 +36,24 @@ def diff(
     return with_warnings(report, (*sources.warnings, *warnings.reasons()))
 
 
-def history(source: str, selector: Selector, inputs: Inputs, *, deleted: bool = False) -> reports.ObjectHistory:
-    """List the surviving versions of the selected keys or, with ``deleted``, their bursts of deletions."""
+def history(
+    source: str, selector: Selector, inputs: Inputs, *, deleted: bool = False, since: float | None = None
+) -> reports.ObjectHistory:
+    """List the surviving versions of the selected keys or, with ``deleted``, their bursts of deletions.
+
+    With ``since``, a Unix time, omit what is known to be older.
+    """
     keyring = _keyring(inputs)
     with opener(inputs) as sources:
         opened = sources.open(source)
         past, catalog = opened.history, Catalog(opened.history, keyring)
-        keys = select(selector, catalog).keys
+        snapshot, notes = _preserve(sources, opened, catalog)
+        keys, clock = select(selector, catalog).keys, times.Clock(catalog, opened.read_at)
+        first = 0 if since is None else clock.first_since(since)
         found = bursts.find(catalog, [item for item in past.deletions() if item.key in keys]) if deleted else []
+    if not clock.has_times:
+        notes += ("no times are shown, because the data has no Kubernetes timestamps",)
+    changes = () if deleted else past.changes(first - 1)
     report = reports.ObjectHistory(
         source=_describe(opened),
         compact_revision=past.compact_revision,
@@ -47,8 +61,10 @@ def history(source: str, selector: Selector, inputs: Inputs, *, deleted: bool = 
         partial_from=past.partial_from,
         undecided_entries=past.undecided,
         wal_read=opened.has_wal,
-        versions=() if deleted else tuple(_version(catalog, item) for item in past.changes() if item.key in keys),
-        bursts=tuple(_burst(catalog, burst) for burst in found),
+        versions=tuple(_version(catalog, clock, item) for item in changes if item.key in keys),
+        bursts=tuple(_burst(catalog, clock, burst) for burst in found if burst.last >= first),
+        notes=notes,
+        kept_snapshot=snapshot,
     )
     return with_warnings(report, sources.warnings)
 
@@ -61,8 +77,9 @@ def extract(
     at: int | None = None,
     deleted: bool = False,
     show_secrets: bool = False,
+    at_time: float | None = None,
 ) -> reports.Extraction:
-    """Return the selected objects as they were at revision ``at``, ready to apply.
+    """Return the selected objects as they were at revision ``at``, or at the Unix time ``at_time``, ready to apply.
 
     With ``deleted``, return only those deleted after ``at``, or else those of the newest burst of deletions.
     """
@@ -72,11 +89,15 @@ def extract(
     with opener(inputs) as sources:
         opened = sources.open(source)
         catalog, newest = Catalog(opened.history, keyring), opened.history.revision
+        notes = [*_preserve(sources, opened, catalog)[1]]
+        if at_time is not None:
+            moment = times.Clock(catalog, opened.read_at).moment(at_time)
+            at, notes = moment.revision, [*notes, moment.note]
         if at and at > newest:
             raise UsageError(f"{opened.label} ends at revision {newest}, before {at}", hint="use a newer source")
         selected = select(selector, catalog)
-        if selected.named and len(selected.keys) > 1:
-            keys = abridged(sorted(catalog.identity(key).key for key in selected.keys))
+        if selected.ambiguous:
+            keys = abridged(sorted(catalog.identity(key).key for key in selected.ambiguous))
             raise UsageError(f"{selector.target} is ambiguous: {keys}", hint="add `-n NAMESPACE`, or name the key")
         chooser = Chooser(catalog, selected, warnings)
         if deleted:
@@ -87,7 +108,7 @@ def extract(
         result = extraction.documents(
             catalog, versions, warnings, named=selected.named, live=opened.live, show_secrets=show_secrets
         )
-    notes = [*chooser.notes, *result.notes]
+    notes += [*chooser.notes, *result.notes]
     if selected.named and not selected.keys.isdisjoint(catalog.of_type(NAMESPACES).values()):
         notes.append("this is only the Namespace; for its contents too, select it with `-n` instead")
     if selected.named and not selected.keys.isdisjoint(catalog.of_type(DEFINITIONS).values()):
@@ -104,6 +125,27 @@ def extract(
     return with_warnings(report, (*warnings.reasons(), *sources.warnings))
 
 
+def moment(candidates: Sequence[str], inputs: Inputs, time: float) -> times.Moment:
+    """Return the revision at a Unix time, from the first source that can be read. Raises RequorumError."""
+    failures = []
+    for source in candidates:
+        with opener(inputs) as sources:
+            try:
+                opened = sources.open(source)
+            except RequorumError as err:
+                failures.append(err)
+                continue
+            return times.Clock(Catalog(opened.history, _keyring(inputs)), opened.read_at).moment(time)
+    raise failures[-1]
+
+
+def _preserve(sources: Opener, opened: Opened, catalog: Catalog) -> tuple[str, tuple[str, ...]]:
+    """Keep the evidence before anything else can fail, such as a mistyped name."""
+    deletions = opened.history.deletions() if opened.live else []
+    wanted = (item for item in deletions if not (item.expired or bursts.is_routine(catalog, item.key)))
+    return sources.preserve(opened, wanted)
+
+
 def _keyring(inputs: Inputs) -> encryption.Keyring | None:
     return encryption.load(inputs.encryption_config) if inputs.encryption_config else None
 
@@ -112,17 +154,19 @@ def _describe(opened: Opened) -> reports.DataSource:
     return reports.DataSource(opened.label, opened.history.revision)
 
 
-def _version(catalog: Catalog, item: Version) -> reports.ObjectVersion:
+def _version(catalog: Catalog, clock: times.Clock, item: Version) -> reports.ObjectVersion:
+    period = clock.period(item.revision) if clock.has_times else times.Period()
     created, changed = item.previous == 0 or item.version == 1, item.previous or item.version
     return reports.ObjectVersion(
         catalog.identity(item.key),
         item.revision,
         "deleted" if item.deleted else "created" if created else "changed" if changed else "written",
         item.origin,
+        *times.bounds(period._replace(earliest=-math.inf) if item.origin == INFERRED else period),
     )
 
 
-def _burst(catalog: Catalog, burst: bursts.Burst) -> reports.DeletionBurst:
+def _burst(catalog: Catalog, clock: times.Clock, burst: bursts.Burst) -> reports.DeletionBurst:
     deletions = tuple(
         reports.DeletedObject(
             catalog.identity(item.key),
@@ -134,4 +178,8 @@ def _burst(catalog: Catalog, burst: bursts.Burst) -> reports.DeletionBurst:
         for item in burst.deletions
     )
     counts = count_kinds(item.object for item in deletions)
-    return reports.DeletionBurst(burst.before, burst.first, burst.last, burst.exact, burst.routine, counts, deletions)
+    period = times.Period(clock.period(burst.before + 1).earliest, clock.period(burst.last).latest)
+    when = times.bounds(period if clock.has_times else times.Period())
+    return reports.DeletionBurst(
+        burst.before, burst.first, burst.last, burst.exact, burst.routine, counts, deletions, *when
+    )

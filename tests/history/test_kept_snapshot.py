@@ -1,0 +1,46 @@
+"""``live`` keeps the snapshot that has the only copy of deleted values."""
+
+import shlex
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from requorum.rehearsal.gateway import b64
+from tests.backup import recovery_site
+from tests.damage.cases import fill_wal_file
+
+pytestmark = pytest.mark.etcd
+sites = recovery_site.sites
+
+
+def delete(site, keys):
+    for key in keys:
+        site.cluster.call("/v3/kv/deleterange", key=b64(key))
+
+
+def test_values_that_are_older_than_the_wal_outlive_a_compaction(sites):
+    site = sites(start=False)
+    site.cluster.set(site.cluster.first, snapshot_count="20")
+    site.cluster.start()
+    old = site.write()
+    fill_wal_file(site.cluster.first)
+    recent = site.write(30) - old
+    min(site.cluster.data.glob("member/wal/*.wal")).unlink()
+
+    delete(site, recent)
+    assert site.json("history", "live", "--deleted")["kept_snapshot"] == ""
+    delete(site, old)
+    kept = Path(site.json("history", "live", "--deleted")["kept_snapshot"])
+    assert (kept.stat().st_mode & 0o777, kept.parent.stat().st_mode & 0o777) == (0o600, 0o700)
+
+    site.write()
+    site.cluster.call("/v3/kv/compaction", revision=site.cluster.revision(), physical=True)
+    site.cluster.call("/v3/maintenance/defragment")
+    items = site.json("extract", "live", "--deleted", "--prefix", "/history/")["items"]
+    assert old <= {item["value"] for item in items}
+
+    (item,) = site.json("status")["items"]
+    assert (item["kind"], item["paths"]) == ("kept-snapshot", [str(kept)])
+    subprocess.run(shlex.split(item["command"]), check=True)
+    assert site.json("status")["items"] == []
