@@ -52,7 +52,10 @@ def check(requorum, one, tmp_path):
 
 def test_only_a_recent_verified_backup_of_this_cluster_counts(one, store, ours, check):
     configure(one, stores=[store.url], every="1d")
-    assert backup_warnings(check()[0]) == ["backup-overdue"]
+    assert backup_warnings(check()[0]) == [
+        "backup-store-unreadable",
+        "backup-overdue",
+    ]  # the directory may be unmounted
     old = stored.write(store, 5, **ours)
     os.utime(old / catalog.MANIFEST)  # as after a copy
     postdated = stored.write(store, 0.1, **ours)

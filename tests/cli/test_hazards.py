@@ -78,8 +78,8 @@ def test_each_command_reports_the_hazard(tmp_path, etcd_dir, cause, words, recov
         assert live.processes[0].poll() is None
 
         live.stop(0)
-        (tmp_path / "store").mkdir(exist_ok=True)
-        options = ("-o", "rebuilt.db", "--etcd-dir", etcd_dir, "--store", tmp_path / "store", "--format", "json")
+        stores = [f"--store={path}" for path in tmp_path.glob("store") if any(path.iterdir())]
+        options = ("-o", "rebuilt.db", "--etcd-dir", etcd_dir, *stores, "--format", "json")
         out, _ = finish(live.start(*options, command=["rebuild", str(live.members[0].data_dir)]), rebuild)
         assert bool(json.loads(out)["warnings"]) == bool(rebuild)
 

@@ -29,8 +29,17 @@ from tests.damage import restores
 from tests.damage.tally import Tally
 
 MAX_COMMANDS = 14
-DAMAGE = {"disks gone": 5, "dbs gone": 4, "came back empty": 2, "WALs gone": 1, "one WAL left": 2, "none": 1}
+DAMAGE = {
+    "disks gone": 5,
+    "dbs gone": 4,
+    "came back empty": 2,
+    "empty, then cut": 2,
+    "WALs gone": 1,
+    "one WAL left": 2,
+    "none": 1,
+}
 """The weight of each kind of damage."""
+_WIPED = ("disks gone", "came back empty", "empty, then cut")
 FIRST_COMMANDS = ("survey", "check", "plan", "recover", "fleet survey", "fleet check", "fleet recover")
 _CONFIRMED = ("recover", "restore", "resume", "member", "startup", "fleet recover", "fleet approve")
 
@@ -88,13 +97,15 @@ class Outage:
     withheld: list[Path] = field(default_factory=list)
     away: list[str] = field(default_factory=list)
 
-    def take_away(self, store: str) -> None:
-        """Unmount a directory, or make S3's endpoint refuse connections."""
+    def take_away(self, store: str, *, mount_point: bool) -> None:
+        """Unmount a directory, which may leave an empty one, or make S3's endpoint refuse connections."""
         self.away.append(store)
         if store.startswith("s3:"):
             self.site.requorum.more["AWS_ENDPOINT_URL"] = f"https://127.0.0.1:{members.free_ports(1)[0]}"
         else:
             os.rename(store, f"{store}.away")
+            if mount_point:
+                os.mkdir(store)
 
     def bring_back(self) -> None:
         """Make one more store readable."""
@@ -124,7 +135,7 @@ def run_case(seed: str, root: Path, versions: tuple[str, ...], s3: minio.Minio) 
     etcd_dir, directory = etcds.directory_for(version), root / "cluster"
     (root / "state").mkdir(parents=True)
     cluster = clusters.Cluster(directory, etcd_dir, members.write_configs(directory, size, etcd_dir, "prod"))
-    site = Site(cluster, Requorum(root / "state", more={}))
+    site = Site(cluster, Requorum(root / "state", more={}, in_process=True))
     outage = Outage(site=site, traits=[version, f"{size} members", first])
     operator = Operator(outage=outage)
     try:
@@ -163,13 +174,11 @@ def _back_up(outage: Outage, rng: Random, s3: minio.Minio) -> None:
     stores = rng.sample([str(root / "near"), str(root / "far"), f"s3://{s3.bucket()}/etcd"], rng.choice((1, 2, 2)))
     keys = [new_key(root / name) for name in ("key1", "key2")]
     site.configure(stores=stores)
-    site.requorum.in_process = True
     for number in range(rng.choice((1, 2, 3))):
         chosen = stores if not number else rng.sample(stores, rng.randint(1, len(stores)))
         encrypt = rng.choice([(), keys[0][0], keys[0][0], keys[1][0]])
         _, outage.kept = site.back_up(*encrypt, *(word for store in chosen for word in ("--store", store)))
         outage.traits += ["encrypted"] if encrypt else []
-    site.requorum.in_process = False
     site.write(rng.choice((0, 5)))
     outage.withheld = [decrypt[1] for _, decrypt in rng.sample(keys, 2)]
     if rng.random() < 0.3:
@@ -181,7 +190,7 @@ def _back_up(outage: Outage, rng: Random, s3: minio.Minio) -> None:
     for store in stores:
         if rng.random() < 0.35:
             outage.traits.append("S3 unreachable" if store.startswith("s3:") else "store not mounted")
-            outage.take_away(store)
+            outage.take_away(store, mount_point=rng.random() < 0.5)
 
 
 def _damage(outage: Outage, rng: Random) -> None:
@@ -191,15 +200,17 @@ def _damage(outage: Outage, rng: Random) -> None:
     wait_until(lambda: min(map(clusters.db_revision, site.cluster.members)) >= revision, "every db has every write")
     site.cluster.kill()
     for number, member in enumerate(site.cluster.members):
-        if kind in ("disks gone", "came back empty") or (kind == "one WAL left" and number):
+        if kind in _WIPED or (kind == "one WAL left" and number):
             shutil.rmtree(member.data_dir)
         elif kind in ("dbs gone", "one WAL left"):
             damage.db_and_snaps_gone(member.data_dir, rng)
         elif kind == "WALs gone":
             damage.wal_gone(member.data_dir, rng)
-    if kind == "came back empty":
+    if kind in ("came back empty", "empty, then cut"):
         site.cluster.start()
-    elif kind != "disks gone":
+    if kind == "empty, then cut":
+        site.cluster.kill()
+    if kind not in _WIPED:
         outage.kept = site.keys
 
 

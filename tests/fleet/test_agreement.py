@@ -127,3 +127,21 @@ def test_a_serving_cluster_is_not_ok_while_its_store_is_away(sites, tmp_path):
     for words in (["survey"], ["check"], ["recover", "--dry-run"]):
         (row,) = fleet(*words)
         assert (row["exit_code"] != 0, row["next"][0]["needs"]) == (True, "store"), row
+
+
+def test_no_command_starts_a_cluster_that_came_back_empty_and_stopped(sites, tmp_path):
+    site, store = sites(), tmp_path / "store"
+    site.configure(stores=[store])
+    fleet = fleet_of(site, tmp_path, prod=site.cluster.inventory)
+    site.back_up()
+    site.wipe()
+    site.cluster.start()
+    site.cut()
+    checked = site.requorum.json("check", *site.hosts, code=1, answers=True)
+    assert ("backup-not-on-disks" in finding_codes(checked), checked["next"][0]["argv"][1]) == (True, "survey")
+    store.rename(tmp_path / "unmounted")
+    store.mkdir()
+    assert site.json("survey")["next"][0]["needs"] == "store"
+    for words in (["check"], ["survey"], ["recover", "--yes", "--confirm", "test"], ["status"]):
+        (row,) = fleet(*words)
+        assert (row["down"], row["next"][0]["needs"]) == (True, "store"), row

@@ -27,6 +27,7 @@ from requorum.hosts import activity
 from requorum.hosts.connection import Connections
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.inventory.backups import StoreSettings
+from requorum.state import state_directory
 
 if TYPE_CHECKING:
     from requorum.datafiles.unpacking.backup import Content
@@ -122,6 +123,10 @@ class Client:
 def _list_entries(store: Store, name: str = "") -> list[Entry]:
     if store.url.startswith("/") and not os.path.isdir(store.url):
         raise RequorumError("the directory does not exist")  # it may not be mounted
+    if store.url.startswith("/") and not Path(store.url).is_relative_to(state_directory().absolute()):
+        with contextlib.suppress(OSError):  # the listing reports it
+            if not os.listdir(store.url):
+                raise RequorumError("the directory is empty, as a mount point without its disk would be")
     return catalog.list_entries(store, name)
 
 

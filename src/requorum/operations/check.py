@@ -69,7 +69,7 @@ def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revisio
     """
     survey = surveys.survey_hosts(world, (), powered_off, in_full=False)
     stored = _stored_backups(world, survey)
-    survey = replace(survey, stores=replace(survey.stores, missed=stored.missed))
+    survey = replace(survey, stores=replace(survey.stores, missed=stored.missed, failures=stored.failures))
     assessment = surveys.assess(survey, seen_revision)
     backups = Task(lambda: monitor.read_stores(world, assessment.survey), daemon=True)
     proof, fault, level, differ = compare_members(world, assessment.survey)
@@ -98,9 +98,9 @@ def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revisio
 
 
 def _stored_backups(world: ClusterAccess, survey: Survey) -> StoreEvidence:
-    """Compare a serving cluster with the stored backups, as a survey does. Nothing is downloaded."""
+    """Compare the cluster with the stored backups, as a survey does. Nothing is downloaded."""
     search = recovery_stores.search_for(world.inventory, world.where.stores)
-    if not (search.stores and any(map(is_serving_voter, survey.members))):
+    if not search.stores:
         return StoreEvidence()
     return StoredBackups(search, files_of(world.connections), refresh=True).evidence(Disks.of(survey.members))
 

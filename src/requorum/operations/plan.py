@@ -19,6 +19,7 @@ from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
 from requorum.operations import recovery_stores, unused_snapshots
 from requorum.operations import survey as surveys
+from requorum.operations.blockers import Blockers
 from requorum.operations.hosts import ClusterAccess
 from requorum.output_files import exists_error, require_new_file
 from requorum.procedures import gates, names, recover, stored_backups
@@ -33,6 +34,7 @@ from requorum.run.state import journal as journals
 from requorum.run.steps.common import resurvey
 from requorum.run.support import disk_probe, lost_writes, space
 from requorum.shellwords import quote
+from requorum.suggestion import suggest
 from requorum.survey.member import status
 from requorum.verdict.model import REBUILD, START_AS_IS
 
@@ -138,6 +140,9 @@ def plan_from_verdict(
     except RequorumError as err:
         choices = Choices(source=source, powered_off=(*powered_off,), without=(*without,))
         err.next = next_step.after_refusal(err, judged.survey, judged.verdict, choices)
+        for item in Blockers(world, judged).items() if err.next else ():
+            if item.kind == "unfinished-run":  # any other command would be refused until the run has ended
+                err.next = (item.suggestion or suggest("status"),)
         raise
     search = recovery_stores.search_for(world.inventory, world.where.stores)
     if judged.survey.stores.searched:

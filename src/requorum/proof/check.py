@@ -82,7 +82,7 @@ def evaluate(
     findings = [
         replace(finding, text=finding.text + _remedy(finding, survey))
         for finding in verdict.findings
-        if finding.code != "process-holds-files"
+        if finding.code not in ("process-holds-files", "store-not-read")  # a check has its own finding for a store
     ]
     problems: list[tuple[FindingCode, Level, str]] = [
         ("live-data-differs" if differ else "members-not-compared", level, fault),

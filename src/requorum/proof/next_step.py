@@ -39,7 +39,7 @@ _VERDICT_REFUSALS: tuple[ErrorCode, ...] = (
 """The refusals that follow from the verdict. Any other names its own remedy."""
 _REMEDIES: dict[tuple[str, ...], tuple[FindingCode, ...]] = {
     ("status",): ("run-unfinished", "fence-left", "lock-left"),
-    ("maintain", "--dry-run"): ("alarm-active", "quota-exceeded", "quota-nearly-full"),
+    ("maintain",): ("alarm-active", "quota-exceeded", "quota-nearly-full"),
     ("backup", "create"): ("last-backup", "backup-overdue", "backup-store-behind", "backup-unusable"),
     ("harden",): ("initial-cluster-state-new",),
 }
@@ -61,8 +61,8 @@ def after_verdict(survey: Survey, verdict: Verdict, choices: Choices = NO_CHOICE
         purpose = "start the members as they are" if verdict.start else f"rebuild from {verdict.sources[0].id}"
         lossless = survey.verified and loss.proven_none and not choices.source
         return suggest("recover", *choices.args, purpose=purpose, lossless=lossless)
-    if survey.stores.skipped or (verdict.rule_code == "db-not-salvaged" and not survey.verified):
-        return _survey(choices, purpose="read every disk and backup in full")
+    if verdict.rule_code == "db-not-salvaged" and not survey.verified:
+        return _survey(choices, purpose="read every disk in full")
     if can_choose_source(survey, verdict) and not choices.source:
         return suggest("recover", *choices.args, "--source", "ID", needs="choice")
     if verdict.kind == model.NOTHING:
@@ -88,6 +88,8 @@ def after_check(survey: Survey, verdict: Verdict, findings: Sequence[Finding], c
     if verdict.all_serving:
         return [_survey(choices, "store"), *steps] if "backup-store-unreadable" in codes else steps
     leftovers = [step for step in steps if step.args == ("status",)]  # resolve these before acting on the verdict
+    if "run-unfinished" in codes:
+        return leftovers
     step = after_verdict(survey, verdict, choices)
     return [*leftovers, _survey(choices, purpose="show what each disk holds") if step.args[:1] == ("check",) else step]
 
@@ -97,6 +99,8 @@ def _missing_input(survey: Survey, verdict: Verdict, choices: Choices) -> Sugges
     if not all(member.reachable for member in survey.members):  # only the operator can know that a host is off
         purpose = "waits for the unreachable hosts; if one stays off, add --powered-off HOST"
         return suggest("recover", *choices.args, "--wait", "10m", purpose=purpose, needs="host")
+    if stores.may_have_restarted_empty(survey, verdict):
+        return _survey(choices, "store")
     if verdict.start:
         return None
     lossless = verdict.kind == model.REBUILD and verdict.sources[0].loss.at_most == 0
@@ -106,6 +110,8 @@ def _missing_input(survey: Survey, verdict: Verdict, choices: Choices) -> Sugges
         return _survey(choices, "store")
     if lossless:
         return None
+    if survey.stores.skipped:
+        return _survey(choices, purpose="read every disk and backup in full")
     if packing.describe_openable(survey):
         return _survey(choices, "repair", "after every backup can be opened")
     members = [member for member in survey.members if member.name not in choices.without]

@@ -65,7 +65,8 @@ class ClusterResult:
     - ``next_needs``: what the operator must supply or fix before that command
     - ``finished``: empty while the operation runs
     - ``succeeded``: when this operation last did its job for the cluster, in this or an earlier batch
-    - ``backup_seen``: for a check, when the newest backup that it found in the stores was taken
+    - ``backup_seen``: for a check, when the newest backup that it found in the stores was taken; for a recovery,
+      when it took one
     - ``down``: whether no member had a leader, in a state that does not say so by itself
     - ``disks``: for a check or survey, IDs of the members' dbs that are unique until their hosts restart
     """

@@ -101,12 +101,13 @@ def check(
             f"ETCD {report.state.upper()} - {_replace_pipes(report.summary)} | db_size={size}B revision={report.revision}"
         )
         return NAGIOS_CODES[report.state]
+    judged, choices = result.judged, Choices(powered_off=powered_off)
+    steps = next_step.after_check(judged.survey, judged.verdict, report.findings, choices)
+    report = replace(report, next=current_call.complete(steps))
     if options.is_machine_readable(output):
-        judged, choices = result.judged, Choices(powered_off=powered_off)
-        steps = next_step.after_check(judged.survey, judged.verdict, report.findings, choices)
-        render.print_data(replace(report, next=current_call.complete(steps)), output)
+        render.print_data(report, output)
     else:
-        render_check.print_check(result, wide=output == "wide")
+        render_check.print_check(replace(result, report=report), wide=output == "wide")
     return EXIT_CODES[report.state]
 
 

@@ -90,4 +90,5 @@ def _extra_lines(row: FleetRow, report: FleetReport, *, wide: bool) -> list[tupl
         notes = (detail for result in row.results if result.operation == "recover" for detail in result.details)
         lines = rows.without_repeats(row, (("note", detail) for detail in notes))
     hint = rows.hint(row) if wide or row.exit_code or len(report.clusters) == 1 else ""
-    return [line for line in (*rows.facts(row), *lines, ("hint", hint), ("next", row.next_command)) if line[1]]
+    command = row.next[0].line if row.next else row.next_command
+    return [line for line in (*rows.facts(row), *lines, ("hint", hint), ("next", command)) if line[1]]

@@ -35,6 +35,8 @@ def print_check(result: CheckResult, *, wide: bool) -> None:
         screen.print(f"the last readiness check ran on {when}: {READINESS_LABELS[report.ready_state]}")
     else:
         screen.print("recovery readiness has never been checked from this machine; add --ready to run that check")
+    for step in report.next[:1] if report.state == "critical" else ():
+        screen.print(console.styled("next: ", (step.line, "bold")), soft_wrap=True)
     screen.print(
         console.styled((report.state, _COLORS[report.state]), f": {_RESULTS.get(report.state, report.summary)}")
     )

@@ -30,14 +30,14 @@ def run(
     with open_cluster(where, choices.powered_off) as access:
         checked = check(access, powered_off=choices.powered_off, seen_revision=choices.seen_revision)
     report, judged = checked.report, checked.judged
-    blocked = any(finding.code in _LEFTOVERS for finding in report.findings)
+    blocked = diagnosis.problems([finding for finding in report.findings if finding.code in _LEFTOVERS])
     down = report.state == "critical" and diagnosis.is_down(judged)
     stores = report.backups.stores if report.backups else ()
     result = results.of_task(
         task,
         "down" if down else report.state,
         _EXIT_CODES[report.state],
-        diagnosis.headline(judged) if down and not blocked else report.summary,
+        (blocked[0] if blocked else diagnosis.headline(judged)) if down else report.summary,
         details=diagnosis.problems(report.findings),
         succeeded=results.now(),
         backup_seen=max((store.newest.time for store in stores if store.newest), default=""),

@@ -45,7 +45,9 @@ def headline(judged: SurveyAndVerdict) -> str:
     """Return the verdict in one line. A loss is always given with its confidence."""
     summary = summarize(judged.survey, judged.verdict)
     text = summary.description + (f"; loss: {summary.loss} (confidence: {summary.confidence})" if summary.loss else "")
-    if not is_down(judged) and (unread := stores.unread(judged.survey)):
+    if judged.verdict.refusal and is_down(judged):
+        text += f"; refused: {judged.verdict.refusal}"
+    if unread := stores.unread(judged.survey):
         text += f"; it was not compared with the backups in {unread[0]}"
     if is_down(judged) and (record := shutdown_record.active_record(judged.survey.members)):
         return f"shut down by {record.by} on {shutdown_record.format_time(record)}; {text}"

@@ -150,7 +150,7 @@ def _is_current(saved: Proposal, new: Proposal, judged: SurveyAndVerdict) -> boo
 
 def _with_plan(task: Task, judged: SurveyAndVerdict, saved: SavedPlan) -> ClusterResult:
     shut_down = saved.plan.kind == model.START_AS_IS and shutdown_record.active_record(judged.survey.members)
-    return results.of_task(
+    result = results.of_task(
         task,
         "not-started" if saved.summary.automatic else "needs-approval",
         errors.Refused.exit_code,
@@ -160,6 +160,8 @@ def _with_plan(task: Task, judged: SurveyAndVerdict, saved: SavedPlan) -> Cluste
         verdict=judged.verdict.kind,
         plan=saved.summary,
     )
+    step = next_step.after_verdict(judged.survey, judged.verdict)
+    return diagnosis.with_next(result, step) if step.needs == "store" and not saved.proposal.choices.args else result
 
 
 def _without_plan(
@@ -177,12 +179,14 @@ def _without_plan(
             step = suggest("recover", *(best.args or ["--dry-run"]))
         else:
             step = suggest("survey", "--verify", *given.for_survey.args, needs="" if step.needs else "repair")
-    sources_listed = err.code == "undecided" and options and not step.needs  # the hint would list them again
+    hints = [err.hint, *options[:1]]  # the remedy comes before the way to do without it
+    if not step.needs:
+        hints = [*options[1:], "" if err.code == "undecided" and options else err.hint]  # it lists the sources again
     result = replace(
         results.from_error(task, err),
-        summary="; ".join([err.message, *options[:1]]),
+        summary="; ".join([err.message, *([] if step.needs else options[:1])]),
         details=tuple(options),
-        hint="; ".join(filter(None, [*options[1:], "" if sources_listed else err.hint])),
+        hint="; ".join(filter(None, hints)),
         verdict=judged.verdict.kind,
         down=diagnosis.is_down(judged),
     )

@@ -18,6 +18,7 @@ from requorum.run.hooks import origin
 from requorum.verdict.checks import packing
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.model import Source
+from requorum.verdict.recovery import stores
 
 
 def propose(planned: PlanReport, inventory: Inventory, choices: Choices, unreachable: Collection[str]) -> Proposal:
@@ -102,6 +103,8 @@ def _risks(planned: PlanReport) -> Iterator[str]:
         yield "the disks can be read in full only after fencing"
     if plan.missed_backup:
         yield "a stored backup has writes that the disks lack"
+    if stores.may_have_restarted_empty(planned.survey, planned.verdict):
+        yield f"a backup may show that the cluster came back empty, but was not read: {stores.unread(planned.survey)[0]}"
     if plan.full:
         yield "a db has reached its quota, so its history will be compacted"
     if any(reason.code == "minor-upgrade" for reason in reasons_of(plan)):

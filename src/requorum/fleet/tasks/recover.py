@@ -117,5 +117,6 @@ def _success(task: Task, saved: SavedPlan, report: Recovery) -> ClusterResult:
         next_args=("fleet", "check", task.cluster.name) if next_args == ("check",) else next_args,
         verdict=report.verdict,
         revision=report.proof.revision,
+        backup_seen=results.now() if report.backup and report.backup.manifest and not report.backup.error else "",
         plan=saved.summary,
     )

@@ -8,7 +8,7 @@ from requorum.abridge import abridged
 from requorum.evidence.model import Survey, Unknown
 from requorum.evidence.stores import MissedBackup, StoreProblem, is_stored
 from requorum.verdict.codes import Reason
-from requorum.verdict.model import Finding, Source
+from requorum.verdict.model import Finding, Source, Verdict
 
 _GapCode = Literal["store-not-read", "backup-skipped", "backup-other-cluster"]
 
@@ -52,6 +52,11 @@ def unread(survey: Survey) -> list[str]:
     problems = [store for store in survey.stores.failures if not_downloaded or not store.listed]
     problems += [backup for backup in survey.stores.damaged if backup.subject not in tried]
     return [f"{problem.subject}: {problem.text}" for problem in problems]
+
+
+def may_have_restarted_empty(survey: Survey, verdict: Verdict) -> bool:
+    """Return whether the disks begin with a bootstrap, and a store that was not read may show an earlier cluster."""
+    return verdict.since is not None and verdict.since.kind == "created" and bool(unread(survey))
 
 
 def missed(survey: Survey, known: Sequence[Finding]) -> MissedBackup | None:
