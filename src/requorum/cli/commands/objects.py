@@ -164,7 +164,7 @@ def history(source: str, selector: Selector, inputs: Inputs, deleted: bool, sinc
     help="Print YAML for kubectl (the default), or a JSON report.",
 )
 def extract(
-    source: str, selector: Selector, inputs: Inputs, at: float | None, deleted: bool, show_secrets: bool, output: str
+    source: str, selector: Selector, inputs: Inputs, at: Any, deleted: bool, show_secrets: bool, output: str
 ) -> int:
     """Print objects from SOURCE as YAML that `kubectl apply` accepts. Nothing is written to a cluster.
 
@@ -174,10 +174,9 @@ def extract(
     from requorum.cli.render import objects as render
     from requorum.operations.objects import queries
 
-    revision = at if isinstance(at, int) else None
-    time = at if revision is None else None
-    if revision is not None and revision < 1:
+    if isinstance(at, int) and at <= 0:
         raise errors.UsageError("--at: a revision is at least 1")
+    revision, time = (at, None) if isinstance(at, int) else (None, at)
     report = queries.extract(
         source, selector, inputs, at=revision, at_time=time, deleted=deleted, show_secrets=show_secrets
     )
