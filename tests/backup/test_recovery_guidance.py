@@ -47,7 +47,7 @@ def test_wiped_disks_lead_to_the_stores(sites, tmp_path):
         assert "requorum restore latest" in text_of(site, *command)
     assert "requorum restore latest" in site.requorum("restore", "lastest", *site.hosts, code=2).hint
     shown = text_of(site, "survey", *new_key(tmp_path / "wrong")[1])
-    assert re.findall(r"--identity (\S+)", re.search("next: (.*?)#", shown)[1]) == ["FILE"]
+    assert re.findall(r"--identity (\S+)", re.search("next: (.*?)#", shown)[1]) == ["FILE", str(tmp_path / "wrong")]
 
 
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=slow)])

@@ -149,7 +149,7 @@ def test_backup_after_a_restore_creates_no_store_that_may_be_unmounted(sites, tm
     site, near, away = sites(), tmp_path / "near", tmp_path / "mnt/etcd"
     site.write()
     site.cluster.save_snapshot()
-    near.mkdir()
+    (near / "lost+found").mkdir(parents=True)  # an empty directory may be a mount point without its disk
     site.configure(stores=[near, away])
     backup = site.json("restore", site.cluster.saved, *site.yes, code=0)["backup"]
     assert ([store["store"] for store in backup["stores"]], away.exists()) == ([str(near)], False)
