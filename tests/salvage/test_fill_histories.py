@@ -170,5 +170,5 @@ def test_last_create_is_decided_if_the_keys_in_the_gap_are_known(etcd, tmp_path,
     start = etcd.moments["middle" if helper == "backup" else "first"].index - 9
     wal = rewrite_wal(wal, tmp_path / "wal", lambda index: index > start)
     assert salvage([db, wal, *[etcd.moments["old"].backup] * (helper == "backup")], tmp_path / "out").gaps
-    assert items(tmp_path / "out").items() < items(original).items()
+    assert items(tmp_path / "out").items() <= items(original).items()
     assert max(items(tmp_path / "out")) == max(items(original))

@@ -60,6 +60,10 @@ def choose(world: ClusterAccess, text: str, powered_off: Sequence[str]) -> Choic
             problems = [caveat.text for caveat in named.caveats[:3]]
             raise _not_found(listed, f"found no usable backup of {search.name}", NoSource, problems)
     else:
+        if world.where.stores and not backup_names.by_id(listed, match[2], anywhere=not match[1]):
+            # A survey reads these too, and its suggestions repeat --store.
+            search = replace(search, stores=recovery_stores.search_for(world.inventory, world.where.stores).stores)
+            listed = StoredBackups(search, files, refresh=True)
         named = Named(_by_id(listed, match[2], anywhere=not match[1]))
     return Choice(path=named.path, search=replace(search, name=named.path.partition("/")[0]), caveats=named.caveats)
 

@@ -56,7 +56,8 @@ def restore(
     """Take the cluster back to SNAPSHOT or to a revision, and discard every later write.
 
     SNAPSHOT is `latest`, the ID of a stored backup, a file on this machine, or HOST:/PATH for a host in the inventory.
-    Use NAME/latest or NAME/ID if the stores know the cluster by another name. With --store, no other store is read.
+    Use NAME/latest or NAME/ID if the stores know the cluster by another name. With --store, other stores are read only
+    for an ID that it lacks.
 
     With --at and no SNAPSHOT, the members' files are tried first, and then the backups. If the revision is out of
     reach, the command names the nearest ones that are not, and exits with 4.
