@@ -19,6 +19,7 @@ from pathlib import Path
 from random import Random
 
 from lab import etcds, minio
+from requorum import errors
 from requorum.rehearsal import cluster as members
 from requorum.rehearsal import damage
 from requorum.rehearsal.gateway import Gateway
@@ -263,7 +264,10 @@ class Operator:
         for _ in range(2):
             confirm = {"fleet recover": "test", "fleet approve": "prod"}.get(name, self._name)
             yes = ("--yes", "--confirm", confirm) if name in _CONFIRMED else ()
-            ended = self.outage.site.requorum("--log-json", *args, *yes, "-o", "json", code=(*range(9),), answers=True)
+            words = ("--log-json", *args, *yes, "-o", "json")
+            ended = self.outage.site.requorum(*words, code=(*range(9), errors.INTERRUPTED), answers=True)
+            if ended.code == errors.INTERRUPTED:  # the command runs in this process, and took the campaign's signal
+                raise KeyboardInterrupt
             events = [json.loads(line) for line in ended.err.splitlines()]
             error = next((event for event in events if event["event"] == "error"), {})
             if error.get("code") != "not-confirmed" or not (asked := re.search(r"--confirm ([\w-]+)", error["hint"])):
