@@ -192,10 +192,22 @@ def _transactions(gateway: Gateway) -> None:
     expect_rejection("/v3/kv/txn", txn([], [*put_on_success, {"request_put": put("/t/x", "x", lease="12345")}], []))
     expect_rejection(
         "/v3/kv/txn",
-        txn([], [*put_on_success, {"request_range": {"key": b64("/"), "revision": str(revision + 1000)}}], []),
+        txn(
+            [],
+            [
+                *put_on_success,
+                {"request_txn": txn([], [{"request_range": {"key": b64("/"), "revision": str(revision + 1000)}}], [])},
+            ],
+            [],
+        ),
     )
     expect_rejection(
-        "/v3/kv/txn", txn([], [*put_on_success, {"request_range": {"key": b64("/"), "revision": "2"}}], [])
+        "/v3/kv/txn",
+        txn(
+            [],
+            [*put_on_success, {"request_txn": txn([], [{"request_range": {"key": b64("/"), "revision": "2"}}], [])}],
+            [],
+        ),
     )
     expect_rejection("/v3/kv/compaction", {"revision": str(revision + 1000)})
     call("/v3/kv/txn", txn([], [*put_on_success, {"request_range": {"key": b64("/"), "revision": str(revision)}}], []))
