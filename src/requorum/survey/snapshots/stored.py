@@ -65,9 +65,13 @@ class StoredBackups:
 
     def _missed(self, disks: Disks) -> list[MissedBackup]:
         owned = self.owned(disks) if self.search.automatic else []
-        # A live cluster may have been backed up after its disks were read.
-        settled = [backup for backup in owned if not (disks.live and self._began - 1 < backup.taken <= time.time())]
-        return [*filter(None, (_compare(backup, disks) for backup in settled))]
+        missed = []
+        for backup in owned:
+            # A live cluster may have been backed up after its disks were read, but not before it was bootstrapped.
+            recent = disks.live and self._began - 1 < backup.taken <= time.time()
+            if (item := _compare(backup, disks)) and (item.wiped or not recent):
+                missed.append(item)
+        return missed
 
     def other_names(self) -> tuple[str, ...]:
         """Return the newest backup under each name that the inventory does not use."""
