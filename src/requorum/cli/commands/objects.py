@@ -42,11 +42,11 @@ def _shared(func: Callable[..., int]) -> Callable[..., int]:
         from requorum.history.objects.selection import Selector
         from requorum.operations.objects.opening import Inputs
 
-        targets, namespace, prefix, labels = (kwargs.pop(name) for name in ("target", "namespace", "prefix", "labels"))
-        if "" in (*targets, namespace, prefix, *labels):  # an unset shell variable must not select everything
+        target, more, namespace, prefix, labels = map(kwargs.pop, ("target", "more", "namespace", "prefix", "labels"))
+        if "" in (target, *more, namespace, prefix, *labels):  # an unset shell variable must not select everything
             raise errors.UsageError("the object, namespace or prefix is empty", hint="give it a value, or omit it")
         namespace = None if kwargs.pop("all_namespaces") else namespace
-        selector = Selector("".join(targets[:1]), namespace or "", prefix or "", targets[1:], labels)
+        selector = Selector(target or "", namespace or "", prefix or "", more, labels)
         given = {name: kwargs.pop(name) for name in ("where", "snapshots", "survey_dirs", "encryption_config")}
         inputs = Inputs(wal_dir=kwargs.pop("wal_dir", ""), **given)
         return func(selector=selector, inputs=inputs, **kwargs)
@@ -86,7 +86,8 @@ def _shared(func: Callable[..., int]) -> Callable[..., int]:
             metavar="SELECTOR",
             help="Select objects by label, as in kubectl.",
         ),
-        click.argument("target", metavar="[KIND/NAME]...", nargs=-1),
+        click.argument("more", metavar="[NAME]...", nargs=-1),
+        click.argument("target", metavar="[KIND/NAME]", required=False),
     ):
         command = option(command)
     return command
