@@ -47,13 +47,14 @@ def raise_alarm(live):
 
 SLOW = pytest.mark.slow
 # The cause, the words that name it, and the exit codes of `fleet recover`, a backup and `rebuild`. A backup exits with 0
-# if the data is still worth one, and a rebuild if its snapshot is free of the hazard.
+# if the data is still worth one, and a rebuild if its snapshot is free of the hazard. A rebuild is refused if the
+# empty cluster has saved its db.
 HAZARDS = [
-    pytest.param(come_back_empty, "backup", 4, 4, 3, id="came back empty", marks=SLOW),
-    pytest.param(lose_wal, "usable WAL", 4, 0, 3, id="WAL re-created", marks=SLOW),
-    pytest.param(lambda live: live.spoil(0), "will crash", 4, 4, 0, id="bad page"),
-    pytest.param(lambda live: live.db(0).unlink(), "deleted", 1, 4, 0, id="db deleted"),
-    pytest.param(raise_alarm, "NOSPACE", 1, 3, 3, id="alarm"),
+    pytest.param(come_back_empty, "backup", 4, 4, (3, 4), id="came back empty", marks=SLOW),
+    pytest.param(lose_wal, "usable WAL", 4, 0, (3,), id="WAL re-created", marks=SLOW),
+    pytest.param(lambda live: live.spoil(0), "will crash", 4, 4, (0,), id="bad page"),
+    pytest.param(lambda live: live.db(0).unlink(), "deleted", 1, 4, (0,), id="db deleted"),
+    pytest.param(raise_alarm, "NOSPACE", 1, 3, (3,), id="alarm"),
 ]
 
 
@@ -80,8 +81,8 @@ def test_each_command_reports_the_hazard(tmp_path, etcd_dir, cause, words, recov
         live.stop(0)
         stores = [f"--store={path}" for path in tmp_path.glob("store") if any(path.iterdir())]
         options = ("-o", "rebuilt.db", "--etcd-dir", etcd_dir, *stores, "--format", "json")
-        out, _ = finish(live.start(*options, command=["rebuild", str(live.members[0].data_dir)]), rebuild)
-        assert bool(json.loads(out)["warnings"]) == bool(rebuild)
+        out, err = finish(live.start(*options, command=["rebuild", str(live.members[0].data_dir)]), *rebuild)
+        assert words in err if not out else bool(json.loads(out)["warnings"]) == (0 not in rebuild)
 
 
 def test_check_finds_the_hooks_that_cannot_start(tmp_path, etcd_dir):
