@@ -142,6 +142,7 @@ def test_no_command_starts_a_cluster_that_came_back_empty_and_stopped(sites, tmp
     store.rename(tmp_path / "unmounted")
     store.mkdir()
     assert site.json("survey")["next"][0]["needs"] == "store"
+    site.fails("store-not-read", "recover", *site.yes)
     for words in (["check"], ["survey"], ["recover", "--yes", "--confirm", "test"], ["status"]):
         (row,) = fleet(*words)
         assert (row["down"], row["next"][0]["needs"]) == (True, "store"), row

@@ -362,6 +362,18 @@ def has_every_write(verdict: Verdict) -> bool:
 
 def require_stores_read(survey: Survey, verdict: Verdict, source_id: str) -> None:
     """Raise Refused if a store or a manifest that could not be read may lead to writes that the recovery would lose."""
+    if (
+        verdict.start
+        and verdict.start.revision <= 1
+        and not source_id
+        and stores.may_have_restarted_empty(survey, verdict)
+    ):
+        raise Refused(
+            f"the disks hold an empty cluster, and a backup that was not read may have its data: {stores.unread(survey)[0]}",
+            code="store-not-read",
+            hint="rerun the command once the store can be read; if the cluster is new, start etcd on its hosts instead",
+            changed="nothing was changed",
+        )
     best = verdict.source if verdict.kind == model.REBUILD and not source_id else None
     if best is None or has_every_write(verdict) or not (unread := stores.unread(survey)):
         return
