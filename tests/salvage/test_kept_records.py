@@ -60,7 +60,8 @@ def test_an_object_that_kubernetes_cannot_decode_is_unverified(sites, tmp_path):
     assert problems(salvage(sites(start=False), db, 3)[1]) == {(key.decode(), "unverified")}
 
 
-def test_a_value_in_the_wal_is_kept_although_its_version_is_unknown(sites):
+@pytest.mark.parametrize("damage", ["page", "sector"])
+def test_a_value_in_the_wal_is_kept_although_its_version_is_unknown(sites, damage):
     site, mods = sites(start=False), {}
     site.cluster.set(site.cluster.first, snapshot_count="20")
     site.cluster.start()
@@ -80,15 +81,18 @@ def test_a_value_in_the_wal_is_kept_although_its_version_is_unknown(sites):
     write(b"/web", b"created")
     fill_wal_file(site.cluster.first)
     traffic(b"a")
-    write(b"/web", new := b"updated-" + b"n" * 900)
+    write(b"/web", new := b"updated-" + b"n" * 1500)
     traffic(b"b")
     site.write()
     site.cluster.call("/v3/maintenance/defragment")
     site.cut()
     min(site.cluster.data.glob("member/wal/*.wal")).unlink()
     raw = bytearray(site.cluster.db.read_bytes())
-    page = raw.index(new) // 4096 * 4096
-    raw[page : page + 4096] = bytes(4096)
+    start, size = (
+        (raw.index(new) // 4096 * 4096, 4096) if damage == "page" else (raw.index(new) // 512 * 512 + 512, 512)
+    )
+    raw[start : start + size] = bytes(size)
     site.cluster.db.write_bytes(raw)
-    target, report = salvage(site, site.cluster.data, 3)
-    assert (new in target.read_bytes(), ("/web", "recounted") in problems(report)) == (True, True)
+    target, report = salvage(site, site.cluster.data, (0, 3))
+    expected = "recounted" if damage == "page" else "corrected"
+    assert (new in target.read_bytes(), ("/web", expected) in problems(report)) == (True, True)

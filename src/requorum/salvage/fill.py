@@ -112,7 +112,8 @@ class Filling:
                     self._use_donor(name, donor)  # the records added since may prove more, or settle what it withheld
             if self._check_changes():
                 self._replay_gaps()
-            db.keep_suspects()
+            if db.keep_suspects():
+                self._check_values()  # the WAL may confirm or correct them
         self._fill_buckets()
         if db.checksum_unconfirmed and not (db.gaps or db.basis.rolled_back):
             db.checksum_unconfirmed = not any(map(db.matches_trailer, lost_pages.guesses(db)))

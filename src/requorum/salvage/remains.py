@@ -97,8 +97,8 @@ class DbRemains:
         equal = [other.pgid for other in self.orphans.roots if (other.meta, other.last) == (root.meta, root.last)]
         return trailer.matches(self.file, [*dict.fromkeys([root.pgid, *equal])], rebuilt)
 
-    def keep_suspects(self) -> None:
-        """Keep, as unverified, each record that only looks damaged and that no other input has replaced."""
+    def keep_suspects(self) -> bool:
+        """Keep, as unverified, each unreplaced record that only looks damaged. Return whether there was any."""
         tree, kept = self.tree, set()
         for key, piece in tree.suspects.items():
             if ranges.contains(self.gaps, key) and not any(self.records(key, ranges.after(key))):
@@ -115,6 +115,7 @@ class DbRemains:
                 closed += [gap] if all(ranges.follows(*pair, self.compact_revision) for pair in chain) else []
         self.gaps = ranges.subtract(self.gaps, closed)
         self.revision = max(self.revision, main_of(tree.pieces.last))
+        return bool(kept)
 
     def mark_undecodable(self) -> None:
         """Mark the Kubernetes objects that the API server could not decode as unverified."""
