@@ -13,8 +13,8 @@ from requorum.suggestion import KEY_NEEDED, Suggestion, suggest
 def print_failure(err: RequorumError) -> None:
     """Print an error. If it only lacks a key or a store, ask for that before anything that its hint offers."""
     steps = err.next
-    if not steps and err.needs == "key":
-        steps = (suggest(*current_call.again(*KEY_NEEDED), needs="key"),)
+    if not steps and err.needs == "key" and (again := current_call.again(*KEY_NEEDED)):
+        steps = (suggest(*again, needs="key"),)
     elif not steps and err.code == "store-not-read":
         steps = (suggest("backup", "list", needs="store"),)
     print_error(err.code, err.message, err.changed, err.hint, steps, refused=isinstance(err, Refused))
