@@ -347,7 +347,11 @@ class Verdict:
         return self.sources[0] if self.sources else None
 
 
+_SNAPSHOT_FAULTS = ("snapshot-bad-checksum", "snapshot-damaged", "snapshot-other-cluster", "snapshot-superseded")
+
+
 def hazards_among(findings: Iterable[Finding]) -> tuple[str, ...]:
-    """Describe the dangers and the alarms."""
-    urgent = [finding for finding in findings if finding.level == "danger" or finding.code == "alarm-active"]
+    """Describe the dangers and the alarms. A fault in a snapshot file does not put the cluster at risk."""
+    own = [finding for finding in findings if finding.code not in _SNAPSHOT_FAULTS]
+    urgent = [finding for finding in own if finding.level == "danger" or finding.code == "alarm-active"]
     return tuple(f"{finding.subject}: {finding.text}".removeprefix("cluster: ") for finding in urgent)

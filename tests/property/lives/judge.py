@@ -35,7 +35,7 @@ def _check_running(life: SimulatedCluster, survey: Survey, verdict: Verdict) -> 
     responding = [life.disks[n] for n in life.running if n not in life.silent]
     served = {entry.number for disk in responding for entry in (*disk.data, *disk.log[: disk.commit])}
     revision = 1 + max(len(disk.data) for disk in responding)
-    trusted = verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS)
+    trusted = verdict.has_quorum
     untouched = not (life.forgetful or life.foreign or life.skipped or life.altered or any(life.shared))
     untouched = untouched and not any(disk.foreign_db or disk.id for disk in life.disks.values())
     for member, (n, disk) in zip(survey.members, sorted(life.disks.items()), strict=True):
