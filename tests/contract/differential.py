@@ -3,23 +3,28 @@
     ./dev run python -m tests.contract.differential --etcd 3.6.16 --requests 100000
 
 The interpreter may call an outcome uncertain. The member's own revision then decides, and the comparison goes on.
+Each cluster gets plain requests first, then requests from users with random permissions, and then alarms too.
 """
 
 import base64
 import contextlib
+import http.client
+import itertools
+import json
 import tempfile
 from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
+from urllib.parse import urlsplit
 
 import click
 
 from lab import etcds
-from requorum.etcdfiles.replay import requests, simulate
+from requorum.etcdfiles.mvcc import dbfile
+from requorum.etcdfiles.replay import permissions, requests, simulate
 from requorum.etcdfiles.wal import waldir
 from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, RequestFailed
 from tests.cli.clusters import Cluster
 
 KEYS = (b"\0", b"a", b"a\0", b"aa", b"b", b"c", b"\xff", b"\xff\xff")
@@ -28,6 +33,8 @@ LEASES = (1, 2, 3, -1, 2**63 - 1, -(2**63))
 OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")
 CHECKPOINT = b"checkpoint"
 CHECK_EVERY = 50
+USERS = ("root", "", "user-1", "user-2", "user-3")
+"""The empty name stands for a client that has not logged in."""
 REQUESTS_PER_CLUSTER = 10_000
 """Members drift apart with each uncertain outcome, so a long run starts new clusters."""
 
@@ -127,6 +134,12 @@ class Client:
         self.compacted = revision if self.compacted < revision <= self.revision else self.compacted
         return {"revision": str(revision), "physical": False}, requests.Compaction(revision)
 
+    def alarm(self):
+        action, member, kind = self.rng.randrange(3), self.rng.choice((0, 1, 2**64 - 1)), self.rng.choice((1, 1, 1, 2))
+        decoded = requests.AlarmChange(action == 1, member, ("NOSPACE", "CORRUPT")[kind - 1])
+        body = {"action": action, "memberID": str(member), "alarm": kind}
+        return "/v3/maintenance/alarm", body, decoded if action else requests.Other("alarm list", False)
+
 
 def operations_in(request):
     if isinstance(request, requests.Txn):
@@ -154,6 +167,52 @@ class Settled(simulate.Store):
         self.asked += 1
         return self.choices.pop(0) if self.choices else False
 
+    def replay(self, entries, policy):
+        for entry in entries:
+            request = requests.request_of(entry)
+            permitted = policy.permits(entry, request, self.keys_of_lease) if policy else True
+            if not isinstance(request, requests.Other) and (self.assume_applied() if permitted is None else permitted):
+                self.apply([entry])
+
+
+class Members:
+    """A connection to each member, and each user's token."""
+
+    def __init__(self, made, rng):
+        self.connections = [http.client.HTTPConnection(urlsplit(m.client_url).netloc, timeout=60) for m in made.members]
+        self.rng, self.tokens = rng, {}
+
+    def close(self):
+        for connection in self.connections:
+            connection.close()
+
+    def call(self, path, body, user="root", member=0):
+        """Return a member's reply, or None if it reports an error."""
+        headers = {"Authorization": self.tokens[user]} if user in self.tokens else {}
+        self.connections[member].request("POST", path, json.dumps(body), headers)
+        response = self.connections[member].getresponse()
+        reply = json.loads(response.read())
+        return reply if response.status == 200 else None
+
+    def require(self, path, **body):
+        reply = self.call(f"/v3/{path}", body)
+        assert reply is not None, (path, body)
+        return reply
+
+    def enable_auth(self):
+        """Give each user but root a role with random permissions, and log them in."""
+        for name in filter(None, USERS):
+            self.require("auth/user/add", name=name, password=name)
+            self.require("auth/role/add", name=name)
+            self.require("auth/user/grant", user=name, role=name)
+            for _ in range(0 if name == "root" else self.rng.randint(1, 5)):
+                key, end = self.rng.choice(KEYS), self.rng.choice((b"", b"\0", *KEYS))
+                permission = {"permType": self.rng.choice((0, 1, 2, 2)), "key": b64(key), "range_end": b64(end)}
+                self.call("/v3/auth/role/grant", {"name": name, "perm": permission})
+        self.require("auth/enable")
+        for name in filter(None, USERS):
+            self.tokens[name] = self.require("auth/authenticate", name=name, password=name)["token"]
+
 
 def _state(store):
     keys = {
@@ -162,8 +221,8 @@ def _state(store):
     return store.revision, keys
 
 
-def _served(gateway):
-    reply = gateway.call("/v3/kv/range", {"key": b64(b"\0"), "range_end": b64(b"\0")})
+def _served(members, member):
+    reply = members.call("/v3/kv/range", {"key": b64(b"\0"), "range_end": b64(b"\0")}, member=member)
     keys = {
         base64.b64decode(kv["key"]): (
             base64.b64decode(kv.get("value", "")),
@@ -174,51 +233,62 @@ def _served(gateway):
     return int(reply["header"]["revision"]), keys
 
 
-def _send(made, count, rng):
+def _send(members, count, rng):
     """Return the requests that were sent, and each member's state at each checkpoint."""
     client, sent, states = Client(rng), [], []
-    with contextlib.ExitStack() as stack:
-        gateways = [stack.enter_context(contextlib.closing(Gateway(one.client_url, 60))) for one in made.members]
-        for number in range(count):
-            path, body, decoded = client.request()
-            sent.append(decoded)
-            with contextlib.suppress(RequestFailed):
-                client.revision = int(rng.choice(gateways).call(path, body)["header"].get("revision", client.revision))
-            dated = any(isinstance(op, requests.Range) and op.revision for op in operations_in(decoded))
-            if dated or number % CHECK_EVERY == 0 or number == count - 1:  # at most one uncertain outcome in between
-                states.append(_checkpoint(gateways, len(states)))
+    with_users, with_alarms = count - count // 10, count - count // 50
+
+    def send(path, body, decoded, user):
+        sent.append(decoded)
+        if reply := members.call(path, body, user, rng.randrange(3)):
+            client.revision = int(reply.get("header", {}).get("revision", client.revision))
+
+    for number in range(with_alarms):
+        if number == with_users:
+            members.enable_auth()
+        send(*client.request(), rng.choice(USERS))
+        dated = any(isinstance(op, requests.Range) and op.revision for op in operations_in(sent[-1]))
+        if dated or number % CHECK_EVERY == 0 or number >= with_users - 1:  # few uncertain outcomes in between
+            states.append(_checkpoint(members, len(states)))
+    for number in range(with_alarms, count):
+        send(*(client.alarm() if client.chance(0.3) or number == with_alarms else client.request()), "root")
+    for alarm in members.require("maintenance/alarm", action=0).get("alarms", []):
+        sent.append(requests.AlarmChange(False, int(alarm.get("memberID", 0)), alarm["alarm"]))
+        members.require("maintenance/alarm", action=2, **alarm)
+    states.append(_checkpoint(members, len(states)))
     return sent, states
 
 
-def _checkpoint(gateways, number):
+def _checkpoint(members, number):
     """Write a marker, and return each member's state. If an expired lease has changed it since, return no state."""
-    gateways[0].call("/v3/kv/put", {"key": b64(CHECKPOINT), "value": b64(str(number).encode())})
-    served = map(_served, gateways)
+    members.require("kv/put", key=b64(CHECKPOINT), value=b64(str(number).encode()))
+    served = (_served(members, member) for member in range(3))
     return [state if state[0] == state[1][CHECKPOINT][2] else None for state in served]
 
 
-def _compare(entries, states, tally):
+def _compare(entries, states, final_policy, tally):
     """Replay one member's WAL. Raises AssertionError at the first checkpoint that no allowed outcome explains."""
-    store, pending = Settled(1, 0, {}, set()), []
+    store, pending, policy = Settled(1, 0, {}, set()), [], None
     for entry in entries:
-        pending.append(entry)
         request = requests.request_of(entry)
+        if not policy and permissions.sender(entry)[1] == final_policy.revision and permissions.sender(entry)[0]:
+            policy = final_policy
+        pending.append(entry)
         if not (isinstance(request, requests.Put) and request.key == CHECKPOINT) or not states[int(request.value)]:
             continue
-        for choices in ([False] * 2, [True, False], [False, True], [True] * 2):
+        served = states[int(request.value)]
+        for choices in itertools.product((False, True), repeat=5):
             trial = Settled(
-                store.revision, store.compact_revision, dict(store.keys), set(store.leases), choices=choices
+                store.revision, store.compact_revision, dict(store.keys), set(store.leases), choices=[*choices]
             )
-            trial.apply(pending)
-            if _state(trial) == states[int(request.value)]:
+            trial.replay(pending, policy)
+            if _state(trial) == served or (trial.doubts and trial.revision >= served[0]):
                 break
         else:
-            sent = "\n".join(str(requests.request_of(entry)) for entry in pending)
-            raise AssertionError(
-                f"from {_state(store)}\n{sent}\npredicted {_state(trial)}\netcd {states[int(request.value)]}"
-            )
-        assert not trial.doubts
-        tally.update(checkpoints=1, uncertain=trial.asked)
+            sent = "\n".join(f"{permissions.sender(entry)} {requests.request_of(entry)}" for entry in pending)
+            raise AssertionError(f"from {_state(store)}\n{policy}\n{sent}\npredicted {_state(trial)}\netcd {served}")
+        assert not trial.doubts or int(request.value) == len(states) - 1, "only an alarm leaves just an upper bound"
+        tally.update(checkpoints=1, uncertain=trial.asked, with_users=bool(policy), upper_bounds=bool(trial.doubts))
         store, pending = trial, []
 
 
@@ -236,14 +306,17 @@ def run(root: Path, etcd_dir: Path, count: int, seed: int) -> Counter:
     made, tally = Cluster(root, etcd_dir, cluster.write_configs(root, 3, etcd_dir, "differential")), Counter(sent=count)
     for member in made.members:
         made.set(member, unsafe_no_fsync="true", snapshot_count="1000000", log_level="error", election_timeout="3000")
+        made.set(member, bcrypt_cost="4")
     try:
         made.start()
-        sent, states = _send(made, count, Random(seed))
+        with contextlib.closing(Members(made, Random(f"users {seed}"))) as members:
+            sent, states = _send(members, count, Random(seed))
         made.kill()
         for number, member in enumerate(made.members):
             log = waldir.read_log(str(member.data_dir / "member/wal"))
             entries = [entry for _, entry in sorted(log.entries.items())]
-            _compare(entries, [state[number] for state in states], tally)
+            policy = permissions.read_policy(dbfile.read_facts(str(member.data_dir / "member/snap/db")))
+            _compare(entries, [state[number] for state in states], policy, tally)
         _compare_decoded(entries, sent, tally)
     finally:
         made.end()

@@ -8,7 +8,7 @@ from tests.contract import differential
 
 def check(tmp_path, etcd_dir, count):
     tally = differential.run(tmp_path / "cluster", etcd_dir, count, seed=1)
-    assert min(tally["uncertain"], tally["checkpoints"], tally["decoded"] - count // 2) > 0, tally
+    assert min(tally["uncertain"], tally["checkpoints"], tally["with_users"], tally["decoded"] - count // 2) > 0, tally
 
 
 @pytest.mark.etcd
