@@ -71,6 +71,8 @@ class Judgment:
             warned |= not scene.with_tail or combined.wal_end_lost or bool(self.findings.omitted_entries)
         if scene.db != first.db and self.revision < self.first_revision and not warned:
             self.failures["older base"].append(str(scene.db))
+        if not first.damage and scene.db == first.db:
+            self._check_undamaged()
         self._check_origins()
         self._check_absences()
         self._check_keys()
@@ -105,6 +107,13 @@ class Judgment:
     def _in_wal(self, record: bytes) -> bool:
         value = field(record, VALUE)
         return len(value) >= _MIN_UNIQUE and any(value in entry for entry in self.entries.values())
+
+    def _check_undamaged(self) -> None:
+        """Check that an undamaged file keeps every record, and that a valid checksum leaves no doubt about them."""
+        if lost := self.truth["key"].items() - self.result["key"].items():
+            self.failures["record dropped from an undamaged file"] += [label(key) for key, _ in lost]
+        if self.scene.original in self.store.backups and not self.scene.company and not self.report.lossless:
+            self.failures["doubt despite a valid checksum"].append(str(self.report))
 
     def _check_origins(self) -> None:
         """Check that etcd wrote every record."""
@@ -204,7 +213,7 @@ class Judgment:
                 self.excused["in a WAL entry that the lost users may have denied"] += 1
             elif (
                 "WAL" in self.scene.company
-                and "restored" not in self.store.traits
+                and {"restored", "purged"}.isdisjoint(self.store.traits)
                 and number(key) <= self.first_revision
             ):
                 self.failures["left in a complete WAL"].append(label(key))

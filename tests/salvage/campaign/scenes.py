@@ -39,12 +39,12 @@ class Scene:
         return replace(self, original=originals[base], db=base, others=others, originals=originals)
 
 
-def draw(store: Store, rng: Random, work: Path) -> Scene:
+def draw(store: Store, rng: Random, work: Path, *, undamaged: bool = False) -> Scene:
     member = rng.choice(store.members)
-    is_backup = rng.random() < 0.12
+    is_backup = rng.random() < (0.4 if undamaged else 0.12)
     original = rng.choice(store.backups) if is_backup else member / DB
     scene = Scene(original, _copy(original, work / ("snapshot.db" if is_backup else f"primary/{DB}")))
-    scene.damage = damage(scene.db, rng, store.earlier.get(original))
+    scene.damage = [] if undamaged else damage(scene.db, rng, store.earlier.get(original))
     if rng.random() < 0.4:
         return scene
     if not is_backup and rng.random() < 0.55:

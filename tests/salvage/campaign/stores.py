@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import gzip
 import os
 import shutil
 import signal
@@ -20,6 +21,7 @@ from tests.salvage.campaign import contents
 
 VERSIONS = ("3.4.23", etcds.STABLE, "3.6.16", "3.7.3")
 TRAITS = ("compacted", "defragmented", "auth", "overflow", "binary", "many leases", "restored", "bumped", "deep")
+EXTRA_TRAITS = ("compressed", "encrypted", "purged")
 PAGE_SIZES = {"16 KiB pages": 16 << 10, "64 KiB pages": 64 << 10}
 LOGIN = "--user=root:secret"
 DB, WAL = "member/snap/db", "member/wal"
@@ -54,6 +56,7 @@ def draw(seed: int, root: Path, versions: Sequence[str]) -> Store:
         traits.append("freelist")
     if "defragmented" not in traits and rng.random() < 0.5:  # a defragmented db has the machine's page size
         traits.append(rng.choice([*PAGE_SIZES]))
+    traits += [trait for trait in EXTRA_TRAITS if rng.random() < 0.4]
     return create(seed, root, version, traits)
 
 
@@ -85,6 +88,8 @@ def create(seed: int, root: Path, version: str, traits: list[str]) -> Store:
             revision = contents.revision(contents.buckets(writer.back_up(f"backup-{phase}")))
             if "compacted" in traits and phase:
                 writer.call("kv/compaction", revision=revision - writer.rng.choice([0, 5, 20]), physical=True)
+            if "purged" in traits and not phase:
+                writer.fill_wal_file()
         if "defragmented" in traits:
             writer.etcdctl("defrag", "--cluster")
         writer.load("late", 10)
@@ -102,6 +107,8 @@ def create(seed: int, root: Path, version: str, traits: list[str]) -> Store:
     store.members = [member.data_dir for member in writer.members]
     for data_dir in store.members:
         store.written |= contents.buckets(data_dir / DB)["key"]
+        if "purged" in traits:  # as etcd does once it has more than --max-wals files
+            min((data_dir / WAL).glob("*.wal")).unlink()
         if "freelist" in traits:  # etcd stores none, but a tool that opens the db for writing does
             run([bbolt.binary(), "surgery", "freelist", "rebuild", data_dir / DB, "--output", root / "rebuilt.db"])
             (root / "rebuilt.db").replace(data_dir / DB)
@@ -179,6 +186,13 @@ class _Writer:
         for batch in range(30) if "deep" in self.store.traits else ():
             self.call("kv/txn", success=[{"request_put": self._put(f"/deep/{batch}/{n}", 1300)} for n in range(10)])
 
+    def fill_wal_file(self) -> None:
+        """Send large transactions that write nothing, until every member has begun its second WAL file."""
+        put = {"key": b64("/unused"), "value": b64("x" * (1 << 20))}
+        while any(len([*(member.data_dir / WAL).glob("*.wal")]) < 2 for member in self.members):
+            self.gateway.call("/v3/kv/txn", {"failure": [{"request_put": put}]})
+            self.gateway.call("/v3/kv/range", {"key": put["key"]})
+
     def enable_auth(self) -> None:
         self.gateway.call("/v3/auth/enable", {})
         self.login = [LOGIN]
@@ -189,6 +203,10 @@ class _Writer:
     def _put(self, key: str, size: int) -> dict:
         binary = "binary" in self.store.traits and size % 2
         value = self.rng.randbytes(size) if binary else self.rng.randbytes(size // 2).hex().encode()
+        if "compressed" in self.store.traits and size % 3 == 0:
+            value = gzip.compress(value, mtime=0)  # it ends with zeros, as a torn write does
+        elif "encrypted" in self.store.traits and size % 3 == 1:
+            value = b"k8s:enc:aescbc:v1:key1:" + self.rng.randbytes(size - size % 16)
         return {"key": b64(key), "value": base64.b64encode(value).decode()}
 
     def load(self, phase: str, requests: int) -> None:

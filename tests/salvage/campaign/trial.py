@@ -65,11 +65,9 @@ class Trial:
 
     def run(self, seed: str, work: Path) -> Salvages:
         """Run one case in the new directory ``work``."""
-        scene = scenes.draw(self.store, Random(seed), work / "inputs")
-        scene.with_tail = Random(f"tail {seed}").random() < 0.5
-        scene.any_base = bool(scene.others) and Random(f"base {seed}").random() < 0.5
+        scene = draw_scene(self.store, seed, work / "inputs")
         report = Salvages(cases=1, versions=Counter([self.store.version]), traits=Counter(self.store.traits))
-        report.damage.update(fault.split(": ")[0] for fault in scene.damage)
+        report.damage.update([fault.split(": ")[0] for fault in scene.damage] or ["none"])
         report.pages.update(fault.split(": ")[1] for fault in scene.damage)
         report.inputs.update(set(scene.company) or ["alone"])
         modes = ["with tail"] * scene.with_tail + ["any base"] * scene.any_base
@@ -142,6 +140,13 @@ class Trial:
             if repaired:
                 report.surgery_worked.update(cases=1, original=len(truth), salvage=recovered, bbolt=repaired)
         return judgment.failures
+
+
+def draw_scene(store: stores.Store, seed: str, inputs: Path) -> scenes.Scene:
+    scene = scenes.draw(store, Random(seed), inputs, undamaged=Random(f"undamaged {seed}").random() < 0.1)
+    scene.with_tail = Random(f"tail {seed}").random() < 0.5
+    scene.any_base = bool(scene.others) and Random(f"base {seed}").random() < 0.5
+    return scene
 
 
 def _fingerprint(directory: Path) -> dict[Path, tuple]:
