@@ -141,17 +141,9 @@ class Client:
         return "/v3/maintenance/alarm", body, decoded if action else requests.Other("alarm list", False)
 
 
-def operations_in(request):
-    if isinstance(request, requests.Txn):
-        for operation in (*request.success, *request.failure):
-            yield from operations_in(operation)
-    else:
-        yield request
-
-
 def _may_crash_etcd(txn):
     """etcd panics if a put keeps the value or lease of a key that its own transaction has deleted."""
-    operations = [*operations_in(txn)]
+    operations = [*requests.operations_in(txn)]
     kept = [op.key for op in operations if isinstance(op, requests.Put) and (op.ignore_value or op.ignore_lease)]
     return any(op.covers(key) for op in operations if isinstance(op, requests.DeleteRange) for key in kept)
 
@@ -247,7 +239,7 @@ def _send(members, count, rng):
         if number == with_users:
             members.enable_auth()
         send(*client.request(), rng.choice(USERS))
-        dated = any(isinstance(op, requests.Range) and op.revision for op in operations_in(sent[-1]))
+        dated = any(isinstance(op, requests.Range) and op.revision for op in requests.operations_in(sent[-1]))
         if dated or number % CHECK_EVERY == 0 or number >= with_users - 1:  # few uncertain outcomes in between
             states.append(_checkpoint(members, len(states)))
     for number in range(with_alarms, count):

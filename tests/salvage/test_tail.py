@@ -8,11 +8,10 @@ import pytest
 
 from requorum.etcdfiles.messages import Entry, decode_key_value
 from requorum.etcdfiles.protowire import bytes_field, int_field
-from requorum.etcdfiles.replay import simulate
+from requorum.etcdfiles.replay import requests, simulate
 from requorum.operations import rebuild
 from requorum.operations.salvage import salvage
 from requorum.salvage import combine, engine, tail
-from requorum.salvage.fill_log import request_of
 from requorum.salvage.model import main_of
 from requorum.salvage.tail_evidence import witnessed
 from requorum.salvage.tail_store import PartialStore
@@ -117,7 +116,9 @@ def test_deductions_agree_with_a_store_that_lost_nothing():
             entries.append(Entry(term=2, index=index, type=0, data=random_request(rng, whole, seen)))
             whole.apply(entries[-1:])
             states[whole.revision] = dict(whole.keys)
-        revisions = witnessed({entry.index: request_of(entry) for entry in entries}, store.revision)
+        revisions = witnessed(
+            {entry.index: requests.request_or_undecodable(entry) for entry in entries}, store.revision
+        )
         guessed = tail.apply(store.fork(), entries, revisions, tail.Tail(49), guess=True).written
         assert [key[:17] for key, _ in guessed] == sorted({key[:17] for key, _ in guessed}), seed
         for key, raw in tail.apply(store, entries, revisions, tail.Tail(49), guess=False).written:

@@ -10,20 +10,10 @@ from pathlib import Path
 
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.replay import requests, simulate
-from requorum.etcdfiles.replay.provenance import puts_of
 from requorum.etcdfiles.wal import waldir
 from requorum.salvage import fill_buckets, ranges
 from requorum.salvage.fill_compare import compare, is_open_ended, is_put, tracks_raft
-from requorum.salvage.fill_log import (
-    AUTH_CHANGE,
-    UNDECODABLE,
-    Anchor,
-    RaftLog,
-    fingerprint,
-    own_wal,
-    request_of,
-    writes_of,
-)
+from requorum.salvage.fill_log import Anchor, RaftLog, fingerprint, own_wal
 from requorum.salvage.fill_replay import replay
 from requorum.salvage.model import Remains, main_of, revision_key
 from requorum.salvage.remains import DbRemains
@@ -53,7 +43,7 @@ def _is_member(db: Remains, wal: waldir.Log) -> bool:
 
 def _shares_a_later_put(db: Remains, wal: waldir.Log) -> bool:
     later = [entry for index, entry in wal.entries.items() if index > db.consistent_index]
-    marks = {fingerprint(put) for entry in later for put, _ in puts_of(request_of(entry))}
+    marks = {fingerprint(put) for entry in later for put in requests.puts_of(requests.request_or_undecodable(entry))}
     newest = filter(is_put, db.records(revision_key(max(db.revision - len(later), 0))))
     return any(fingerprint(messages.decode_key_value(record.value)) in marks for record in newest)
 
@@ -88,7 +78,7 @@ def first_lacking(db: DbRemains, log: RaftLog) -> bytes | None:
 
 
 def _has_several_writes(log: RaftLog, anchor: Anchor) -> bool:
-    return len([*writes_of(request_of(log.entries[anchor.entry]))]) > 1
+    return len([*requests.writes_of(requests.request_or_undecodable(log.entries[anchor.entry]))]) > 1
 
 
 def has_stale_leases(db: Remains, log: RaftLog) -> bool:
@@ -111,7 +101,9 @@ def has_stale_leases(db: Remains, log: RaftLog) -> bool:
 def _last_lease_events(db: Remains, log: RaftLog) -> Iterator[tuple[bytes, requests.Grant | requests.Revoke]]:
     """Yield each lease's key and last applied event, unless etcd may have rejected that event."""
     index, seen = db.consistent_index, set[int]()
-    since = next(at for at in range(index, -1, -1) if at not in log.entries or log.events.get(at) is UNDECODABLE)
+    since = next(
+        at for at in range(index, -1, -1) if at not in log.entries or log.events.get(at) is requests.UNDECODABLE
+    )
     under_auth = db.buckets["auth"].get(b"authEnabled") == b"\x01" or not db.states["auth"].exact
     under_alarm = bool(db.buckets["alarm"]) or not db.states["alarm"].exact
     for at, event in reversed(log.events.items()):
@@ -119,7 +111,7 @@ def _last_lease_events(db: Remains, log: RaftLog) -> Iterator[tuple[bytes, reque
             return
         if at > index and tracks_raft(db):  # etcd 3.4 may have applied a later entry without saving the index
             continue
-        if event == AUTH_CHANGE:  # while authentication is on, only root can change it
+        if event == requests.AUTH:  # while authentication is on, only root can change it
             under_auth = not log.is_anonymous(at) or (under_auth and not log.may_enable_auth(at))
         under_alarm |= isinstance(event, requests.AlarmChange)
         if isinstance(event, requests.Grant | requests.Revoke) and event.lease not in seen:

@@ -8,7 +8,6 @@ from pathlib import Path
 
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.replay import requests, simulate
-from requorum.etcdfiles.replay.provenance import puts_of
 from requorum.salvage import (
     audit,
     fill_buckets,
@@ -23,7 +22,7 @@ from requorum.salvage import (
 )
 from requorum.salvage.fill_compare import Agreement, compare, is_open_ended, name_of, tracks_raft
 from requorum.salvage.fill_freed import Freed
-from requorum.salvage.fill_log import AUTH_CHANGE, Anchor, RaftLog, request_of
+from requorum.salvage.fill_log import Anchor, RaftLog
 from requorum.salvage.fill_records import RecordFiller
 from requorum.salvage.fill_replay import Replayed, replay
 from requorum.salvage.model import END, BucketState, Filler, Gap, Record, Remains, main_of, revision_key
@@ -403,8 +402,10 @@ class Filling:
         findings.omitted_entries = omitted = [*skipped, *rest] if skipped else rest
         findings.unreadable_entries = [index for index in rest if index not in log.entries]
         findings.omitted_writes = len(omitted) - len(readable) + len(simulate.possible_writes(readable))
-        findings.omitted_auth = any(log.events.get(entry.index) == AUTH_CHANGE for entry in readable)
-        findings.omitted_keys = {write.key for entry in readable for write in fill_log.writes_of(request_of(entry))}
+        findings.omitted_auth = any(log.events.get(entry.index) == requests.AUTH for entry in readable)
+        findings.omitted_keys = {
+            write.key for entry in readable for write in requests.writes_of(requests.request_or_undecodable(entry))
+        }
         findings.omitted_keys |= findings.applied.skipped_keys
 
     def _name_withheld(self) -> None:
@@ -416,7 +417,7 @@ class Filling:
             low, high = (bisect_left(anchors, (main,)) for main in (gap.first, (gap.last or db.revision) + 1))
             if low and high < len(anchors):
                 for entry in log.between(anchors[low - 1].entry, anchors[high].entry):
-                    names |= {put.key: WAL for put, _ in puts_of(request_of(entry))}
+                    names |= {put.key: WAL for put in requests.puts_of(requests.request_or_undecodable(entry))}
         versions = {name: key for key, (name, _) in sorted(self._withheld.items())}
         newest = {name: record.key for record in (db.records() if names else ()) if (name := name_of(record)) in names}
         self.findings.withheld = {

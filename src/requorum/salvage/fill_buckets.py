@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping
 from requorum.etcdfiles import protowire
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.salvage.fill_compare import tracks_raft
-from requorum.salvage.fill_log import UNDECODABLE, RaftLog
+from requorum.salvage.fill_log import RaftLog
 from requorum.salvage.model import AUTH_BUCKETS, BucketState, Remains
 from requorum.salvage.values import differ_by_one_bit
 
@@ -87,7 +87,7 @@ def _changes_after(name: str, index: int, log: RaftLog) -> bool:
 
 
 def _changes(event: requests.Request, name: str) -> bool:
-    if event is UNDECODABLE:
+    if event is requests.UNDECODABLE:
         return True
     if name == "lease":
         return isinstance(event, requests.Grant | requests.Revoke)

@@ -6,19 +6,15 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from requorum.etcdfiles import messages, protowire
+from requorum.etcdfiles import messages
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import permissions, requests
-from requorum.etcdfiles.replay.provenance import puts_of
 from requorum.etcdfiles.wal import scan, waldir
 from requorum.salvage.fill_compare import is_open_ended, is_put, tracks_raft
 from requorum.salvage.model import Remains, revision_key
 
-UNDECODABLE = requests.Other("undecodable", True)
-AUTH_CHANGE = requests.Other("auth", False)
-_AUTH_ENABLE = 1000
 _NEWEST_PUTS = 3
 """How many of a db's newest puts are looked up in a log. More than one, because a value may be altered."""
 
@@ -33,23 +29,6 @@ class Anchor(NamedTuple):
 def fingerprint(write: requests.Put | KeyValue) -> int:
     """Return a hash that is equal for a put and its record."""
     return hash((write.key, write.value, write.lease))
-
-
-def request_of(entry: Entry) -> requests.Request:
-    """Return an entry's request, or UNDECODABLE."""
-    try:
-        return requests.request_of(entry)
-    except WireError:
-        return UNDECODABLE
-
-
-def writes_of(request: requests.Request | requests.Op) -> Iterator[requests.Put | requests.DeleteRange]:
-    """Yield the puts and deletes in every branch of a request."""
-    if isinstance(request, requests.Txn):
-        for operation in (*request.success, *request.failure):
-            yield from writes_of(operation)
-    elif isinstance(request, requests.Put | requests.DeleteRange):
-        yield request
 
 
 class RaftLog:
@@ -80,12 +59,12 @@ class RaftLog:
         self._reused: set[bytes] = set()
         """The keys that a put leaves with their value or lease, so that its record may match another entry."""
         for index, entry in sorted(self.entries.items()):
-            request = request_of(entry)
-            puts = (write for write in writes_of(request) if isinstance(write, requests.Put))
+            request = requests.request_or_undecodable(entry)
+            puts = (write for write in requests.writes_of(request) if isinstance(write, requests.Put))
             self._reused.update(put.key for put in puts if put.ignore_value or put.ignore_lease)
-            for mark in {fingerprint(put) for put, _ in puts_of(request)}:
+            for mark in {fingerprint(put) for put in requests.puts_of(request)}:
                 self.puts.setdefault(mark, []).append(index)
-            is_query = request == AUTH_CHANGE and permissions.is_query(entry)
+            is_query = request == requests.AUTH and permissions.is_query(entry)
             if not is_query and not isinstance(request, requests.Put | requests.DeleteRange | requests.Txn):
                 self.events[index] = request
 
@@ -105,14 +84,14 @@ class RaftLog:
     def never_compacted(self) -> bool:
         """Return whether this log is the cluster's whole history, and has no compaction."""
         may_compact = any(
-            event is UNDECODABLE or isinstance(event, requests.Compaction) for event in self.events.values()
+            event is requests.UNDECODABLE or isinstance(event, requests.Compaction) for event in self.events.values()
         )
         return self.starts_empty and not (self.end_lost or may_compact) and self.has_all(0, self.last)
 
     def may_enable_auth(self, index: int) -> bool:
         """Return whether an entry asks etcd to turn authentication on."""
-        return self.events.get(index) == AUTH_CHANGE and any(
-            number == _AUTH_ENABLE for number, _, _ in protowire.fields(self.entries[index].data)
+        return (
+            self.events.get(index) == requests.AUTH and requests.auth_field(self.entries[index]) == requests.AUTH_ENABLE
         )
 
     def is_anonymous(self, index: int) -> bool:

@@ -7,7 +7,7 @@ from pathlib import Path
 from requorum.etcdfiles.replay import changes, requests
 from requorum.etcdfiles.replay.past import spans, versions
 from requorum.salvage import ranges
-from requorum.salvage.fill_log import UNDECODABLE, RaftLog, request_of, writes_of
+from requorum.salvage.fill_log import RaftLog
 from requorum.salvage.fill_replay import Replayed
 from requorum.salvage.model import END, START, Gap, Record, Remains, revision_key
 
@@ -54,12 +54,12 @@ class _Deletions:
         self._ranges: dict[requests.DeleteRange, int] = {}
         self._unknown = max((at for at in range(min(log.entries), last + 1) if at not in log.entries), default=0)
         for index, entry in sorted(log.entries.items()):
-            request = request_of(entry) if index <= last else None
-            if request is UNDECODABLE:
+            request = requests.request_or_undecodable(entry) if index <= last else None
+            if request is requests.UNDECODABLE:
                 self._unknown = max(self._unknown, index)
             elif isinstance(request, requests.Revoke):
                 self._leases[request.lease] = index
-            for write in writes_of(request) if request else ():
+            for write in requests.writes_of(request) if request else ():
                 if isinstance(write, requests.DeleteRange) and write.end:
                     self._ranges[write] = index
                 elif isinstance(write, requests.DeleteRange):

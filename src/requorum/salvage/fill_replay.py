@@ -13,7 +13,7 @@ from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.replay import permissions, requests, simulate
 from requorum.salvage import buckets, fill_buckets, leaves, ranges
 from requorum.salvage.fill_compare import name_of, tracks_raft
-from requorum.salvage.fill_log import AUTH_CHANGE, UNDECODABLE, Anchor, RaftLog, request_of
+from requorum.salvage.fill_log import Anchor, RaftLog
 from requorum.salvage.model import AUTH_BUCKETS, END, START, BucketState, Gap, Record, Remains, main_of, revision_key
 
 
@@ -120,10 +120,10 @@ def replay(base: Remains, start: Anchor, last: int, log: RaftLog, db: Remains) -
     known, policy = (True, None) if unrestricted else rules((base, db), start.entry, log)
     assumed: set[bytes] = set()
     for entry in entries:
-        request, count = request_of(entry), len(store.written)
+        request, count = requests.request_or_undecodable(entry), len(store.written)
         try:
             permitted = policy.permits(entry, request, store.keys_of_lease) if policy else True
-            if request is UNDECODABLE:
+            if request is requests.UNDECODABLE:
                 break
             if permitted is not False:
                 store.apply_request(request)
@@ -140,8 +140,8 @@ def replay(base: Remains, start: Anchor, last: int, log: RaftLog, db: Remains) -
                 assumed.discard(name_of(record))
             elif not sure:
                 assumed.add(name_of(record))
-        stays_off = request == AUTH_CHANGE and known and not policy and not log.may_enable_auth(entry.index)
-        if entry.index in log.events and simulate.may_reject_writes(request) and not stays_off:
+        stays_off = request == requests.AUTH and known and not policy and not log.may_enable_auth(entry.index)
+        if entry.index in log.events and requests.may_reject_writes(request) and not stays_off:
             known, policy = rules((base, db), entry.index, log)
         previous, reached = reached, Anchor(store.revision, entry.index)
         if sure and certain == previous:

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from requorum.etcdfiles.messages import KeyValue
-from requorum.etcdfiles.replay.provenance import puts_of
+from requorum.etcdfiles.replay import requests
 from requorum.etcdfiles.replay.requests import Put
 from requorum.salvage.fill_compare import MIN_DISTINCTIVE_BYTES, looks_altered
-from requorum.salvage.fill_log import Anchor, RaftLog, fingerprint, request_of
+from requorum.salvage.fill_log import Anchor, RaftLog, fingerprint
 from requorum.salvage.fill_replay import encode
 from requorum.salvage.model import Record, Remains
 from requorum.salvage.values import differ_by_one_bit
@@ -31,7 +31,11 @@ def check(db: Remains, log: RaftLog, suspects: set[bytes]) -> Iterator[tuple[byt
         if first > last or not log.has_all(first - 1, last):
             unplaced.add(key)
             continue
-        puts = [put for entry in log.between(first - 1, last) for put, _ in puts_of(request_of(entry))]
+        puts = [
+            put
+            for entry in log.between(first - 1, last)
+            for put in requests.puts_of(requests.request_or_undecodable(entry))
+        ]
         if any(put.key == stored.key and (put.ignore_value or put.ignore_lease) for put in puts):
             continue
         candidates = {
@@ -63,7 +67,11 @@ def _near_misses(db: Remains, log: RaftLog, keys: set[bytes], marks: set[int]) -
     """Yield the ``keys`` whose record is one bit away from an applied put with a fingerprint in ``marks``."""
     similar: dict[bytes, list[Put]] = {}
     for index in {log.puts[mark][0] for mark in marks}:
-        for put, _ in puts_of(request_of(log.entries[index])) if index <= (db.consistent_index or log.last) else ():
+        for put in (
+            requests.puts_of(requests.request_or_undecodable(log.entries[index]))
+            if index <= (db.consistent_index or log.last)
+            else ()
+        ):
             if len(put.value) >= MIN_DISTINCTIVE_BYTES and fingerprint(put) in marks:
                 similar.setdefault(put.key, []).append(put)
                 similar.setdefault(put.value, []).append(put)

@@ -15,7 +15,7 @@ from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.salvage import fill_replay, ranges
 from requorum.salvage.fill_compare import name_of
-from requorum.salvage.fill_log import AUTH_CHANGE, UNDECODABLE, Anchor, RaftLog, request_of, writes_of
+from requorum.salvage.fill_log import Anchor, RaftLog
 from requorum.salvage.fill_replay import UnknownOutcome
 from requorum.salvage.model import AUTH_BUCKETS, START, Record, Remains, SalvageResult, main_of
 from requorum.salvage.remains import DbRemains
@@ -73,11 +73,13 @@ def count_for_etcd(result: SalvageResult, entries: Iterable[Entry]) -> int:
     if not result.consistent_index or cut_short or not all(result.buckets[name].exact for name in rules):
         return 0
     whole, count = replace(result, buckets={"lease": result.leases}).exact, 0
-    for request in map(request_of, entries):
-        reads = request is UNDECODABLE or isinstance(request, requests.Txn | requests.DeleteRange | requests.Revoke)
+    for request in map(requests.request_or_undecodable, entries):
+        reads = request is requests.UNDECODABLE or isinstance(
+            request, requests.Txn | requests.DeleteRange | requests.Revoke
+        )
         if isinstance(request, requests.Put):
             reads = bool(request.lease) or request.ignore_value or request.ignore_lease
-        if (reads and not whole) or (request == AUTH_CHANGE and not result.auth.exact):
+        if (reads and not whole) or (request == requests.AUTH and not result.auth.exact):
             break
         count += 1
     return count
@@ -93,7 +95,7 @@ def compute(
     """
     start = Anchor(db.revision, db.consistent_index)
     # Only etcd can apply a change to the alarms, users or roles.
-    stops = (at - 1 for at, event in log.events.items() if at > start.entry and simulate.may_reject_writes(event))
+    stops = (at - 1 for at, event in log.events.items() if at > start.entry and requests.may_reject_writes(event))
     last = next(stops, log.last)
     if is_replayable(db):
         replayed = fill_replay.replay(db, start, last, log, db)
@@ -104,7 +106,7 @@ def compute(
     store = _load(db, log, entries, named)
     store.peers = peers
     stored = {index: revision for peer in peers for revision, index in log.anchors(peer)}
-    seen = witnessed({entry.index: request_of(entry) for entry in entries}, db.revision)
+    seen = witnessed({entry.index: requests.request_or_undecodable(entry) for entry in entries}, db.revision)
     for revisions in (seen | stored, stored):
         try:
             return apply(store.fork(), entries, revisions, Tail(last), guess=guess)
@@ -118,13 +120,13 @@ def _permitted(db: DbRemains, log: RaftLog, last: int) -> tuple[list[Entry], int
     known, policy = fill_replay.rules([db], db.consistent_index, log)
     entries, reached = [], db.consistent_index
     for entry in log.between(reached, last):
-        request = request_of(entry)
+        request = requests.request_or_undecodable(entry)
         try:
             # A lease may have lost keys. The empty key stands for them, because only root may write it.
             permitted = policy.permits(entry, request, lambda _: [b""]) if policy else True
         except WireError:
             break
-        if request is UNDECODABLE or permitted is None or not (known or isinstance(request, requests.Other)):
+        if request is requests.UNDECODABLE or permitted is None or not (known or isinstance(request, requests.Other)):
             break
         entries += [entry] if permitted else []
         reached = entry.index
@@ -167,7 +169,7 @@ def apply(
         entry, before = entries[position], store.revision
         shown = revisions.get(entry.index)
         try:
-            records = store.run(request_of(entry), Assume.WROTE if shown else Assume.NOTHING)
+            records = store.run(requests.request_or_undecodable(entry), Assume.WROTE if shown else Assume.NOTHING)
         except UnknownOutcome:
             end = ends[bisect_right(ends, position)]
             target = revisions[entries[end].index] - 1 if end < len(entries) else None
@@ -201,7 +203,7 @@ def _bridge(
                     tail.incomplete_up_to = target
                 return trial
     likely = store.fork() if guess and target != store.revision else None
-    touched = {name for entry in stretch for name in store.forget(request_of(entry))}
+    touched = {name for entry in stretch for name in store.forget(requests.request_or_undecodable(entry))}
     if likely:
         _guess(likely, stretch, target, tail)
         store.keys = likely.keys
@@ -223,8 +225,8 @@ def _extreme(store: PartialStore, stretch: Sequence[Entry], assume: Assume) -> l
     """Each key that may have been written, with the condition if all those writes have the same one."""
     leases: set[int] = set()
     for entry in stretch:
-        request, before, read = request_of(entry), store.revision, simulate.required_keys([entry])
-        guard, writes = guard_of(request), [*writes_of(request)]
+        request, before, read = requests.request_or_undecodable(entry), store.revision, simulate.required_keys([entry])
+        guard, writes = guard_of(request), [*requests.writes_of(request)]
         names = [*read.keys, *(name for span in read.ranges for name in store.keys_in_range(*span))]
         leases |= {store.keys[name].lease for name in names if name in store.keys}
         leases |= {write.lease for write in writes if isinstance(write, requests.Put)}
@@ -249,6 +251,6 @@ def _guess(store: PartialStore, stretch: Sequence[Entry], target: int | None, ta
     """Give each entry its likely outcome. Writes that would pass revision ``target`` share it."""
     for entry in stretch:
         store.revision = min(store.revision, target - 1) if target else store.revision
-        for key, value in store.run(request_of(entry), Assume.LIKELY):
+        for key, value in store.run(requests.request_or_undecodable(entry), Assume.LIKELY):
             free = ranges.after(tail.written[-1].key) if tail.written else START
             tail.written.append(Record(max(key[:17], free) + key[17:], value))

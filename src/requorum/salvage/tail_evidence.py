@@ -7,7 +7,7 @@ from requorum.etcdfiles.replay import requests
 from requorum.kubernetes.storage import keys
 from requorum.salvage import ranges
 from requorum.salvage.fill_compare import name_of
-from requorum.salvage.fill_log import UNDECODABLE, Anchor, RaftLog, request_of, writes_of
+from requorum.salvage.fill_log import Anchor, RaftLog
 from requorum.salvage.model import Gap
 from requorum.salvage.remains import DbRemains
 
@@ -44,7 +44,7 @@ def witnessed(tail: Mapping[int, requests.Request], start: int) -> dict[int, int
                 if len(able) == 1:
                     found[able[0][0]] = seen
                 writers[guard.key] = able[1:]
-        for name in {write.key for write in writes_of(request) if isinstance(write, requests.Put)}:
+        for name in {write.key for write in requests.writes_of(request) if isinstance(write, requests.Put)}:
             writers.setdefault(name, []).append((index, seen))
     return found
 
@@ -66,9 +66,9 @@ def keys_in_gap(
     last = anchors[high].entry if high < len(anchors) else db.consistent_index
     if not low or not log.has_all(anchors[low - 1].entry, last):
         return None
-    for request in map(request_of, log.between(anchors[low - 1].entry, last)):
-        wide = any(isinstance(write, requests.DeleteRange) and write.end for write in writes_of(request))
-        if wide or request is UNDECODABLE or isinstance(request, requests.Revoke):
+    for request in map(requests.request_or_undecodable, log.between(anchors[low - 1].entry, last)):
+        wide = any(isinstance(write, requests.DeleteRange) and write.end for write in requests.writes_of(request))
+        if wide or request is requests.UNDECODABLE or isinstance(request, requests.Revoke):
             return None
-        names |= {write.key for write in writes_of(request)}
+        names |= {write.key for write in requests.writes_of(request)}
     return names

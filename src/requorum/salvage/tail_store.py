@@ -8,7 +8,6 @@ from dataclasses import dataclass, field, replace
 from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.salvage.fill_compare import is_put, name_of
-from requorum.salvage.fill_log import writes_of
 from requorum.salvage.fill_replay import UnknownOutcome, encode
 from requorum.salvage.model import Record, Remains, revision_key
 from requorum.salvage.tail_evidence import expected_revision, guard_of
@@ -63,7 +62,7 @@ class PartialStore(simulate.Store):
             elif not guard_of(request) and not (isinstance(request, requests.DeleteRange) and not request.end):
                 raise
             elif assume is Assume.WROTE:
-                (write,) = writes_of(request)
+                (write,) = requests.writes_of(request)
                 if isinstance(write, requests.DeleteRange):
                     self._delete(write.key)
                 elif write.ignore_value or write.ignore_lease or (self.leases_known and self.put_fails(write)):
@@ -81,7 +80,7 @@ class PartialStore(simulate.Store):
             self.leases.discard(request.lease)
         elif isinstance(request, requests.Grant | requests.Compaction):
             self.run(request, Assume.NOTHING)
-        for write in writes_of(request):
+        for write in requests.writes_of(request):
             if isinstance(write, requests.Put):
                 self.complete_leases.discard(write.lease)
             wide = isinstance(write, requests.DeleteRange) and write.end

@@ -226,7 +226,7 @@ def _may_reject_writes(facts: DbFacts, wal: _Entries) -> bool:
         return True
     for entry in wal.near.values():
         with contextlib.suppress(WireError):
-            if simulate.may_reject_writes(requests.request_of(entry)):
+            if requests.may_reject_writes(requests.request_of(entry)):
                 return True
     return False
 

@@ -18,7 +18,7 @@ from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.mvcc import remnants
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.etcdfiles.replay import requests, simulate
-from requorum.etcdfiles.replay.provenance import MIN_MATCHES, puts_of, records_newest_first
+from requorum.etcdfiles.replay.provenance import MIN_MATCHES, records_newest_first
 
 MIN_DISTINCTIVE_BYTES = 32
 """The size from which two independent writes are unlikely to differ in only one byte."""
@@ -61,8 +61,8 @@ def compare_with_wal(facts: DbFacts, read_entries: Callable[[], Iterable[Entry]]
     for entry in read_entries():
         request = requests.request_of(entry)
         indexes.add(entry.index)
-        may_reject = may_reject or simulate.may_reject_writes(request)
-        for put, _ in puts_of(request):
+        may_reject = may_reject or requests.may_reject_writes(request)
+        for put in requests.puts_of(request):
             if put.ignore_value or put.ignore_lease:
                 partial_puts.add(put.key)
             puts[_hash(put)] = entry.index if puts.get(_hash(put), entry.index) == entry.index else 0
@@ -74,7 +74,7 @@ def compare_with_wal(facts: DbFacts, read_entries: Callable[[], Iterable[Entry]]
         for content in {suspect.record.key, suspect.record.value} - {b""}:
             by_content[content].append(suspect)
     for entry in read_entries() if suspects else ():
-        for put, _ in puts_of(requests.request_of(entry)):
+        for put in requests.puts_of(requests.request_of(entry)):
             if _hash(put) in stored or put.key in partial_puts:
                 continue
             for suspect in (*by_content.get(put.key, ()), *by_content.get(put.value, ())):
@@ -172,7 +172,7 @@ def compare_with_backup(facts: DbFacts, hashes: bytes, key: bytes, entries: Iter
         return 0
     revisions = {put: found[0] for found, put in differing.items() if _RECORD_HASH.pack(*found) not in others}
     for entry in entries:
-        for put, _ in puts_of(requests.request_of(entry)):
+        for put in requests.puts_of(requests.request_of(entry)):
             revisions.pop(_hash(put), None)
     return max(revisions.values(), default=0)
 

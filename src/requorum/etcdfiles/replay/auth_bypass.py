@@ -11,7 +11,7 @@ from typing import Optional, Sequence
 from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import auth, permissions, requests, simulate
+from requorum.etcdfiles.replay import permissions, requests, simulate
 
 
 def first_deletion(entries: Sequence[Entry], facts: Optional[DbFacts] = None) -> int:
@@ -27,8 +27,8 @@ def first_deletion(entries: Sequence[Entry], facts: Optional[DbFacts] = None) ->
             if isinstance(request, requests.AlarmChange):
                 if request.kind == "NOSPACE":
                     (full.add if request.raised else full.discard)(request.member_id)
-            elif simulate.may_reject_writes(request) and not permissions.is_query(entry):
-                enabled, policy = enabled or bool(auth.last_changes([entry])[0]), None
+            elif requests.may_reject_writes(request) and not permissions.is_query(entry):
+                enabled, policy = enabled or requests.auth_field(entry) == requests.AUTH_ENABLE, None
             elif full and enabled and _depends_on_check(entry, request, policy):
                 return entry.index
     return 0

@@ -13,7 +13,7 @@ from requorum.etcdfiles import messages
 from requorum.etcdfiles.bolt.bbolt import Bolt
 from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.mvcc.dbfile import DbFacts, parse_revision
-from requorum.etcdfiles.replay import permissions, provenance, requests, simulate
+from requorum.etcdfiles.replay import permissions, requests, simulate
 from requorum.etcdfiles.replay.alignment import FIRST_REVISION
 
 
@@ -108,7 +108,7 @@ def compare_records(facts: DbFacts, entries: Mapping[int, Entry], index: int, *,
     first = min(entries, default=index + 1)
     revisions = _Revisions(facts, index - first + 1)
     decoded = {number: requests.request_of(entry) for number, entry in entries.items()}
-    may_reject = bool(facts.alarms) or facts.auth_enabled or any(map(simulate.may_reject_writes, decoded.values()))
+    may_reject = bool(facts.alarms) or facts.auth_enabled or any(map(requests.may_reject_writes, decoded.values()))
     paired, unmatched, last_write = 1, 0, 0
     matched: Set[FrozenSet[int]] = set()
     for number in range(index, first - 1, -1):
@@ -117,9 +117,9 @@ def compare_records(facts: DbFacts, entries: Mapping[int, Entry], index: int, *,
             if not simulate.possible_writes([entries[number]]):
                 continue
             must_write = not may_reject and simulate.has_only_plain_puts([entries[number]])
-            puts = [put for put, _ in provenance.puts_of(decoded[number])]
+            puts = requests.puts_of(decoded[number])
             if not any(put.ignore_value for put in puts):
-                deletes = any(True for _ in provenance.deletes_of(decoded[number]))
+                deletes = any(True for _ in requests.deletes_of(decoded[number]))
                 candidates = revisions.compacted | (revisions.deletes if deletes else 0)
             known_writes = len(matched)
             for write, mask in revisions.written_by({hash((put.key, put.value)) for put in puts}):
@@ -154,18 +154,18 @@ def find_unapplied(store: simulate.Store, entries: Mapping[int, Entry], index: i
     absent = {
         put.key
         for entry in entries.values()
-        for put, _ in provenance.puts_of(requests.request_of(entry))
+        for put in requests.puts_of(requests.request_of(entry))
         if put.key not in store.keys
     }
     unchanged = absent | set(store.keys)
     while index in entries and not store.doubts:
         entry, request = entries[index], requests.request_of(entries[index])
-        if simulate.may_reject_writes(request) and not permissions.is_query(entry):
+        if requests.may_reject_writes(request) and not permissions.is_query(entry):
             break
-        for put, _ in provenance.puts_of(request):
+        for put in requests.puts_of(request):
             if put.key in store.keys and (put.ignore_value or put.value == store.keys[put.key].value):
                 unchanged.discard(put.key)
-        for delete in provenance.deletes_of(request):
+        for delete in requests.deletes_of(request):
             deleted = {key for key in absent if _may_delete(delete, key)}
             unchanged -= deleted
             absent -= deleted
@@ -230,7 +230,7 @@ def count_references(store: simulate.Store, entries: Sequence[Entry], bump: int 
             elif compare.number > start and (compare.key, compare.number) not in written:
                 misplaced.add(compare.number)
         if store.apply([entry]).writes:
-            written.update((put.key, store.revision) for put, _ in provenance.puts_of(requests.request_of(entry)))
+            written.update((put.key, store.revision) for put in requests.puts_of(requests.request_of(entry)))
     in_db = sum(revision <= start for revision in correct)
     return References(in_db, len(correct) - in_db, len(future), len(misplaced), len(expected - correct), len(newer))
 
@@ -249,7 +249,7 @@ def count_reused_revisions(store: simulate.Store, entries: Sequence[Entry]) -> i
             is_stored_version = record is not None and record.mod_revision == compare.number
             if compare.key in put and compare.number <= store.revision and not is_stored_version:
                 reused.add(compare.number)
-        put.update(request.key for request, _ in provenance.puts_of(requests.request_of(entry)))
+        put.update(request.key for request in requests.puts_of(requests.request_of(entry)))
     return len(reused)
 
 

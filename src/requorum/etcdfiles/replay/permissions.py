@@ -7,19 +7,18 @@ so the result is definite only if every release agrees.
 
 import contextlib
 from dataclasses import dataclass
-from typing import Callable, Dict, Iterable, Iterator, Mapping, Optional, Tuple, Union
+from typing import Callable, Dict, Iterable, Iterator, Mapping, Optional, Sequence, Tuple, Union
 
 from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry, as_bytes, as_int
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
+from requorum.etcdfiles.replay import requests
 from requorum.etcdfiles.replay.requests import Compare, DeleteRange, Op, Put, Range, Request, Revoke, Txn
 
 _READ, _WRITE, _READ_WRITE = 0, 1, 2
 _HEADER = 100
-_QUERIES = frozenset((1012, 1013, 1102, 1106, 1107, 1202))
-"""The InternalRaftRequest field numbers of login requests and of read-only user and role requests."""
 _NO_END = b"\0"
 
 KeysOfLease = Callable[[int], Iterable[bytes]]
@@ -98,7 +97,23 @@ def sender(entry: Entry) -> Tuple[bytes, int]:
 
 def is_query(entry: Entry) -> bool:
     """Return whether an entry is a login or a read-only auth request. Raises WireError if the entry is malformed."""
-    return not _QUERIES.isdisjoint(_request_fields(entry))
+    return requests.auth_field(entry) in requests.AUTH_QUERIES
+
+
+def last_login_changes(entries: Sequence[Entry]) -> Tuple[int, int]:
+    """Return two indexes: the last entry that enables authentication, and the last entry that changes who can log in.
+
+    An index is 0 if there is no such entry. An entry counts even if etcd denied its request.
+    """
+    enabled = changed = 0
+    for entry in entries:
+        with contextlib.suppress(protowire.WireError):
+            field = requests.auth_field(entry)
+            if field in requests.LOGIN_CHANGES:
+                changed = max(changed, entry.index)
+            if field == requests.AUTH_ENABLE:
+                enabled = max(enabled, entry.index)
+    return enabled, changed
 
 
 def read_policy(facts: DbFacts) -> Optional[Policy]:

@@ -129,11 +129,11 @@ def matches_wal_since(facts: DbFacts, wal: Log, revision: int) -> bool:
         partial_puts: Set[bytes] = set()
         later_puts: Set[bytes] = set()
         for entry in wal.entries.values():
-            for put, is_first in puts_of(requests.request_of(entry)) if entry.index <= facts.consistent_index else ():
+            request = requests.request_of(entry) if entry.index <= facts.consistent_index else requests.UNDECODABLE
+            later_puts.update(put.key for put in _later_puts(request))
+            for put in requests.puts_of(request):
                 if put.ignore_value or put.ignore_lease:
                     partial_puts.add(put.key)
-                if not is_first:
-                    later_puts.add(put.key)
                 puts.add(hash((put.key, put.value, put.lease)))
         newer: Dict[bytes, _Version] = {}
         remaining = MAX_LOOKBACK
@@ -225,13 +225,12 @@ def _summarize_writes(
     may_reject = bool(facts.alarms) or facts.auth_enabled
     for entry in chain(peer_entries, waldir.entries_of(wal) if wal is not None else ()):
         request = requests.request_of(entry)
-        may_reject = may_reject or simulate.may_reject_writes(request)
-        deletes += [(entry.index, delete) for delete in deletes_of(request)]
-        for put, is_first in puts_of(request):
+        may_reject = may_reject or requests.may_reject_writes(request)
+        deletes += [(entry.index, delete) for delete in requests.deletes_of(request)]
+        later_puts.update(put.key for put in _later_puts(request))
+        for put in requests.puts_of(request):
             if put.ignore_value or put.ignore_lease:
                 partial_puts.add(put.key)
-            if not is_first:
-                later_puts.add(put.key)
             put_hash = hash((put.key, put.value, put.lease))
             recent = suffix_start <= entry.index <= facts.consistent_index
             puts[put_hash] = entry.index if recent and puts.get(put_hash, entry.index) == entry.index else 0
@@ -268,28 +267,12 @@ def _deleted_keys(deletes: Iterable[Union[requests.DeleteRange, requests.Revoke]
     return KeyFilter(wanted.keys, tuple(ranges), wanted.leases)
 
 
-def puts_of(request: Union[requests.Request, requests.Op]) -> Iterator[Tuple[requests.Put, bool]]:
-    """Yield each put that a request may perform, and whether it is certain to be the first write (sub revision 0)."""
-    if isinstance(request, requests.Put):
-        yield request, True
-    elif isinstance(request, requests.Txn):
-        for branch in (request.success, request.failure):
-            is_first = True
-            for operation in branch:
-                for put, first_in_operation in puts_of(operation):
-                    yield put, is_first and first_in_operation
-                is_first = is_first and isinstance(operation, requests.Range)
-
-
-def deletes_of(
-    request: Union[requests.Request, requests.Op],
-) -> Iterator[Union[requests.DeleteRange, requests.Revoke]]:
-    """Yield each delete or lease revocation that a request may perform."""
-    if isinstance(request, (requests.DeleteRange, requests.Revoke)):
-        yield request
-    elif isinstance(request, requests.Txn):
-        for operation in (*request.success, *request.failure):
-            yield from deletes_of(operation)
+def _later_puts(request: Union[requests.Request, requests.Op]) -> Iterator[requests.Put]:
+    """Yield the puts that may follow another write of the same request, and so have a sub revision above 0."""
+    for branch in (request.success, request.failure) if isinstance(request, requests.Txn) else ():
+        writes = [operation for operation in branch if not isinstance(operation, requests.Range)]
+        for position, operation in enumerate(writes):
+            yield from requests.puts_of(operation) if position else _later_puts(operation)
 
 
 def records_newest_first(facts: DbFacts) -> Iterator[Tuple[int, int, bool, KeyValue]]:

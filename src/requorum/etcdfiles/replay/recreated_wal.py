@@ -13,7 +13,7 @@ from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import provenance, requests
+from requorum.etcdfiles.replay import requests
 from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.waldir import Log
 
@@ -33,9 +33,7 @@ def is_recreated_wal(facts: DbFacts, wal: Log, *, in_full: bool) -> bool:
     try:
         puts: Set[int] = set()
         for entry in waldir.entries_of(wal):
-            puts.update(
-                hash((put.key, put.value, put.lease)) for put, _ in provenance.puts_of(requests.request_of(entry))
-            )
+            puts.update(hash((put.key, put.value, put.lease)) for put in requests.puts_of(requests.request_of(entry)))
         with Bolt(facts.path) as bolt:
             bucket = bolt.bucket(b"key")
             for count, item in enumerate(bolt.items(bucket) if bucket is not None and puts else ()):

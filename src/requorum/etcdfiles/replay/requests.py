@@ -2,10 +2,13 @@
 
 etcd 3.4 and 3.5 also write raw v2 requests to the WAL, for example when a member publishes its URLs. Those requests are
 recognized by protobuf field 2, which holds a string instead of a message.
+
+A request says what a client asked for. Which branch of a transaction ran is for ``simulate`` to decide, so the
+functions here that list operations include every branch.
 """
 
 from dataclasses import dataclass
-from typing import List, Optional, Tuple, Union
+from typing import Any, Iterator, List, Optional, Tuple, Union
 
 from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.messages import Entry, as_bytes, as_int
@@ -14,6 +17,11 @@ from requorum.etcdfiles.protowire import WireError, signed
 EQUAL, GREATER, LESS, NOT_EQUAL = 0, 1, 2, 3
 BY_VERSION, BY_CREATE, BY_MOD, BY_VALUE, BY_LEASE = 0, 1, 2, 3, 4
 _V2_METHODS = (b"GET", b"PUT", b"POST", b"DELETE", b"QGET", b"SYNC", b"HEAD")
+AUTH_ENABLE, AUTH_DISABLE = 1000, 1011
+AUTH_QUERIES = frozenset((1012, 1013, 1102, 1106, 1107, 1202))
+"""The field numbers of login requests and of read-only user and role requests."""
+LOGIN_CHANGES = frozenset((AUTH_ENABLE, AUTH_DISABLE, 1100, 1101, 1103, 1104, 1105, 1201))
+"""The field numbers of the requests that can change who can log in."""
 
 
 @dataclass(frozen=True)
@@ -62,8 +70,16 @@ class Compare:
     value: bytes
 
 
+class Branches:
+    """The two branches of a transaction, in any representation."""
+
+    __slots__ = ()
+    success: Tuple[Any, ...]
+    failure: Tuple[Any, ...]
+
+
 @dataclass(frozen=True)
-class Txn:
+class Txn(Branches):
     """A transaction, with its conditions and its success and failure branches."""
 
     compares: Tuple[Compare, ...]
@@ -116,6 +132,9 @@ class Other:
 Op = Union[Put, DeleteRange, Range, Txn]
 Request = Union[Put, DeleteRange, Txn, Grant, Revoke, Compaction, AlarmChange, Other]
 
+UNDECODABLE = Other("undecodable", True)
+AUTH = Other("auth", False)
+
 _OTHERS = {
     3: ("range", False),
     11: ("lease checkpoint", False),
@@ -146,6 +165,59 @@ def request_of(entry: Entry) -> Request:
     return Other("nothing", False)
 
 
+def request_or_undecodable(entry: Entry) -> Request:
+    """Return an entry's request, or UNDECODABLE if it is malformed."""
+    try:
+        return request_of(entry)
+    except WireError:
+        return UNDECODABLE
+
+
+def auth_field(entry: Entry) -> int:
+    """Return the field number of an entry's auth, user or role request, or 0. Raises WireError if it is malformed."""
+    fields = protowire.fields(entry.data if entry.type == messages.ENTRY_NORMAL else b"")
+    return next((number for number, _, _ in fields if number >= AUTH_ENABLE and number not in _OTHERS), 0)
+
+
+def operations_in(request: object) -> Iterator[Any]:
+    """Yield the operations in every branch of a transaction and of its nested ones, or else the request itself."""
+    if isinstance(request, Branches):
+        for operation in request.success + request.failure:
+            yield from operations_in(operation)
+    else:
+        yield request
+
+
+def puts_of(request: Union[Request, Op]) -> List[Put]:
+    """Return the puts that a request may perform."""
+    return [operation for operation in operations_in(request) if isinstance(operation, Put)]
+
+
+def deletes_of(request: Union[Request, Op]) -> List[Union[DeleteRange, Revoke]]:
+    """Return the deletes and lease revocations that a request may perform."""
+    return [operation for operation in operations_in(request) if isinstance(operation, (DeleteRange, Revoke))]
+
+
+def writes_of(request: Union[Request, Op]) -> List[Union[Put, DeleteRange]]:
+    """Return the puts and deletes that a request may perform."""
+    return [operation for operation in operations_in(request) if isinstance(operation, (Put, DeleteRange))]
+
+
+def may_write(request: Request) -> bool:
+    """Return whether a request can add a revision."""
+    return request is UNDECODABLE or isinstance(request, Revoke) or bool(writes_of(request))
+
+
+def is_plain_put(request: Request) -> bool:
+    """Return whether a request is a put that only an alarm or a permission can stop."""
+    return isinstance(request, Put) and not (request.lease or request.ignore_value or request.ignore_lease)
+
+
+def may_reject_writes(request: Request) -> bool:
+    """Return whether a request concerns alarms or authentication, either of which can make etcd reject other writes."""
+    return isinstance(request, AlarmChange) or request == AUTH
+
+
 def _decode_request(number: int, body: bytes) -> Optional[Request]:
     if number == 4:
         return _decode_put(body)
@@ -166,7 +238,7 @@ def _decode_request(number: int, body: bytes) -> Optional[Request]:
     if number in _OTHERS:
         return Other(*_OTHERS[number])
     if number >= 1000:
-        return Other("auth", False)
+        return AUTH
     return None
 
 

@@ -69,18 +69,12 @@ def required_keys(entries: Iterable[Entry]) -> KeyFilter:
         try:
             request = requests.request_of(entry)
             _collect_keys(request, wanted, ranges)
-            leases = set(_leases_of_puts(request))
+            leases = {put.lease for put in requests.puts_of(request) if put.lease}
             if leases and permissions.sender(entry)[1] > 1:  # users exist, so a lease's other keys may forbid the put
                 wanted.leases.update(leases)
         except WireError:
             continue
     return KeyFilter(wanted.keys, tuple(sorted(set(ranges))), wanted.leases)
-
-
-def _leases_of_puts(request: Union[Request, Op]) -> List[int]:
-    if isinstance(request, Txn):
-        return [lease for op in (*request.success, *request.failure) for lease in _leases_of_puts(op)]
-    return [request.lease] if isinstance(request, Put) and request.lease else []
 
 
 def _collect_keys(request: Union[Request, Op], wanted: KeyFilter, ranges: List[Tuple[bytes, bytes]]) -> None:
@@ -105,16 +99,7 @@ def _collect_keys(request: Union[Request, Op], wanted: KeyFilter, ranges: List[T
 
 def possible_writes(entries: Sequence[Entry]) -> Tuple[int, ...]:
     """Return the indexes of all entries that could add a revision. This gives an upper bound without reading the db."""
-    indexes = []
-    for entry in entries:
-        try:
-            request = requests.request_of(entry)
-        except WireError:
-            indexes.append(entry.index)
-            continue
-        if isinstance(request, (Put, DeleteRange, Revoke)) or (isinstance(request, Txn) and _may_write(request)):
-            indexes.append(entry.index)
-    return tuple(indexes)
+    return tuple(entry.index for entry in entries if requests.may_write(requests.request_or_undecodable(entry)))
 
 
 def has_only_plain_puts(entries: Sequence[Entry]) -> bool:
@@ -123,30 +108,10 @@ def has_only_plain_puts(entries: Sequence[Entry]) -> bool:
     The result is False if a put uses a lease, ``ignore_value`` or ``ignore_lease``, or if any entry concerns alarms or
     authentication. If the result is True, :func:`possible_writes` is exact.
     """
-    for entry in entries:
-        try:
-            request = requests.request_of(entry)
-        except WireError:
-            return False
-        if isinstance(request, (DeleteRange, Revoke)) or (isinstance(request, Txn) and _may_write(request)):
-            return False
-        if isinstance(request, Put) and (request.lease or request.ignore_value or request.ignore_lease):
-            return False
-        if may_reject_writes(request):
+    for request in map(requests.request_or_undecodable, entries):
+        if requests.may_reject_writes(request) or (requests.may_write(request) and not requests.is_plain_put(request)):
             return False
     return True
-
-
-def may_reject_writes(request: Request) -> bool:
-    """Return whether a request concerns alarms or authentication, either of which can make etcd reject other writes."""
-    return isinstance(request, AlarmChange) or request == requests.Other("auth", False)
-
-
-def _may_write(txn: Txn) -> bool:
-    return any(
-        isinstance(request, (Put, DeleteRange)) or (isinstance(request, Txn) and _may_write(request))
-        for request in (*txn.success, *txn.failure)
-    )
 
 
 @dataclass
@@ -219,7 +184,7 @@ class Store:
                 self.compact_revision = max(self.compact_revision, request.revision)
         elif isinstance(request, AlarmChange):
             self.add_doubt("a WAL entry raises or disarms an alarm, so etcd may have rejected some writes")
-        elif isinstance(request, requests.Other) and request.kind == "auth":
+        elif request == requests.AUTH:
             self.add_doubt(AUTH_DOUBT)
 
     def put_fails(self, put: Put) -> bool:
@@ -244,7 +209,7 @@ class Store:
         Up to etcd 3.6, only the member that answers the client checks the top-level reads. The other members, and every
         replay, remove them first (removeNeedlessRangeReqs in etcdserver/util.go). From 3.7 on, every member checks them.
         """
-        if all(self.can_read(read) for read in _reads_in(txn)):
+        if all(self.can_read(read) for read in requests.operations_in(txn) if isinstance(read, Range)):
             return False
         operations = list(self.selected([txn]))
         reads = [operation for operation in operations if isinstance(operation, Range)]
@@ -334,14 +299,6 @@ def is_readable(revision: int, compacted: int, newest: int) -> Optional[bool]:
     if revision == -1 and not compacted:
         return None
     return not revision or compacted <= revision <= newest
-
-
-def _reads_in(txn: Txn) -> Iterator[Range]:
-    for operation in (*txn.success, *txn.failure):
-        if isinstance(operation, Txn):
-            yield from _reads_in(operation)
-        elif isinstance(operation, Range):
-            yield operation
 
 
 def _compare(compare: Compare, kv: Optional[KeyValue]) -> bool:

@@ -67,7 +67,11 @@ def index_before_missing_write(
         return facts.consistent_index
     # No key has changed since last_write, so the state at that entry is the current one minus the newer leases.
     store = store_of(facts, verified)
-    store.leases -= {request.lease for request in map(_request_of, between) if isinstance(request, requests.Grant)}
+    store.leases -= {
+        request.lease
+        for request in map(requests.request_or_undecodable, between)
+        if isinstance(request, requests.Grant)
+    }
     # One entry with unknown permissions would make the whole outcome inexact, and hide another entry's missing write.
     outcome = store.apply([entry for entry in between if not _may_be_denied(entry, store)])
     return outcome.writes[0] - 1 if outcome.writes and outcome.exact else facts.consistent_index
@@ -82,13 +86,6 @@ def _may_be_denied(entry: Entry, store: simulate.Store) -> bool:
         )
     except WireError:
         return False
-
-
-def _request_of(entry: Entry) -> requests.Request | None:
-    try:
-        return requests.request_of(entry)
-    except WireError:
-        return None
 
 
 def store_of(facts: DbFacts, verified: DbScan) -> simulate.Store:

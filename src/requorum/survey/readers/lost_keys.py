@@ -17,7 +17,7 @@ from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import permissions, provenance, requests, simulate
+from requorum.etcdfiles.replay import permissions, requests, simulate
 from requorum.etcdfiles.replay.past import spans
 from requorum.etcdfiles.wal import waldir
 from requorum.hosts.timeouts import time_limit
@@ -233,9 +233,9 @@ def _read_wal(query: Query, facts: DbFacts | None, found: _Found) -> None:
     revision = facts.revision if facts else 0  # a lower bound
     for expected, entry in enumerate(entries, after + 1):
         request = requests.request_of(entry)
-        for put, _ in provenance.puts_of(request):
+        for put in requests.puts_of(request):
             found.kinds.learn(put.key, put.value)
-        guarded = guarded or simulate.may_reject_writes(request) or permissions.sender(entry)[1] > 1
+        guarded = guarded or requests.may_reject_writes(request) or permissions.sender(entry)[1] > 1
         is_lost = entry.index > query.index if query.index >= 0 else revision >= query.revision
         write = _apply(store, entry) if store and entry.index == expected else None
         if write is None and simulate.possible_writes([entry]):
@@ -260,8 +260,8 @@ def _store(query: Query, facts: DbFacts | None, entries: Sequence[Entry]) -> sim
 def _apply(store: simulate.Store, entry: Entry) -> _Write | None:
     """Apply an entry and return its changes, or None if they are in doubt."""
     request = requests.request_of(entry)
-    keys = [put.key for put, _ in provenance.puts_of(request)]
-    for delete in provenance.deletes_of(request):
+    keys = [put.key for put in requests.puts_of(request)]
+    for delete in requests.deletes_of(request):
         if isinstance(delete, requests.Revoke):
             keys += store.keys_of_lease(delete.lease)
         else:
@@ -277,8 +277,8 @@ def _requested(request: requests.Request) -> _Write:
     """Return the changes that a request names. A range or a lease does not name its keys."""
     compares = request.compares if isinstance(request, requests.Txn) else ()
     existing = {compare.key for compare in compares if compare.result == requests.EQUAL and compare.number}
-    write: _Write = [(put.key, "update" if put.key in existing else "put") for put, _ in provenance.puts_of(request)]
-    for delete in provenance.deletes_of(request):
+    write: _Write = [(put.key, "update" if put.key in existing else "put") for put in requests.puts_of(request)]
+    for delete in requests.deletes_of(request):
         if isinstance(delete, requests.DeleteRange) and not delete.end:
             write.append((delete.key, "delete"))
     return [*dict.fromkeys(write)]

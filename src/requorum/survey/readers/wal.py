@@ -17,7 +17,7 @@ from requorum.etcdfiles.mvcc.dbfile import DbFacts, MemberRecord
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.raft import snapfile
 from requorum.etcdfiles.raft.snapfile import SnapFile
-from requorum.etcdfiles.replay import alignment, auth, requests, simulate
+from requorum.etcdfiles.replay import alignment, permissions, requests, simulate
 from requorum.etcdfiles.wal import chain, first_start, v2log, waldir
 from requorum.etcdfiles.wal.waldir import Log
 from requorum.evidence.codes import LogRefusalCode
@@ -120,7 +120,7 @@ def read(
             f"{os.path.basename(wal_dir)}"
         )
         refusals = {"wal-truncated-by-etcd": message, **refusals}
-    enabled_at, users_changed_at = auth.last_changes(loaded)
+    enabled_at, users_changed_at = permissions.last_login_changes(loaded)
     return wal, LogEvidence(
         wal_dir=wal_dir,
         cluster_id=wal.cluster_id,

@@ -9,9 +9,9 @@ from typing import Dict, Hashable, Iterator, List, Mapping, Optional, Sequence, 
 
 from requorum.etcdfiles.mvcc.dbfile import Alarm
 from requorum.etcdfiles.replay.past.spans import ENDLESS
-from requorum.etcdfiles.replay.past.steps import AlarmChange, AuthChange, Hole, Put, Step, Txn, writes_in
+from requorum.etcdfiles.replay.past.steps import AuthChange, Hole, Put, Step, Txn, writes_in
 from requorum.etcdfiles.replay.past.stored import Stored
-from requorum.etcdfiles.replay.requests import Grant, Revoke
+from requorum.etcdfiles.replay.requests import AlarmChange, Grant, Revoke
 
 Gates = Optional[Tuple[Hashable, ...]]
 """The gates that a step must pass, or None if it was certainly rejected."""
@@ -55,8 +55,8 @@ def _alarm_gates(steps: Sequence[Step], states: Mapping[int, Stored]) -> Iterato
             period += 1
             if isinstance(action, Hole):
                 active, certain = set(), False
-            elif action.alarm.kind:
-                (active.add if action.raised else active.discard)(action.alarm)
+            elif action.kind:
+                (active.add if action.raised else active.discard)(Alarm(action.member_id, action.kind))
             if period in shown:
                 facts = shown[period].facts
                 active, certain = set(facts.alarms if facts else ()), True

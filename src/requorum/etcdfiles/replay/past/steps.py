@@ -4,16 +4,13 @@ from dataclasses import dataclass, field
 from typing import Dict, Iterator, List, NamedTuple, Optional, Sequence, Tuple, Union
 
 from requorum.etcdfiles import messages, protowire
-from requorum.etcdfiles.mvcc.dbfile import Alarm
 from requorum.etcdfiles.replay import permissions, requests
 from requorum.etcdfiles.replay.past.spans import ENDLESS
 from requorum.etcdfiles.replay.past.stored import Reader, Stored
 from requorum.etcdfiles.replay.past.versions import digest_of
-from requorum.etcdfiles.replay.requests import Compaction, DeleteRange, Grant, Range, Revoke
+from requorum.etcdfiles.replay.requests import AlarmChange, Compaction, DeleteRange, Grant, Range, Revoke
 from requorum.etcdfiles.wal import chain, waldir
 from requorum.etcdfiles.wal.scan import Record
-
-_ALARM, _AUTH_ENABLE, _AUTH_DISABLE = 10, 1000, 1011
 
 
 class Put(NamedTuple):
@@ -34,7 +31,7 @@ class Condition(NamedTuple):
     number: int
 
 
-class Txn:
+class Txn(requests.Branches):
     """A transaction. A plain put or delete is one without conditions."""
 
     __slots__ = ("conditions", "failure", "success")
@@ -55,13 +52,6 @@ class Hole(NamedTuple):
     """Missing entries, which may have written anything."""
 
     entries: int
-
-
-class AlarmChange(NamedTuple):
-    """A request to raise or disarm one alarm."""
-
-    alarm: Alarm
-    raised: bool
 
 
 class AuthChange(NamedTuple):
@@ -103,10 +93,7 @@ class Steps:
 def writes_in(operations: Sequence[Op]) -> Iterator[Union[Put, DeleteRange]]:
     """Yield the puts and deletes in all branches of ``operations``."""
     for operation in operations:
-        if isinstance(operation, Txn):
-            yield from writes_in(operation.success + operation.failure)
-        elif not isinstance(operation, Range):
-            yield operation
+        yield from (write for write in requests.operations_in(operation) if not isinstance(write, Range))
 
 
 def read(log: waldir.Log, db: Stored, reader: Reader, *, after: int, committed: int) -> Steps:
@@ -179,17 +166,14 @@ class _Decoder:
         request = requests.request_of(entry)
         if isinstance(request, Grant) and self.policy:
             self.attached.setdefault(request.lease, [])
-        if isinstance(request, (Grant, Compaction)):
+        if isinstance(request, (Grant, Compaction, AlarmChange)):
             return Step(entry.index, request)
-        if isinstance(request, requests.AlarmChange):
-            alarm = _fields(messages.as_bytes(_fields(entry.data)[_ALARM]))
-            kind = {1: "NOSPACE", 2: "CORRUPT"}.get(messages.as_int(alarm.get(3, 0)), "")
-            return Step(entry.index, AlarmChange(Alarm(messages.as_int(alarm.get(2, 0)), kind), request.raised))
         if isinstance(request, requests.Other):
-            if request.kind != "auth" or permissions.is_query(entry):
+            if request != requests.AUTH or permissions.is_query(entry):
                 return None
-            toggles = _fields(entry.data).keys() & {_AUTH_ENABLE, _AUTH_DISABLE}
-            return Step(entry.index, AuthChange(bool(toggles), _AUTH_ENABLE not in toggles))
+            number = requests.auth_field(entry)
+            toggles = number in (requests.AUTH_ENABLE, requests.AUTH_DISABLE)
+            return Step(entry.index, AuthChange(toggles, adds_revision=number != requests.AUTH_ENABLE))
         # Only root may write the empty key, which stands for the unknown keys of an older lease.
         permitted = (
             self.policy.permits(entry, request, lambda lease: self.attached.get(lease, [b""])) if self.policy else None
@@ -221,7 +205,3 @@ class _Decoder:
     def _condition(self, compare: requests.Compare) -> Condition:
         number = digest_of(compare.value) if compare.target == requests.BY_VALUE else compare.number
         return Condition(self.keys.get(compare.key, compare.key), compare.end, compare.target, compare.result, number)
-
-
-def _fields(message: bytes) -> Dict[int, Union[int, bytes]]:
-    return {number: value for number, _, value in protowire.fields(message)}
