@@ -262,6 +262,17 @@ def decode_key_value(data: Buffer) -> KeyValue:
     return KeyValue(key, numbers[2], numbers[3], numbers[4], value, numbers[6])
 
 
+def encode_key_value(record: KeyValue) -> bytes:
+    """Encode a record byte for byte as etcd does. A deletion's record has only a key."""
+    numbers = enumerate((record.create_revision, record.mod_revision, record.version), 2)
+    return (
+        protowire.bytes_field(1, record.key)
+        + b"".join(protowire.int_field(number, value) for number, value in numbers if value)
+        + (protowire.bytes_field(5, record.value) if record.value else b"")
+        + (protowire.int_field(6, record.lease) if record.lease else b"")
+    )
+
+
 def scan_key_value(raw: bytes, position: int, end: int) -> Optional[Tuple[int, int, int, int]]:
     """Return (key start, key end, mod_revision, lease) for the KeyValue in ``raw[position:end]``.
 

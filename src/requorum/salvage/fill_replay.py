@@ -1,16 +1,16 @@
 """Compute the records that WAL entries wrote on top of a db that may have gaps.
 
-The replay stops at the first entry that reads or writes a key whose state may be lost, because its outcome, and so
-every later revision number, is unknown.
+The replay stops at the first entry whose records depend on something that may be lost.
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from requorum.etcdfiles import messages, protowire
-from requorum.etcdfiles.messages import Entry, KeyValue
+from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.replay import permissions, requests, simulate
+from requorum.etcdfiles.replay.partial import PartialStore, UnknownOutcome
 from requorum.salvage import buckets, fill_buckets, leaves, ranges
 from requorum.salvage.fill_compare import name_of, tracks_raft
 from requorum.salvage.fill_log import Anchor, RaftLog
@@ -41,69 +41,12 @@ class Replayed:
         yield from self.written[bisect_left(self.written, (low,)) : bisect_left(self.written, (high,))]
 
 
-def encode(put: KeyValue) -> bytes:
-    """Encode an mvccpb.KeyValue, byte for byte as etcd does."""
-    numbers = enumerate((put.create_revision, put.mod_revision, put.version), 2)
-    return (
-        protowire.bytes_field(1, put.key)
-        + b"".join(protowire.int_field(*pair) for pair in numbers)
-        + (protowire.bytes_field(5, put.value) if put.value else b"")
-        + (protowire.int_field(6, put.lease % (1 << 64)) if put.lease else b"")
-    )
-
-
-class UnknownOutcome(Exception):
-    """An entry depends on something that may be lost."""
-
-
-@dataclass
-class _Store(simulate.Store):
-    written: list[Record] = field(default_factory=list)
-    lost_up_to: int = 0
-    """The last revision that may be lost, or 0. Only a key that was written later is known."""
-    deleted: set[bytes] = field(default_factory=set)
-    """The keys that were deleted after every gap."""
-    leases_known: bool = True
-
-    def knows(self, key: bytes) -> bool:
-        later = key in self.deleted or (key in self.keys and self.keys[key].mod_revision > self.lost_up_to)
-        return later or not self.lost_up_to
-
-    def keys_in_range(self, key: bytes, end: bytes) -> list[bytes]:
-        if self.lost_up_to and (end or not self.knows(key)):
-            raise UnknownOutcome
-        return sorted(super().keys_in_range(key, end))
-
-    def put_fails(self, put: requests.Put) -> bool:
-        self.keys_in_range(put.key, b"")
-        if put.lease and put.lease not in self.leases and not self.leases_known:
-            raise UnknownOutcome
-        return super().put_fails(put)
-
-    def assume_applied(self) -> bool:
-        raise UnknownOutcome
-
-    def revoke(self, lease: int) -> None:
-        if self.lost_up_to:
-            raise UnknownOutcome
-        if lease in self.leases or not self.leases_known:
-            self.leases.discard(lease)
-            self.write([requests.DeleteRange(key, b"") for key in sorted(self.keys_of_lease(lease))])
-
-    def write(self, operations: Sequence[requests.Op]) -> None:
-        main, records = self.revision + 1, list[Record]()
-        for request in self.plan(operations):
-            if isinstance(request, requests.Put):
-                super().write([request])
-                self.revision = main - 1
-                records.append(Record(revision_key(main, len(records)), encode(self.keys[request.key])))
-                continue
-            for key in self.keys_in_range(request.key, request.end):
-                del self.keys[key]
-                self.deleted.add(key)
-                records.append(Record(revision_key(main, len(records)) + b"t", protowire.bytes_field(1, key)))
-        self.written += records
-        self.revision += bool(records)
+def encoded(written: Iterable[simulate.Written]) -> list[Record]:
+    """Return records as a db stores them."""
+    return [
+        Record(revision_key(main, sub) + b"t" * deleted, messages.encode_key_value(record))
+        for main, sub, deleted, record in written
+    ]
 
 
 def replay(base: Remains, start: Anchor, last: int, log: RaftLog, db: Remains) -> Replayed:
@@ -119,23 +62,24 @@ def replay(base: Remains, start: Anchor, last: int, log: RaftLog, db: Remains) -
     unrestricted = start.entry != base.consistent_index and log.is_anonymous(start.entry)
     known, policy = (True, None) if unrestricted else rules((base, db), start.entry, log)
     assumed: set[bytes] = set()
+    written: list[Record] = []
     for entry in entries:
-        request, count = requests.request_or_undecodable(entry), len(store.written)
+        request = requests.request_or_undecodable(entry)
         try:
             permitted = policy.permits(entry, request, store.keys_of_lease) if policy else True
-            if request is requests.UNDECODABLE:
-                break
-            if permitted is not False:
-                store.apply_request(request)
+            records = [] if permitted is False else encoded(store.run(request))
         except (UnknownOutcome, protowire.WireError):
             break
+        if request is requests.UNDECODABLE or not store.has_exact_records:
+            break
+        written += records
         sure = (known and permitted is not None) or not (
-            simulate.possible_writes([entry]) or isinstance(request, requests.Grant)
+            requests.may_write(request) or isinstance(request, requests.Grant)
         )
         # A denied write shows as a surplus revision, unless it makes a later request do nothing.
-        if assumed and count == len(store.written) and _may_depend_on(entry, assumed):
+        if assumed and not records and _may_depend_on(entry, assumed):
             break
-        for record in store.written[count:] if assumed or not sure else ():
+        for record in records if assumed or not sure else ():
             if record in db.records(record.key, ranges.after(record.key)):
                 assumed.discard(name_of(record))
             elif not sure:
@@ -147,7 +91,7 @@ def replay(base: Remains, start: Anchor, last: int, log: RaftLog, db: Remains) -
         if sure and certain == previous:
             certain = reached
     return Replayed(
-        base, start.revision, store.written, certain, reached.revision, base.compact_revision, reached.entry, gaps=gaps
+        base, start.revision, written, certain, reached.revision, base.compact_revision, reached.entry, gaps=gaps
     )
 
 
@@ -179,20 +123,27 @@ def _may_have_enabled_auth_later(db: Remains, log: RaftLog) -> bool:
     )
 
 
-def load(base: Remains, start: Anchor, gaps: Sequence[Gap], entries: Sequence[Entry], log: RaftLog) -> _Store:
-    """Return the state at ``start``. To save memory, it has only the keys that ``entries`` may touch."""
+def load(
+    base: Remains, start: Anchor, gaps: Sequence[Gap], entries: Sequence[Entry], log: RaftLog, *, trusted: bool = True
+) -> PartialStore:
+    """Return the state at ``start``. To save memory, it has only the keys that ``entries`` may touch.
+
+    A key is known if it was written or deleted after the last of ``gaps``. Unless ``base`` is ``trusted``, none is.
+    """
     compactions = [
         event.revision
         for index, event in log.events.items()
         if index <= start.entry and isinstance(event, requests.Compaction) and event.revision <= start.revision
     ]
     compact = base.compact_revision if start.entry == base.consistent_index else max(compactions, default=0)
-    store = _Store(start.revision, compact, {}, fill_buckets.lease_ids(base, start.entry, log))
+    store = PartialStore(start.revision, compact, {}, fill_buckets.lease_ids(base, start.entry, log))
     store.leases_known = base.states["lease"].exact
     last_lost = (gaps[-1].last or 0) if gaps else 0
     # A finished compaction left one record per key, so a loss there supersedes no record that survives.
     finished = main_of(base.buckets["meta"].get(b"finishedCompactRev", b""))
-    store.lost_up_to = last_lost if last_lost > finished else min(last_lost, 1)
+    lost_up_to = last_lost if last_lost > finished else min(last_lost, 1)
+    lost_up_to = lost_up_to if trusted else start.revision
+    known: set[bytes] = set()
     wanted = simulate.required_keys(entries)
     spans = [requests.DeleteRange(*span) for span in wanted.ranges]
     for key, value in base.records(START, revision_key(start.revision + 1)) if entries else ():
@@ -202,10 +153,13 @@ def load(base: Remains, start: Anchor, gaps: Sequence[Gap], entries: Sequence[En
         store.keys.pop(name, None)
         needed = name in wanted.keys or any(span.covers(name) for span in spans)
         if needed and not version and main_of(key) > last_lost:
-            store.deleted.add(name)
+            known.add(name)
         elif version and (needed or lease) and not ranges.contains(gaps, key):
             put = messages.decode_key_value(value)
             store.keys[name] = put if needed else replace(put, value=b"")
     if not gaps and not store.leases_known:
         store.leases |= {put.lease for put in store.keys.values()} - {0}  # a revocation would have deleted the key
+    known |= {name for name, put in store.keys.items() if put.mod_revision > lost_up_to}
+    store.unknown = {*wanted.keys, *store.keys} - known if lost_up_to else set()
+    store.all_named = not lost_up_to
     return store

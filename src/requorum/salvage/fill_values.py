@@ -4,12 +4,11 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from dataclasses import replace
 
-from requorum.etcdfiles.messages import KeyValue
+from requorum.etcdfiles.messages import KeyValue, encode_key_value
 from requorum.etcdfiles.replay import requests
 from requorum.etcdfiles.replay.requests import Put
 from requorum.salvage.fill_compare import MIN_DISTINCTIVE_BYTES, looks_altered
 from requorum.salvage.fill_log import Anchor, RaftLog, fingerprint
-from requorum.salvage.fill_replay import encode
 from requorum.salvage.model import Record, Remains
 from requorum.salvage.values import differ_by_one_bit
 
@@ -25,7 +24,7 @@ def check(db: Remains, log: RaftLog, suspects: set[bytes]) -> Iterator[tuple[byt
         if (mark := fingerprint(stored)) in log.puts:
             unmatched.discard(mark)
             if key in suspects and len(anchors) > 2:
-                yield key, Record(key, encode(stored))
+                yield key, Record(key, encode_key_value(stored))
             continue
         first, last = _entries_of(stored.mod_revision, anchors)
         if first > last or not log.has_all(first - 1, last):
@@ -45,7 +44,9 @@ def check(db: Remains, log: RaftLog, suspects: set[bytes]) -> Iterator[tuple[byt
             and (put.key == stored.key or put.value == stored.value)
         }
         if len(candidates) > 1:
-            candidates = {record for record in candidates if looks_altered(Record(key, encode(stored)), record)}
+            candidates = {
+                record for record in candidates if looks_altered(Record(key, encode_key_value(stored)), record)
+            }
         yield key, candidates.pop() if len(candidates) == 1 else None
     if unplaced and unmatched:
         yield from ((key, None) for key in _near_misses(db, log, unplaced, unmatched))
@@ -80,9 +81,9 @@ def _near_misses(db: Remains, log: RaftLog, keys: set[bytes], marks: set[int]) -
             # A value that several puts share identifies none of them.
             same_value = similar.get(stored.value, [])
             puts = similar.get(stored.key, []) + (same_value if len(same_value) == 1 else [])
-            if any(differ_by_one_bit(encode(stored), _encode_as(stored, put)) for put in puts):
+            if any(differ_by_one_bit(encode_key_value(stored), _encode_as(stored, put)) for put in puts):
                 yield key
 
 
 def _encode_as(stored: KeyValue, put: Put) -> bytes:
-    return encode(replace(stored, key=put.key, value=put.value, lease=put.lease))
+    return encode_key_value(replace(stored, key=put.key, value=put.value, lease=put.lease))

@@ -6,21 +6,21 @@ one outcome gives that revision, and skipped otherwise.
 """
 
 import enum
+import functools
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from requorum.etcdfiles.messages import Entry
+from requorum.etcdfiles.messages import Entry, KeyValue, decode_key_value
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import requests, simulate
+from requorum.etcdfiles.replay.partial import Assume, PartialStore, UnknownOutcome
 from requorum.salvage import fill_replay, ranges
-from requorum.salvage.fill_compare import name_of
+from requorum.salvage.fill_compare import is_put, name_of
 from requorum.salvage.fill_log import Anchor, RaftLog
-from requorum.salvage.fill_replay import UnknownOutcome
-from requorum.salvage.model import AUTH_BUCKETS, START, Record, Remains, SalvageResult, main_of
+from requorum.salvage.model import AUTH_BUCKETS, START, Record, Remains, SalvageResult, main_of, revision_key
 from requorum.salvage.remains import DbRemains
-from requorum.salvage.tail_evidence import guard_of, keys_in_gap, witnessed
-from requorum.salvage.tail_store import Assume, PartialStore
+from requorum.salvage.tail_evidence import keys_in_gap, witnessed
 
 
 class Mode(enum.Enum):
@@ -104,7 +104,7 @@ def compute(
             return Tail(reached, [record for record in replayed.written if main_of(record.key) <= revision])
     entries, last = _permitted(db, log, last)
     store = _load(db, log, entries, named)
-    store.peers = peers
+    store.find_record = functools.partial(_find_record, peers)
     stored = {index: revision for peer in peers for revision, index in log.anchors(peer)}
     seen = witnessed({entry.index: requests.request_or_undecodable(entry) for entry in entries}, db.revision)
     for revisions in (seen | stored, stored):
@@ -113,6 +113,11 @@ def compute(
         except _Contradiction:
             continue
     return apply(store, entries, {}, Tail(last), guess=guess)
+
+
+def _find_record(peers: Sequence[Remains], name: bytes, revision: int) -> KeyValue | None:
+    records = (record for peer in peers for record in peer.records(revision_key(revision), revision_key(revision + 1)))
+    return next((decode_key_value(put.value) for put in records if is_put(put) and name_of(put) == name), None)
 
 
 def _permitted(db: DbRemains, log: RaftLog, last: int) -> tuple[list[Entry], int]:
@@ -142,14 +147,10 @@ def _load(db: DbRemains, log: RaftLog, entries: Sequence[Entry], named: Mapping[
     for key in db.tree.odd:
         for name in map(name_of, db.records(key, ranges.after(key))):
             lost[name] = max(lost.get(name, 0), main_of(key))
-    loaded = fill_replay.load(db, Anchor(db.revision, db.consistent_index), blind, entries, log)
-    if db.checksum_mismatch:
-        loaded.lost_up_to = db.revision
-    store = PartialStore(db.revision, loaded.compact_revision, loaded.keys, loaded.leases)
-    store.leases_known, store.all_named = loaded.leases_known, not loaded.lost_up_to
-    for name in {*simulate.required_keys(entries).keys, *store.keys, *lost}:
-        written = store.keys[name].mod_revision if name in store.keys else 0
-        if not loaded.knows(name) or written <= lost.get(name, -1):
+    start = Anchor(db.revision, db.consistent_index)
+    store = fill_replay.load(db, start, blind, entries, log, trusted=not db.checksum_mismatch)
+    for name, revision in lost.items():
+        if name not in store.keys or store.keys[name].mod_revision <= revision:
             store.unknown.add(name)
     newest = max((gap.last or db.revision for gap in db.gaps), default=0)
     since = next((index for revision, index in anchors if revision >= newest), db.consistent_index)
@@ -180,7 +181,7 @@ def apply(
             continue
         if shown and not before < shown == store.revision:
             raise _Contradiction
-        tail.written += records
+        tail.written += fill_replay.encoded(records)
         position += 1
     tail.guessed_keys, tail.uncounted_keys = store.guessed, store.uncounted - store.guessed
     tail.kept_leases = {put.lease for put in store.keys.values()}
@@ -226,12 +227,12 @@ def _extreme(store: PartialStore, stretch: Sequence[Entry], assume: Assume) -> l
     leases: set[int] = set()
     for entry in stretch:
         request, before, read = requests.request_or_undecodable(entry), store.revision, simulate.required_keys([entry])
-        guard, writes = guard_of(request), [*requests.writes_of(request)]
+        guard, writes = requests.guard_of(request), [*requests.writes_of(request)]
         names = [*read.keys, *(name for span in read.ranges for name in store.keys_in_range(*span))]
         leases |= {store.keys[name].lease for name in names if name in store.keys}
         leases |= {write.lease for write in writes if isinstance(write, requests.Put)}
         try:
-            written = store.run(request, assume)
+            written = fill_replay.encoded(store.run(request, assume))
         except UnknownOutcome:
             return None
         wrote = store.revision > before
@@ -251,6 +252,6 @@ def _guess(store: PartialStore, stretch: Sequence[Entry], target: int | None, ta
     """Give each entry its likely outcome. Writes that would pass revision ``target`` share it."""
     for entry in stretch:
         store.revision = min(store.revision, target - 1) if target else store.revision
-        for key, value in store.run(requests.request_or_undecodable(entry), Assume.LIKELY):
+        for key, value in fill_replay.encoded(store.run(requests.request_or_undecodable(entry), Assume.LIKELY)):
             free = ranges.after(tail.written[-1].key) if tail.written else START
             tail.written.append(Record(max(key[:17], free) + key[17:], value))

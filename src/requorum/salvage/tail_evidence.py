@@ -12,22 +12,6 @@ from requorum.salvage.model import Gap
 from requorum.salvage.remains import DbRemains
 
 
-def guard_of(request: requests.Request) -> requests.Compare | None:
-    """Return the condition of a transaction that either writes the one key that it compares, or writes nothing."""
-    match request:
-        case requests.Txn((guard,), (requests.Put() | requests.DeleteRange(end=b"") as write,), failure):
-            if write.key == guard.key and not guard.end and all(isinstance(op, requests.Range) for op in failure):
-                return guard
-    return None
-
-
-def expected_revision(compare: requests.Compare | None) -> int | None:
-    """Return the ``mod_revision`` that a condition requires of one key, or None for any other condition."""
-    if compare and (compare.target, compare.result, compare.end) == (requests.BY_MOD, requests.EQUAL, b""):
-        return compare.number
-    return None
-
-
 def witnessed(tail: Mapping[int, requests.Request], start: int) -> dict[int, int]:
     """Return the revisions above ``start`` that later entries show earlier ones to have written, by entry index.
 
@@ -35,7 +19,7 @@ def witnessed(tail: Mapping[int, requests.Request], start: int) -> dict[int, int
     """
     found, newest, writers = {}, dict[bytes, int](), dict[bytes, list[tuple[int, int | None]]]()
     for index, request in tail.items():
-        seen = expected_revision(guard := guard_of(request))
+        seen = requests.expected_revision(guard := requests.guard_of(request))
         if guard and seen and seen > (before := newest.get(guard.key, 0)) and keys.parse(guard.key):
             newest[guard.key] = seen
             if seen > start:

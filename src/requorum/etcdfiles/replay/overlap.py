@@ -199,7 +199,7 @@ def expected_revisions(entry: Entry) -> List[requests.Compare]:
     return [
         compare
         for compare in (request.compares if isinstance(request, requests.Txn) else ())
-        if compare.target == requests.BY_MOD and compare.result == requests.EQUAL and compare.number and not compare.end
+        if requests.expected_revision(compare)
     ]
 
 

@@ -203,6 +203,24 @@ def writes_of(request: Union[Request, Op]) -> List[Union[Put, DeleteRange]]:
     return [operation for operation in operations_in(request) if isinstance(operation, (Put, DeleteRange))]
 
 
+def guard_of(request: Request) -> Optional[Compare]:
+    """Return the condition of a transaction that either writes the one key that it compares, or writes nothing."""
+    if not isinstance(request, Txn) or len(request.compares) != 1 or len(request.success) != 1:
+        return None
+    guard, write = request.compares[0], request.success[0]
+    if not (isinstance(write, Put) or (isinstance(write, DeleteRange) and not write.end)):
+        return None
+    otherwise_reads = all(isinstance(operation, Range) for operation in request.failure)
+    return guard if write.key == guard.key and not guard.end and otherwise_reads else None
+
+
+def expected_revision(compare: Optional[Compare]) -> Optional[int]:
+    """Return the ``mod_revision`` that a condition requires of one key, or None for any other condition."""
+    if compare and (compare.target, compare.result, compare.end) == (BY_MOD, EQUAL, b""):
+        return compare.number
+    return None
+
+
 def may_write(request: Request) -> bool:
     """Return whether a request can add a revision."""
     return request is UNDECODABLE or isinstance(request, Revoke) or bool(writes_of(request))

@@ -1,4 +1,4 @@
-"""Compute how many revisions a WAL adds to a db, without running etcd.
+"""Compute the records that a WAL adds to a db, without running etcd. These are etcd's apply rules.
 
 A request that changes at least one key adds exactly one revision (server/etcdserver/apply.go, mvcc/kvstore_txn.go):
 
@@ -12,7 +12,7 @@ An exact count needs the live keys that the entries touch. :func:`required_keys`
 """
 
 from dataclasses import dataclass, field
-from typing import Dict, Iterable, Iterator, List, Optional, Sequence, Set, Tuple, Union
+from typing import Dict, Iterable, Iterator, List, NamedTuple, Optional, Sequence, Set, Tuple, TypeVar, Union
 
 from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.mvcc.records import KeyFilter
@@ -40,6 +40,23 @@ READ_DOUBT = (
 )
 MAX_LEASE_TTL = 9_000_000_000
 """The longest lease TTL that etcd accepts, in seconds (lease/lessor.go)."""
+COMPARED_FIELDS = {
+    requests.BY_VERSION: "version",
+    requests.BY_CREATE: "create_revision",
+    requests.BY_MOD: "mod_revision",
+    requests.BY_LEASE: "lease",
+}
+"""The field of a record that each numeric target of a condition reads."""
+_Operand = TypeVar("_Operand", int, bytes)
+
+
+class Written(NamedTuple):
+    """A record that a request wrote. The record of a deletion has only a key."""
+
+    revision: int
+    sub: int
+    deleted: bool
+    record: KeyValue
 
 
 @dataclass(frozen=True)
@@ -144,18 +161,19 @@ class Store:
                 writes.append(entry.index)
         return Outcome(self.revision, tuple(writes), tuple(self.doubts))
 
-    def apply_entry(self, entry: Entry) -> None:
+    def apply_entry(self, entry: Entry) -> List[Written]:
+        """Apply an entry, and return its records unless they are in doubt. Raises WireError."""
         request = requests.request_of(entry)
         if self.policy and not self.doubts:
             permitted = self.policy.permits(entry, request, self.keys_of_lease)
             if permitted is None:
                 self.add_doubt(AUTH_DOUBT)
             elif not permitted or permissions.is_query(entry):
-                return
-        if self.doubts and possible_writes([entry]):
+                return []
+        if self.doubts and requests.may_write(request):
             self.revision += 1
-        else:
-            self.apply_request(request)
+            return []
+        return self.apply_request(request)
 
     def keys_of_lease(self, lease: int) -> List[bytes]:
         return [key for key, kv in self.keys.items() if kv.lease == lease]
@@ -164,28 +182,26 @@ class Store:
         if reason not in self.doubts:
             self.doubts.append(reason)
 
-    def apply_request(self, request: Request) -> None:
-        if isinstance(request, Put):
-            if self.put_fails(request):
-                return
-            self.write([request])
-        elif isinstance(request, DeleteRange):
-            self.write([request])
-        elif isinstance(request, Txn):
-            if not self.txn_fails(request) and (not self.may_fail(request) or self.assume_applied()):
-                self.write([request])
-        elif isinstance(request, Grant):
-            if request.ttl <= MAX_LEASE_TTL:
-                self.leases.add(request.lease)
-        elif isinstance(request, Revoke):
-            self.revoke(request.lease)
-        elif isinstance(request, Compaction):
-            if request.revision <= self.revision:
-                self.compact_revision = max(self.compact_revision, request.revision)
+    def apply_request(self, request: Request) -> List[Written]:
+        """Apply a request that has passed the permission checks, and return its records."""
+        if isinstance(request, Revoke):
+            return self.revoke(request.lease)
+        if isinstance(request, (Put, DeleteRange, Txn)):
+            return [] if self.rejects(request) else self.write([request])
+        if isinstance(request, Grant) and request.ttl <= MAX_LEASE_TTL:
+            self.leases.add(request.lease)
+        elif isinstance(request, Compaction) and request.revision <= self.revision:
+            self.compact_revision = max(self.compact_revision, request.revision)
         elif isinstance(request, AlarmChange):
             self.add_doubt("a WAL entry raises or disarms an alarm, so etcd may have rejected some writes")
         elif request == requests.AUTH:
             self.add_doubt(AUTH_DOUBT)
+        return []
+
+    def rejects(self, request: Union[Put, DeleteRange, Txn]) -> bool:
+        if isinstance(request, Txn):
+            return self.txn_fails(request) or (self.may_fail(request) and not self.assume_applied())
+        return isinstance(request, Put) and self.put_fails(request)
 
     def put_fails(self, put: Put) -> bool:
         if put.lease and put.lease not in self.leases:
@@ -228,28 +244,37 @@ class Store:
     def branch(self, txn: Txn) -> Tuple[Op, ...]:
         return txn.success if all(self.evaluate(compare) for compare in txn.compares) else txn.failure
 
-    def write(self, operations: Sequence[Op]) -> None:
-        """Apply operations as one revision."""
+    def write(self, operations: Sequence[Op]) -> List[Written]:
+        """Apply operations as one revision, and return their records."""
         main = self.revision + 1
-        changed = False
-        for request in self.plan(operations):
-            if isinstance(request, Put):
-                old = self.keys.get(request.key)
-                self.keys[request.key] = KeyValue(
-                    key=request.key,
-                    create_revision=old.create_revision if old else main,
-                    mod_revision=main,
-                    version=old.version + 1 if old else 1,
-                    value=old.value if request.ignore_value and old else request.value,
-                    lease=old.lease if request.ignore_lease and old else request.lease,
-                )
-                changed = True
-            else:
-                for key in self.keys_in_range(request.key, request.end):
-                    del self.keys[key]
-                    changed = True
-        if changed:
+        written: List[Written] = []
+        for operation in self.plan(operations):
+            if isinstance(operation, Put):
+                written.append(Written(main, len(written), False, self.put(operation)))
+                continue
+            for key in self.keys_in_range(operation.key, operation.end):
+                written.append(Written(main, len(written), True, self.delete(key)))
+        if written:
             self.revision = main
+        return written
+
+    def put(self, put: Put) -> KeyValue:
+        """Store a put as part of the next revision, and return its record."""
+        main, old = self.revision + 1, self.keys.get(put.key)
+        record = self.keys[put.key] = KeyValue(
+            key=put.key,
+            create_revision=old.create_revision if old else main,
+            mod_revision=main,
+            version=old.version + 1 if old else 1,
+            value=old.value if put.ignore_value and old else put.value,
+            lease=old.lease if put.ignore_lease and old else put.lease,
+        )
+        return record
+
+    def delete(self, key: bytes) -> KeyValue:
+        """Remove a key, and return the record of its deletion."""
+        self.keys.pop(key, None)
+        return KeyValue(key, 0, 0, 0, b"", 0)
 
     def selected(self, operations: Sequence[Op]) -> Iterator[Union[Put, DeleteRange, Range]]:
         """Yield the operations of the branches that the conditions select."""
@@ -263,20 +288,18 @@ class Store:
         """Return the writes that will run. Every condition, even a nested one, sees the state before any of them."""
         return [operation for operation in self.selected(operations) if not isinstance(operation, Range)]
 
-    def revoke(self, lease: int) -> None:
-        if lease not in self.leases:
-            return
-        attached = self.keys_of_lease(lease)
+    def revoke(self, lease: int) -> List[Written]:
+        return self.end_lease(lease, self.keys_of_lease(lease)) if lease in self.leases else []
+
+    def end_lease(self, lease: int, keys: Iterable[bytes]) -> List[Written]:
+        """Remove a lease, and delete its keys in order, so that every member writes the same records."""
         self.leases.discard(lease)
-        for key in attached:
-            del self.keys[key]
-        if attached:
-            self.revision += 1
+        return self.write([DeleteRange(key, b"") for key in sorted(keys)])
 
     def keys_in_range(self, key: bytes, end: bytes) -> List[bytes]:
         if not end:
             return [key] if key in self.keys else []
-        return [name for name in self.keys if key <= name and (end == NO_END or name < end)]
+        return sorted(name for name in self.keys if key <= name and (end == NO_END or name < end))
 
     def evaluate(self, compare: Compare) -> bool:
         """Evaluate a transaction condition as etcd does (apply.go, applyCompare).
@@ -302,26 +325,22 @@ def is_readable(revision: int, compacted: int, newest: int) -> Optional[bool]:
 
 
 def _compare(compare: Compare, kv: Optional[KeyValue]) -> bool:
-    """Evaluate a condition on one key. As in etcd, an unknown target is equal, and an unknown operator holds."""
-    left: Union[int, bytes] = 0
-    right: Union[int, bytes] = compare.number
-    if kv is not None:
-        numbers = {
-            requests.BY_VERSION: kv.version,
-            requests.BY_CREATE: kv.create_revision,
-            requests.BY_MOD: kv.mod_revision,
-            requests.BY_LEASE: kv.lease,
-        }
-        left = numbers.get(compare.target, 0)
+    """Evaluate a condition on one key. As in etcd, an unknown target counts as 0."""
     if compare.target == requests.BY_VALUE:
-        left, right = kv.value if kv else b"", compare.value
-    if compare.result == requests.EQUAL:
-        return left == right
-    if compare.result == requests.NOT_EQUAL:
-        return left != right
-    if compare.result == requests.GREATER:
-        return left > right  # type: ignore[operator]
-    return compare.result != requests.LESS or left < right  # type: ignore[operator]
+        return holds(compare.result, kv.value if kv else b"", compare.value)
+    field_name = COMPARED_FIELDS.get(compare.target)
+    return holds(compare.result, getattr(kv, field_name) if kv and field_name else 0, compare.number)
+
+
+def holds(result: int, actual: _Operand, expected: _Operand) -> bool:
+    """Apply a condition's operator. As in etcd, an unknown operator holds."""
+    if result == requests.EQUAL:
+        return actual == expected
+    if result == requests.NOT_EQUAL:
+        return actual != expected
+    if result == requests.GREATER:
+        return actual > expected
+    return result != requests.LESS or actual < expected
 
 
 def possible_changes(request: Request) -> List[Tuple[Tuple[bool, bytes, bytes], ...]]:

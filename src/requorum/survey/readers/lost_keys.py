@@ -259,18 +259,10 @@ def _store(query: Query, facts: DbFacts | None, entries: Sequence[Entry]) -> sim
 
 def _apply(store: simulate.Store, entry: Entry) -> _Write | None:
     """Apply an entry and return its changes, or None if they are in doubt."""
-    request = requests.request_of(entry)
-    keys = [put.key for put in requests.puts_of(request)]
-    for delete in requests.deletes_of(request):
-        if isinstance(delete, requests.Revoke):
-            keys += store.keys_of_lease(delete.lease)
-        else:
-            keys += store.keys_in_range(delete.key, delete.end)
-    before = {key: store.keys.get(key) for key in keys}
-    if store.apply([entry]).doubts:
+    changed = {change.record.key: change for change in store.apply_entry(entry)}
+    if store.doubts:
         return None
-    changed = {key: store.keys.get(key) for key, old in before.items() if store.keys.get(key) is not old}
-    return [(key, _action(new.version if new else 0, deleted=not new)) for key, new in changed.items()]
+    return [(key, _action(change.record.version, deleted=change.deleted)) for key, change in changed.items()]
 
 
 def _requested(request: requests.Request) -> _Write:

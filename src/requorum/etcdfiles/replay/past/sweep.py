@@ -3,7 +3,6 @@
 With a known starting state, one pass decides everything. The rules match :mod:`requorum.etcdfiles.replay.simulate`.
 """
 
-import operator
 from typing import Dict, Iterable, List, Optional, Sequence, Set, Tuple
 
 from requorum.etcdfiles.replay import requests
@@ -13,22 +12,9 @@ from requorum.etcdfiles.replay.past.stored import Stored
 from requorum.etcdfiles.replay.past.timeline import Bounds, Contradiction, Timeline
 from requorum.etcdfiles.replay.past.versions import WAL, Change, Values
 from requorum.etcdfiles.replay.requests import Compaction, DeleteRange, Grant, Range, Revoke
-from requorum.etcdfiles.replay.simulate import MAX_LEASE_TTL, is_readable
+from requorum.etcdfiles.replay.simulate import COMPARED_FIELDS, MAX_LEASE_TTL, holds, is_readable
 
 _ABSENT = Change(b"", 0, 0, True, WAL, 0, 0, 0)
-_OPERATORS = {
-    requests.EQUAL: operator.eq,
-    requests.NOT_EQUAL: operator.ne,
-    requests.GREATER: operator.gt,
-    requests.LESS: operator.lt,
-}
-_FIELDS = {
-    requests.BY_VERSION: "version",
-    requests.BY_CREATE: "create_revision",
-    requests.BY_MOD: "revision",
-    requests.BY_VALUE: "digest",
-    requests.BY_LEASE: "lease",
-}
 _Effect = Tuple[bytes, Optional[Put], bool]
 """(key, the put or None for a deletion, whether it certainly happened). An empty key stands for unknown keys."""
 
@@ -119,9 +105,9 @@ class Sweep:
             if not isinstance(op, Txn):
                 plan.append((op, sure))
                 continue
-            holds = _all(map(self._holds, op.conditions))
-            branch = op.success + op.failure if holds is None else op.success if holds else op.failure
-            plan += self._flatten(branch, sure and holds is not None)
+            selected = _all(map(self._holds, op.conditions))
+            branch = op.success + op.failure if selected is None else op.success if selected else op.failure
+            plan += self._flatten(branch, sure and selected is not None)
         return plan
 
     def _can_read(self, read: Range, top_level: bool) -> Optional[bool]:
@@ -252,12 +238,13 @@ def _differ(change: Change, record: Change) -> bool:
 
 
 def _compare(condition: Condition, kv: Optional[Change]) -> Optional[bool]:
-    if kv is None or condition.target not in _FIELDS or condition.result not in _OPERATORS:
+    if kv is None:
         return None
     if condition.target == requests.BY_VALUE:
         if kv.deleted:
             return False
         if not kv.ref or condition.result in (requests.GREATER, requests.LESS):
-            return None
-    actual = getattr(kv, _FIELDS[condition.target])
-    return None if actual is None else bool(_OPERATORS[condition.result](actual, condition.number))
+            return None  # a digest shows only whether two values are equal
+        return holds(condition.result, kv.digest, condition.number)
+    actual = getattr(kv, COMPARED_FIELDS[condition.target]) if condition.target in COMPARED_FIELDS else 0
+    return None if actual is None else holds(condition.result, actual, condition.number)

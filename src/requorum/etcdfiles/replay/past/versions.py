@@ -3,8 +3,9 @@
 import os
 from typing import List, NamedTuple, Optional, Union
 
-from requorum.etcdfiles import protowire
+from requorum.etcdfiles import messages
 from requorum.etcdfiles.faults import EtcdFileError, open_regular
+from requorum.etcdfiles.messages import KeyValue
 
 DB, WAL, BACKUP, FREED, INFERRED = "db", "wal", "backup", "freed-page", "inferred"
 _FIELD = 1 << 40
@@ -73,6 +74,11 @@ class Change(NamedTuple):
         return self.values.read(self.ref) if self.values else b""
 
     @property
+    def mod_revision(self) -> int:
+        """The revision, under the name that it has in a db's record."""
+        return self.revision
+
+    @property
     def size(self) -> int:
         """The length of the value in bytes."""
         return self.ref % _FIELD
@@ -91,10 +97,7 @@ class Change(NamedTuple):
         """Return the key and value that etcd wrote to the ``key`` bucket. The change must be ``whole``."""
         assert self.whole
         name = self.revision.to_bytes(8, "big") + b"_" + (self.sub or 0).to_bytes(8, "big")
-        data = protowire.bytes_field(1, self.key)
         if self.deleted:
-            return name + b"t", data
-        for number, field in enumerate((self.create_revision, self.revision, self.version), 2):
-            data += protowire.int_field(number, field or 0)
-        data += protowire.bytes_field(5, self.value) if self.size else b""
-        return name, data + (protowire.int_field(6, self.lease) if self.lease else b"")
+            return name + b"t", messages.encode_key_value(KeyValue(self.key, 0, 0, 0, b"", 0))
+        created, version, lease = self.create_revision or 0, self.version or 0, self.lease or 0
+        return name, messages.encode_key_value(KeyValue(self.key, created, self.revision, version, self.value, lease))
