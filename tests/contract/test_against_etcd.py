@@ -18,7 +18,7 @@ from requorum.etcdfiles.bolt import bbolt, tree
 from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.mvcc import dbfile, records, verify
 from requorum.etcdfiles.raft import identity, snapfile
-from requorum.etcdfiles.replay import simulate
+from requorum.etcdfiles.replay import matching, simulate
 from requorum.etcdfiles.wal import waldir
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, b64
@@ -430,7 +430,7 @@ def test_emptied_store_is_at_its_compact_revision(exercised: ExercisedMember) ->
 def test_records_of_a_revision_match_its_watch_events(exercised: ExercisedMember) -> None:
     with bbolt.Bolt(str(exercised.stages["stopped"])) as bolt:
         revision = dbfile.read_facts(bolt.path).last_revision
-        last_records = dbfile.records_at(bolt, revision)
+        last_records = [row[2:] for row in matching.records_of(bolt) if row.revision == revision][::-1]
     assert [(deleted, kv.key.decode(), kv.value.decode()) for deleted, kv in last_records] == [
         (deleted, event.key, event.value) for deleted, event in exercised.last_events
     ]

@@ -11,7 +11,7 @@ import pytest
 
 from requorum.etcd import binaries
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.replay import requests, simulate
+from requorum.etcdfiles.replay import requests
 from requorum.etcdfiles.wal import waldir
 from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, ReplayResult, Survey
 from requorum.hosts.connection import LocalConnection
@@ -151,9 +151,9 @@ def skipped_entries(data: Path, standalone: AbstractContextManager[Gateway]) -> 
             for deleted, kv in gateway.history(1, gateway.revision())
         }
     between = range(db.applied_index + 1, db.consistent_index + 1)
-    written = {index: simulate.possible_changes(requests.request_of(wal.entries[index])) for index in between}
+    puts = {index: requests.puts_of(requests.request_of(wal.entries[index])) for index in between}
     return [
-        index for index, sets in written.items() if sets and not any(stored.issuperset(outcome) for outcome in sets)
+        index for index, found in puts.items() if found and stored.isdisjoint((False, p.key, p.value) for p in found)
     ]
 
 

@@ -10,7 +10,7 @@ from requorum.etcd import binaries
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.replay import alignment
+from requorum.etcdfiles.replay import alignment, matching
 from requorum.etcdfiles.wal import chain, waldir
 from requorum.evidence.model import DbEvidence, MemberEvidence, ReplayResult, Survey, WalAlignment
 from requorum.hosts.connection import LocalConnection
@@ -114,7 +114,7 @@ def test_restored_db_with_an_old_wal_is_not_started(
     if not same_cluster:
         other = tmp_path / "other.db"
         with bbolt.Bolt(str(source)) as bolt:
-            ((_, last),) = dbfile.records_at(bolt, dbfile.read_facts(str(source)).last_revision)[:1]
+            last = next(matching.records_of(bolt)).record
         prefix = last.key[:3]
         other.write_bytes(source.read_bytes().replace(prefix, bytes(byte ^ 1 for byte in prefix)))
         source = other

@@ -25,7 +25,7 @@ from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.mvcc import dbfile, records, usage, verify
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.raft import snapfile
-from requorum.etcdfiles.replay import requests, simulate
+from requorum.etcdfiles.replay import matching, requests, simulate
 from requorum.etcdfiles.wal import scan, waldir
 from requorum.survey.readers import server_log
 from tests.fixtures import store
@@ -164,7 +164,7 @@ def read_db(path: Path, raw: bytes) -> None:
         return
     try:
         with Bolt(str(path)) as bolt:
-            dbfile.records_at(bolt, verified.revision)
+            next(matching.records_of(bolt), None)
             for meta in bolt.metas:
                 bolt.meta = meta
                 bolt.last(bolt.root_bucket())

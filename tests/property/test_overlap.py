@@ -2,6 +2,7 @@
 
 import struct
 from dataclasses import replace
+from random import Random
 
 import pytest
 from hypothesis import given, settings
@@ -11,7 +12,7 @@ from requorum.etcdfiles import checksum
 from requorum.etcdfiles.messages import KeyValue
 from requorum.etcdfiles.mvcc import dbfile, emptydb
 from requorum.etcdfiles.protowire import bytes_field
-from requorum.etcdfiles.replay import overlap
+from requorum.etcdfiles.replay import alignment, overlap
 from requorum.etcdfiles.replay.alignment import CONCLUSIVE_MATCHES
 from requorum.etcdfiles.replay.simulate import Store
 from tests.unit.test_simulate import DELETE, EQUAL, PUT, TXN, Op, condition, delete, log, put, txn
@@ -24,6 +25,7 @@ class History:
 
     def __init__(self):
         self.requests, self.records, self.live, self.revision = [], [], {}, 1
+        self.compacted = 0
 
     def add(self, kind, body, changes):
         self.requests.append((kind, body))
@@ -60,6 +62,7 @@ class History:
             self.add(*rng.choices(requests, (8, 3, 1, 1))[0])
 
     def compact(self, revision):
+        self.compacted = revision
         latest = {record[2]: record for record in self.records if record[0] <= revision}
         self.records = [row for row in self.records if row[0] > revision or (row is latest[row[2]] and row[3])]
 
@@ -70,8 +73,8 @@ class History:
     def compare(self, facts, entries):
         """Return the overlap of the db with ``entries``, and an entry that the db has not applied or 0."""
         write_db(facts.path, self.records)
-        index = len(self.requests)
-        result = overlap.compare_records(replace(facts, revision=self.revision), entries, index, begins_empty=True)
+        index, facts = len(self.requests), replace(facts, revision=self.revision, compact_revision=self.compacted)
+        result = overlap.compare_records(facts, entries, index, begins_empty=True)
         return result, overlap.find_unapplied(Store(self.revision, 0, self.live, set()), entries, index)
 
 
@@ -144,3 +147,16 @@ def test_old_deletion_does_not_hide_unmatched_transactions(facts):
     history.add(DELETE, delete(b"a"), {b"a": None})
     result, _ = history.compare(facts, {index: entry for index, entry in history.entries.items() if index > 1})
     assert result.unmatched == CONCLUSIVE_MATCHES
+
+
+def test_a_true_history_is_aligned_even_if_compaction_split_its_transactions(facts):
+    for seed in range(300):
+        rng, history = Random(seed), History()
+        history.extend(rng, 30)
+        history.add(PUT, put(b"last", b"v"), {b"last": b"v"})
+        history.compact(compacted := rng.randint(1, history.revision))
+        write_db(facts.path, history.records)
+        db = replace(facts, revision=history.revision, last_revision=history.revision, compact_revision=compacted)
+        entries = [*history.entries.values()]
+        aligned = alignment.align_with_entries(replace(db, consistent_index=31), entries, begins_empty=True)
+        assert aligned == alignment.WalAlignment(alignment.RECORDS, 31), seed

@@ -3,6 +3,7 @@
 from random import Random
 
 from requorum.etcdfiles import messages, protowire
+from requorum.etcdfiles.replay.simulate import Written
 from requorum.survey.readers.reapplied import count_surplus
 
 
@@ -14,7 +15,11 @@ def _surplus(written, applied, *, skipped=0, compacted=0):
         )
         for index, key in enumerate(written, 1)
     ]
-    rows = [(at + 2, (b"%d" % key, b"")) for at, key in enumerate(applied) if key not in applied[at + 1 : compacted]]
+    rows = [
+        Written(at + 2, 0, False, messages.KeyValue(b"%d" % key, 0, at + 2, 0, b"", 0))
+        for at, key in enumerate(applied)
+        if key not in applied[at + 1 : compacted]
+    ]
     return count_surplus(reversed(rows), len(applied) + 1, entries[skipped:], begins_empty=not skipped)[0]
 
 

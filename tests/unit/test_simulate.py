@@ -11,6 +11,7 @@ from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.protowire import bytes_field, int_field
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.replay.simulate import Outcome, Store
+from requorum.etcdfiles.replay.writes import EntryWrites, Revision
 
 EQUAL, GREATER, LESS, NOT_EQUAL = requests.EQUAL, requests.GREATER, requests.LESS, requests.NOT_EQUAL
 REVISION = 10
@@ -474,19 +475,20 @@ def test_only_plain_puts_make_the_bound_exact() -> None:
         assert not simulate.has_only_plain_puts(log((PUT, put(b"y")), other))
 
 
-def test_possible_changes_list_the_records_that_a_request_may_write() -> None:
-    """Each change is (is delete, key, value). Nothing is listed if the request alone does not determine the records."""
-
-    def written(number: int, body: bytes) -> list[tuple[tuple[bool, bytes, bytes], ...]]:
+def test_a_request_can_have_written_only_what_one_branch_states() -> None:
+    def fits(number: int, body: bytes, changes: dict[bytes, bytes | None], *, whole: bool = True) -> str:
         (entry,) = log((number, body))
-        return simulate.possible_changes(requests.request_of(entry))
+        hashes = frozenset((key, None if value is None else hash(value)) for key, value in changes.items())
+        writes, revision = EntryWrites(requests.request_of(entry)), Revision(5, hashes, whole)
+        return "named" if writes.names(revision) else "possible" if writes.could_write(revision) else "no"
 
-    assert written(PUT, put(b"k", b"v")) == [((False, b"k", b"v"),)]
-    assert written(PUT, put(b"k", keep_value=True)) == []
-    assert written(DELETE, delete(b"k")) == [((True, b"k", b""),)]
-    assert written(DELETE, delete(b"k", b"l")) == []
-    assert written(GRANT, int_field(2, 5)) == []
-    two = [Op.put(put(b"k", b"v")), Op.delete(delete(b"d"))]
-    both = [((False, b"k", b"v"), (True, b"d", b"")), ((False, b"o", b"w"),)]
-    assert written(TXN, txn([], two, [Op.read(read(0)), Op.put(put(b"o", b"w"))])) == both
-    assert written(TXN, txn([], [*two, Op.delete(delete(b"k", b"l"))], [Op.read(read(0))])) == []
+    assert [fits(PUT, put(b"k", b"v"), {b"k": value}) for value in (b"v", b"w", None)] == ["named", "no", "no"]
+    assert fits(PUT, put(b"k", keep_value=True), {b"k": b"v"}) == "possible"
+    assert fits(DELETE, delete(b"k"), {b"k": None}) == "named"
+    assert [fits(DELETE, delete(b"k", b"l"), {key: None}) for key in (b"kk", b"l")] == ["possible", "no"]
+    assert [fits(REVOKE, int_field(1, 5), {b"k": value}) for value in (None, b"v")] == ["possible", "no"]
+    assert fits(GRANT, int_field(2, 5), {}) == "no"
+    body = txn([], [Op.put(put(b"k", b"v")), Op.put(put(b"l", b"v")), Op.delete(delete(b"d"))], [Op.put(put(b"o"))])
+    assert fits(TXN, body, {b"k": b"v", b"l": b"v"}) == fits(TXN, body, {b"k": b"v", b"l": b"v", b"d": None}) == "named"
+    assert [fits(TXN, body, {b"k": b"v"}, whole=whole) for whole in (True, False)] == ["no", "named"]
+    assert fits(TXN, body, {b"k": b"v", b"l": b"v", b"o": b"v"}) == "no"

@@ -10,10 +10,12 @@ from pathlib import Path
 
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.replay import requests, simulate
+from requorum.etcdfiles.replay.matching import Anchor
+from requorum.etcdfiles.replay.writes import WalWrites, fingerprint
 from requorum.etcdfiles.wal import waldir
 from requorum.salvage import fill_buckets, ranges
 from requorum.salvage.fill_compare import compare, is_open_ended, is_put, tracks_raft
-from requorum.salvage.fill_log import Anchor, RaftLog, fingerprint, own_wal
+from requorum.salvage.fill_log import RaftLog, own_wal
 from requorum.salvage.fill_replay import replay
 from requorum.salvage.model import Remains, main_of, revision_key
 from requorum.salvage.remains import DbRemains
@@ -43,7 +45,7 @@ def _is_member(db: Remains, wal: waldir.Log) -> bool:
 
 def _shares_a_later_put(db: Remains, wal: waldir.Log) -> bool:
     later = [entry for index, entry in wal.entries.items() if index > db.consistent_index]
-    marks = {fingerprint(put) for entry in later for put in requests.puts_of(requests.request_or_undecodable(entry))}
+    marks = WalWrites(later, requests.request_or_undecodable).puts
     newest = filter(is_put, db.records(revision_key(max(db.revision - len(later), 0))))
     return any(fingerprint(messages.decode_key_value(record.value)) in marks for record in newest)
 
@@ -51,7 +53,8 @@ def _shares_a_later_put(db: Remains, wal: waldir.Log) -> bool:
 def _is_ahead(db: Remains, wal: waldir.Log) -> bool:
     """Return whether the db's puts lead up to its index and continue after it. A repeated put counts as the first."""
     log, index = RaftLog([wal]), db.consistent_index
-    firsts = [log.puts[mark][0] for _, put in log.puts_in(db) if (mark := log.mark_of(put)) in log.puts]
+    marks = (log.writes.mark_of(put) for _, put in log.puts_in(db))
+    firsts = [log.writes.puts.first(mark) for mark in marks if mark is not None and mark in log.writes.puts]
     applied = [first for first in firsts if first <= index]
     return bool(applied) and firsts[-1] > index and log.has_all(applied[-1], index)
 
@@ -101,9 +104,7 @@ def has_stale_leases(db: Remains, log: RaftLog) -> bool:
 def _last_lease_events(db: Remains, log: RaftLog) -> Iterator[tuple[bytes, requests.Grant | requests.Revoke]]:
     """Yield each lease's key and last applied event, unless etcd may have rejected that event."""
     index, seen = db.consistent_index, set[int]()
-    since = next(
-        at for at in range(index, -1, -1) if at not in log.entries or log.events.get(at) is requests.UNDECODABLE
-    )
+    since = log.last_unreadable(index)
     under_auth = db.buckets["auth"].get(b"authEnabled") == b"\x01" or not db.states["auth"].exact
     under_alarm = bool(db.buckets["alarm"]) or not db.states["alarm"].exact
     for at, event in reversed(log.events.items()):

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.replay import requests, simulate
+from requorum.etcdfiles.replay.matching import Anchor
 from requorum.salvage import (
     audit,
     fill_buckets,
@@ -22,7 +23,7 @@ from requorum.salvage import (
 )
 from requorum.salvage.fill_compare import Agreement, compare, is_open_ended, name_of, tracks_raft
 from requorum.salvage.fill_freed import Freed
-from requorum.salvage.fill_log import Anchor, RaftLog
+from requorum.salvage.fill_log import RaftLog
 from requorum.salvage.fill_records import RecordFiller
 from requorum.salvage.fill_replay import Replayed, replay
 from requorum.salvage.model import END, BucketState, Filler, Gap, Record, Remains, main_of, revision_key

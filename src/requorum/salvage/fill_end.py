@@ -3,9 +3,10 @@
 from collections.abc import Sequence
 
 from requorum.etcdfiles import messages
+from requorum.etcdfiles.replay.writes import fingerprint
 from requorum.salvage import ranges
 from requorum.salvage.fill_compare import is_open_ended, is_put, tracks_raft
-from requorum.salvage.fill_log import RaftLog, fingerprint
+from requorum.salvage.fill_log import RaftLog
 from requorum.salvage.model import START, Gap, Remains, main_of, revision_key
 
 
@@ -38,7 +39,7 @@ def ends_early(db: Remains, other: Remains, log: RaftLog) -> bool:
 
 def _is_refuted(db: Remains, other: Remains, marks: Sequence[int], log: RaftLog) -> bool:
     """Return whether the entries that ``db`` applied cannot have written the later records, whose puts are ``marks``."""
-    indexes = [log.puts[mark][0] for mark in marks if mark in log.puts]
+    indexes = [log.writes.puts.first(mark) for mark in marks if mark in log.writes.puts]
     for revision, entry in log.anchors(db)[-1:]:
         if other.revision - revision > other.consistent_index - entry:
             return True  # an entry adds at most one revision

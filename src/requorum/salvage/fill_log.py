@@ -1,34 +1,22 @@
 """Merge the WALs of a db's timeline into one log, and locate the db's records in it."""
 
 import contextlib
-from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple
 
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import permissions, requests
+from requorum.etcdfiles.replay.matching import Anchor, find_anchors, in_sequence
+from requorum.etcdfiles.replay.writes import WalWrites, fingerprint
 from requorum.etcdfiles.wal import scan, waldir
 from requorum.salvage.fill_compare import is_open_ended, is_put, tracks_raft
 from requorum.salvage.model import Remains, revision_key
 
 _NEWEST_PUTS = 3
 """How many of a db's newest puts are looked up in a log. More than one, because a value may be altered."""
-
-
-class Anchor(NamedTuple):
-    """A revision, and the index of the entry that wrote it."""
-
-    revision: int
-    entry: int
-
-
-def fingerprint(write: requests.Put | KeyValue) -> int:
-    """Return a hash that is equal for a put and its record."""
-    return hash((write.key, write.value, write.lease))
 
 
 class RaftLog:
@@ -52,25 +40,15 @@ class RaftLog:
             for index, entry in wal.entries.items():
                 if index <= valid and index not in wal.unchecked and index not in wal.superseded:
                     self.entries.setdefault(index, entry)
-        self.puts: dict[int, list[int]] = {}
-        """The indexes of the entries that contain a put, by its fingerprint."""
+        self.writes = WalWrites(())
         self.events: dict[int, requests.Request] = {}
         """The requests that may change a bucket other than ``key``, in order."""
-        self._reused: set[bytes] = set()
-        """The keys that a put leaves with their value or lease, so that its record may match another entry."""
         for index, entry in sorted(self.entries.items()):
             request = requests.request_or_undecodable(entry)
-            puts = (write for write in requests.writes_of(request) if isinstance(write, requests.Put))
-            self._reused.update(put.key for put in puts if put.ignore_value or put.ignore_lease)
-            for mark in {fingerprint(put) for put in requests.puts_of(request)}:
-                self.puts.setdefault(mark, []).append(index)
+            self.writes.add(index, request)
             is_query = request == requests.AUTH and permissions.is_query(entry)
             if not is_query and not isinstance(request, requests.Put | requests.DeleteRange | requests.Txn):
                 self.events[index] = request
-
-    def mark_of(self, stored: KeyValue) -> int | None:
-        """Return the fingerprint of a record, or None if it may have its value or lease from an earlier put."""
-        return None if stored.key in self._reused else fingerprint(stored)
 
     def between(self, after: int, last: int) -> Iterator[Entry]:
         """Yield the entries in (``after``, ``last``], up to the first that is missing."""
@@ -80,6 +58,12 @@ class RaftLog:
     def has_all(self, after: int, last: int) -> bool:
         """Return whether no entry in (``after``, ``last``] is missing."""
         return all(index in self.entries for index in range(after + 1, last + 1))
+
+    def last_unreadable(self, index: int) -> int:
+        """Return the last entry up to ``index`` that is missing or malformed, or 0."""
+        while index in self.entries and self.events.get(index) is not requests.UNDECODABLE:
+            index -= 1
+        return index
 
     def never_compacted(self) -> bool:
         """Return whether this log is the cluster's whole history, and has no compaction."""
@@ -115,9 +99,10 @@ class RaftLog:
         if tracks_raft(db) and index in self.entries and self.entries[index].term != db.term:
             return False
         newest = [(put.mod_revision, fingerprint(put)) for _, put in self.puts_in(db)][-_NEWEST_PUTS:]
-        if any(mark in self.puts and self.puts[mark][0] <= index - db.revision + main for main, mark in newest):
+        puts = self.writes.puts
+        if any(mark in puts and puts.first(mark) <= index - db.revision + main for main, mark in newest):
             return True
-        earlier = sum(indexes[0] <= index for indexes in self.puts.values())
+        earlier = sum(puts.first(mark) <= index for mark in puts)
         comparable = not is_open_ended(db) and index in self.entries and earlier > _NEWEST_PUTS
         return False if comparable and len(newest) == _NEWEST_PUTS else None
 
@@ -128,22 +113,16 @@ class RaftLog:
         """
         foreign, index = 0, db.consistent_index
         for _, put in reversed([*self.puts_in(db)][-_NEWEST_PUTS:]):
-            mark = self.mark_of(put)
-            if mark in self.puts:
-                return foreign if self.has_all(self.puts[mark][0], index) else 0
+            mark = self.writes.mark_of(put)
+            if mark is not None and mark in self.writes.puts:
+                return foreign if self.has_all(self.writes.puts.first(mark), index) else 0
             foreign = foreign if mark is None else put.mod_revision
         return 0
 
     def anchors(self, db: Remains) -> list[Anchor]:
         """Return the puts that occur exactly once in both the db and this log, oldest first."""
-        found = [(put.mod_revision, mark) for _, put in self.puts_in(db) if (mark := self.mark_of(put)) in self.puts]
-        counts = Counter(mark for _, mark in found)
-        chain = [Anchor(db.revision + 1, (db.consistent_index or self.last) + 1)]
-        for revision, mark in reversed(found):
-            index, *others = self.puts[mark]
-            if counts[mark] == 1 and not others and 0 < chain[-1].revision - revision <= chain[-1].entry - index:
-                chain.append(Anchor(revision, index))
-        return chain[:0:-1]
+        puts = ((put.mod_revision, self.writes.mark_of(put)) for _, put in self.puts_in(db))
+        return in_sequence(find_anchors(puts, self.writes), Anchor(db.revision, db.consistent_index or self.last))
 
 
 def _ends_cleanly(wal: waldir.Log) -> bool:

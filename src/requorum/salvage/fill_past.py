@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from itertools import takewhile
 from pathlib import Path
 
-from requorum.etcdfiles.replay import changes, requests
+from requorum.etcdfiles.replay import changes
 from requorum.etcdfiles.replay.past import spans, versions
 from requorum.salvage import ranges
 from requorum.salvage.fill_log import RaftLog
@@ -18,7 +18,10 @@ def deduce(db: Remains, path: Path, log: RaftLog) -> tuple[Replayed, list[Record
     Also return the last put of each key of which only the version and the creation revision are estimates.
     """
     found = changes.reconstruct(str(path), str(log.dirs[0]), committed=db.consistent_index)
-    compact, deletions = db.compact_revision, _Deletions(log, db.consistent_index)
+    compact, readable = (
+        db.compact_revision,
+        range(log.last_unreadable(db.consistent_index) + 1, db.consistent_index + 1),
+    )
     unknown = ranges.subtract([Gap(START, END)], [_revisions(*span) for span in found.known])
     records, uncounted = [], []
     for history in found.versions.values():
@@ -39,39 +42,17 @@ def deduce(db: Remains, path: Path, log: RaftLog) -> tuple[Replayed, list[Record
             ):
                 unknown.append(place)
                 is_last_put = not (later or change.deleted) and change.origin == versions.WAL
-                if is_last_put and deletions.rule_out(change, found.indexes.get(change.revision, 0)):
+                if is_last_put and _was_not_deleted(change, found.indexes.get(change.revision, 0), readable, log):
                     uncounted.append(_recounted(change, history))
     exact = Replayed(written=sorted(records), compact_revision=compact, gaps=ranges.union(unknown), buckets=db.buckets)
     return exact, uncounted
 
 
-class _Deletions:
-    """The entries up to index ``last`` that may have deleted keys."""
-
-    def __init__(self, log: RaftLog, last: int) -> None:
-        self._keys: dict[bytes, int] = {}
-        self._leases: dict[int, int] = {}
-        self._ranges: dict[requests.DeleteRange, int] = {}
-        self._unknown = max((at for at in range(min(log.entries), last + 1) if at not in log.entries), default=0)
-        for index, entry in sorted(log.entries.items()):
-            request = requests.request_or_undecodable(entry) if index <= last else None
-            if request is requests.UNDECODABLE:
-                self._unknown = max(self._unknown, index)
-            elif isinstance(request, requests.Revoke):
-                self._leases[request.lease] = index
-            for write in requests.writes_of(request) if request else ():
-                if isinstance(write, requests.DeleteRange) and write.end:
-                    self._ranges[write] = index
-                elif isinstance(write, requests.DeleteRange):
-                    self._keys[write.key] = index
-
-    def rule_out(self, put: versions.Change, index: int) -> bool:
-        """Return whether no entry after ``index`` can have deleted the key that ``put`` wrote."""
-        if put.sub is None or put.lease is None or not index:
-            return False
-        covering = (at for span, at in self._ranges.items() if span.covers(put.key))
-        lease = self._leases.get(put.lease, 0) if put.lease else 0
-        return max(self._unknown, self._keys.get(put.key, 0), lease, *covering) <= index
+def _was_not_deleted(put: versions.Change, index: int, readable: range, log: RaftLog) -> bool:
+    """Return whether no entry that the db applied after ``index`` can have deleted the key that ``put`` wrote."""
+    if put.sub is None or put.lease is None or index not in readable:
+        return False
+    return not log.writes.may_delete(put.key, put.lease, index + 1, readable[-1])
 
 
 def _recounted(put: versions.Change, history: Sequence[versions.Change]) -> Record:

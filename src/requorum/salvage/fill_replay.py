@@ -10,10 +10,11 @@ from dataclasses import dataclass, field, replace
 from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.replay import permissions, requests, simulate
+from requorum.etcdfiles.replay.matching import Anchor
 from requorum.etcdfiles.replay.partial import PartialStore, UnknownOutcome
 from requorum.salvage import buckets, fill_buckets, leaves, ranges
 from requorum.salvage.fill_compare import name_of, tracks_raft
-from requorum.salvage.fill_log import Anchor, RaftLog
+from requorum.salvage.fill_log import RaftLog
 from requorum.salvage.model import AUTH_BUCKETS, END, START, BucketState, Gap, Record, Remains, main_of, revision_key
 
 

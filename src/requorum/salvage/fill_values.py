@@ -6,9 +6,11 @@ from dataclasses import replace
 
 from requorum.etcdfiles.messages import KeyValue, encode_key_value
 from requorum.etcdfiles.replay import requests
+from requorum.etcdfiles.replay.matching import Anchor
 from requorum.etcdfiles.replay.requests import Put
+from requorum.etcdfiles.replay.writes import fingerprint
 from requorum.salvage.fill_compare import MIN_DISTINCTIVE_BYTES, looks_altered
-from requorum.salvage.fill_log import Anchor, RaftLog, fingerprint
+from requorum.salvage.fill_log import RaftLog
 from requorum.salvage.model import Record, Remains
 from requorum.salvage.values import differ_by_one_bit
 
@@ -19,9 +21,9 @@ def check(db: Remains, log: RaftLog, suspects: set[bytes]) -> Iterator[tuple[byt
     The original is None unless exactly one entry can have written the record.
     """
     anchors = [*log.anchors(db), Anchor(db.revision, db.consistent_index or log.last)]
-    unmatched, unplaced = set(log.puts), set()
+    unmatched, unplaced = set(log.writes.puts), set()
     for key, stored in log.puts_in(db):
-        if (mark := fingerprint(stored)) in log.puts:
+        if (mark := fingerprint(stored)) in log.writes.puts:
             unmatched.discard(mark)
             if key in suspects and len(anchors) > 2:
                 yield key, Record(key, encode_key_value(stored))
@@ -67,7 +69,7 @@ def _entries_of(revision: int, anchors: list[Anchor]) -> tuple[int, int]:
 def _near_misses(db: Remains, log: RaftLog, keys: set[bytes], marks: set[int]) -> Iterator[bytes]:
     """Yield the ``keys`` whose record is one bit away from an applied put with a fingerprint in ``marks``."""
     similar: dict[bytes, list[Put]] = {}
-    for index in {log.puts[mark][0] for mark in marks}:
+    for index in {log.writes.puts.first(mark) for mark in marks}:
         for put in (
             requests.puts_of(requests.request_or_undecodable(log.entries[index]))
             if index <= (db.consistent_index or log.last)

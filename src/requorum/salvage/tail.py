@@ -14,10 +14,11 @@ from dataclasses import dataclass, field, replace
 from requorum.etcdfiles.messages import Entry, KeyValue, decode_key_value
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import requests, simulate
+from requorum.etcdfiles.replay.matching import Anchor
 from requorum.etcdfiles.replay.partial import Assume, PartialStore, UnknownOutcome
 from requorum.salvage import fill_replay, ranges
 from requorum.salvage.fill_compare import is_put, name_of
-from requorum.salvage.fill_log import Anchor, RaftLog
+from requorum.salvage.fill_log import RaftLog
 from requorum.salvage.model import AUTH_BUCKETS, START, Record, Remains, SalvageResult, main_of, revision_key
 from requorum.salvage.remains import DbRemains
 from requorum.salvage.tail_evidence import keys_in_gap, witnessed

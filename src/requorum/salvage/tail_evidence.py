@@ -4,10 +4,11 @@ from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 
 from requorum.etcdfiles.replay import requests
+from requorum.etcdfiles.replay.matching import Anchor
 from requorum.kubernetes.storage import keys
 from requorum.salvage import ranges
 from requorum.salvage.fill_compare import name_of
-from requorum.salvage.fill_log import Anchor, RaftLog
+from requorum.salvage.fill_log import RaftLog
 from requorum.salvage.model import Gap
 from requorum.salvage.remains import DbRemains
 

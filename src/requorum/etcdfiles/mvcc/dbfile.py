@@ -331,21 +331,3 @@ def _decode_alarm(key: bytes) -> Alarm:
         elif number == 2:
             kind = messages.as_int(value)
     return Alarm(member, {1: "NOSPACE", 2: "CORRUPT"}.get(kind, str(kind)))
-
-
-def records_at(bolt: Bolt, revision: int) -> List[Tuple[bool, messages.KeyValue]]:
-    """Return (is tombstone, record) for each change in ``revision``, ordered by sub revision.
-
-    This reads backward from the end of the ``key`` bucket, so it is intended for the latest revision.
-    """
-    bucket = bolt.bucket(b"key")
-    records: List[Tuple[bool, messages.KeyValue]] = []
-    if bucket is None:
-        return records
-    for item in bolt.backwards(bucket):
-        main, _, tombstone = parse_revision(item.key)
-        if main < revision:
-            break
-        if main == revision:
-            records.append((tombstone, messages.decode_key_value(item.value)))
-    return records[::-1]

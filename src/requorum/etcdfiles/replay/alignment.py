@@ -8,23 +8,20 @@ that one of those entries must have made, the whole WAL is searched for the entr
 import contextlib
 from dataclasses import dataclass
 from functools import partial
-from typing import Callable, Dict, FrozenSet, Iterable, Iterator, List, Optional, Sequence, Tuple
+from typing import Callable, Dict, Iterator, List, Optional, Sequence
 
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import BadPage
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import requests, simulate
+from requorum.etcdfiles.replay import matching, requests
+from requorum.etcdfiles.replay.matching import FIRST_REVISION
+from requorum.etcdfiles.replay.writes import EntryWrites, Revision
 from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.waldir import Log
 
 RECORDS, START, BEYOND, MOVED, UNCLEAR, REFUTED = "records", "start", "beyond", "moved", "unclear", "refuted"
-FIRST_REVISION = 2
-"""The revision of the first write to an empty store."""
 CONCLUSIVE_MATCHES = 16
 """The number of a db's revisions that must match WAL entries, in order, to conclude that the db applied those entries."""
 MIN_MATCHES = 3
@@ -33,9 +30,6 @@ MAX_REVISIONS = 4096
 """The maximum number of revisions to examine if the WAL ends before the db's consistent index."""
 MAX_CANDIDATES = 16
 """The maximum number of WAL positions at which to try matching the db's latest revisions."""
-
-Write = FrozenSet[Tuple[bool, bytes, bytes]]
-"""The changes in one revision, each as (is delete, key, value)."""
 
 
 @dataclass(frozen=True)
@@ -57,14 +51,6 @@ class WalAlignment:
     index: int
     extra: int = 0
     why: str = ""
-
-
-@dataclass(frozen=True)
-class _Record:
-    """A revision and its changes. ``write`` is None if compaction has removed them."""
-
-    revision: int
-    write: Optional[Write]
 
 
 @dataclass(frozen=True)
@@ -140,14 +126,11 @@ def _has_all_writes(facts: DbFacts, wal: _Entries, last: int) -> bool:
     records = _latest_revisions(facts, last - first + 1)
     if not records:
         return False
-    matcher = _Matcher(records, entries, wal.begin, may_reject=_may_reject_writes(facts, wal))
-    candidates = {0: (0, 0, 0)}
-    while last in entries:
-        candidates = matcher.step(entries[last], candidates)
-        last -= 1
-    used = max(candidates, default=0)
-    distinct = {record.write for record in records[:used] if record.write}
-    return len(distinct) >= MIN_MATCHES and facts.revision - min(candidates) >= FIRST_REVISION
+    indexes = matching.consecutive(entries, last, wal.begin)
+    pairing = matching.pair(records, entries, indexes, may_reject=_may_reject_writes(facts, wal))
+    counts = [used for used in range(len(records) + 1) if pairing.reachable >> used & 1]
+    distinct = {record.changes for record in records[: counts[-1]] if record.changes}
+    return not pairing.lacking and len(distinct) >= MIN_MATCHES and facts.revision - counts[0] >= FIRST_REVISION
 
 
 def align_with_entries(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> Optional[WalAlignment]:
@@ -173,15 +156,15 @@ def _align(facts: DbFacts, wal: _Entries) -> Optional[WalAlignment]:
         records = _latest_revisions(facts, min(CONCLUSIVE_MATCHES + missing, MAX_REVISIONS))
     except (BadPage, WireError, EtcdFileError):
         return None
-    if not records or any(record.write is not None and (False, b"", b"") in record.write for record in records[:1]):
-        return None  # no entry wrote the marker record from --bump-revision
-    match = _Matcher(records, wal.near, wal.begin).match_from(min(index, last), missing)
+    if not records or matching.is_bump(records[0]):
+        return None
+    match = _match(records, wal.near, min(index, last), wal.begin, missing=missing)
     if not missing and not match.contradiction and _too_few_entries(wal, facts.revision, index):
         match = _Match(
             contradiction=f"the db cannot have reached revision {facts.revision} with only {index} WAL entries"
         )
     elif match.contradiction and _may_reject_writes(facts, wal):
-        match = _Matcher(records, wal.near, wal.begin, may_reject=True).match_from(min(index, last), missing)
+        match = _match(records, wal.near, min(index, last), wal.begin, missing=missing, may_reject=True)
     if match.contradiction:
         indexes = _search(wal, records)
         if not indexes:
@@ -224,11 +207,7 @@ def _may_reject_writes(facts: DbFacts, wal: _Entries) -> bool:
     """Return whether an alarm or authentication may have made etcd reject writes in the WAL."""
     if facts.alarms or facts.auth_enabled:
         return True
-    for entry in wal.near.values():
-        with contextlib.suppress(WireError):
-            if requests.may_reject_writes(requests.request_of(entry)):
-                return True
-    return False
+    return any(requests.may_reject_writes(requests.request_or_undecodable(entry)) for entry in wal.near.values())
 
 
 def _initial_snapshot_index(wal: Log) -> int:
@@ -243,42 +222,12 @@ def _initial_snapshot_index(wal: Log) -> int:
     return snapshots[0] if all(index in changes for index in range(1, snapshots[0] + 1)) else 0
 
 
-def _latest_revisions(facts: DbFacts, count: int) -> List[_Record]:
-    """Return up to ``count`` of the db's latest revisions, newest first, with placeholders for compacted ones."""
-    records: List[_Record] = []
-    current: List[Tuple[bool, bytes, bytes]] = []
-    main = 0
-    with bbolt.Bolt(facts.path) as bolt:
-        if bolt.meta.txid != facts.txid:
-            return records  # etcd has written since, so the records no longer match the consistent index
-        bucket = bolt.bucket(b"key")
-        if bucket is None:
-            return records
-        for item in bolt.backwards(bucket):
-            revision, _, tombstone = dbfile.parse_revision(item.key)
-            if main and revision != main:
-                records.append(_Record(main, frozenset(current)))
-                for compacted in range(main - 1, max(revision, main - count), -1):
-                    records.append(_Record(compacted, None))
-                current = []
-                if len(records) >= count:
-                    return _discard_if_stale(bolt, facts, records[:count])
-            main = revision
-            kv = messages.decode_key_value(item.value)
-            current.append((tombstone, kv.key, b"" if tombstone else kv.value))
-        if current:
-            # Compaction may have removed some of the oldest revision's records.
-            records.append(_Record(main, frozenset(current) if main > facts.compact_revision else None))
-        return _discard_if_stale(bolt, facts, records[:count])
-
-
-def _discard_if_stale(bolt: bbolt.Bolt, facts: DbFacts, records: List[_Record]) -> List[_Record]:
-    """Return the db records that were just read, or an empty list if a running etcd may have overwritten their pages.
-
-    bbolt can reuse those pages once it has committed two or more transactions since ``facts`` was read.
-    """
-    bolt.reload()
-    return records if bolt.meta.txid < facts.txid + 2 else []
+def _latest_revisions(facts: DbFacts, count: int) -> List[Revision]:
+    """Return up to ``count`` of the db's latest revisions, newest first, down to the oldest that has a record."""
+    records = matching.latest_revisions(facts, count)
+    while records and not records[-1].changes:
+        records.pop()
+    return records
 
 
 @dataclass
@@ -296,147 +245,46 @@ class _Match:
     contradiction: str = ""
 
 
-class _Matcher:
-    """A matcher that pairs a db's revisions with WAL entries, newest first.
+def _match(
+    records: List[Revision],
+    entries: Dict[int, Entry],
+    top: int,
+    begin: int,
+    *,
+    missing: int = 0,
+    may_reject: bool = False,
+) -> _Match:
+    """Match the db's revisions with the entries from index ``top`` back to the first missing one, or to ``begin``.
 
-    A conditional transaction or a range delete does not always create a revision, so all possible pairings are tracked
-    at once. ``may_reject`` means that etcd may have rejected any write, even an unconditional put.
+    Up to ``missing`` of the latest revisions may be skipped, because they may come from entries that the WAL lacks.
     """
-
-    def __init__(
-        self, records: List[_Record], entries: Dict[int, Entry], begin: int, *, may_reject: bool = False
-    ) -> None:
-        self.records, self.entries, self.begin = records, entries, begin
-        self.may_reject = may_reject
-        self.exact = False
-
-    def match_from(self, top: int, missing: int) -> _Match:
-        """Match the db's revisions with WAL entries, working backward from index ``top``.
-
-        Up to ``missing`` of the latest revisions may be skipped, because they may come from entries that the WAL lacks.
-        """
-        total = len(self.records)
-        # With an unknown starting revision, chance matches are likely, so count only exact matches of keys and values.
-        self.exact = missing > 0
-        # Revisions consumed -> (entry of the first match, revisions matched, revisions newer than the WAL).
-        candidates: Dict[int, Tuple[int, int, int]] = {used: (0, 0, used) for used in range(min(missing, total) + 1)}
-        index = top
-        while index > self.begin:
-            entry = self.entries.get(index)
-            if entry is None:
-                break
-            remaining = self.step(entry, candidates)
-            if not remaining:
-                return _Match(contradiction=self.describe_mismatch(index, candidates))
-            candidates = remaining
-            done = [
-                candidate
-                for used, candidate in candidates.items()
-                if candidate[1] >= CONCLUSIVE_MATCHES or (used == total and not candidate[2])
-            ]
-            if done:
-                return self.best_match(done)
-            index -= 1
-        if index == 0 and not any(used == total for used in candidates):
-            # The db has more revisions than the WAL and the missing entries after it could have written.
-            revision = self.records[0].revision
-            return _Match(contradiction=f"the WAL entries up to {top} cannot have produced revision {revision}")
-        return self.best_match(
-            [
-                candidate
-                for candidate in candidates.values()
-                if candidate[1] and (not missing or candidate[1] >= CONCLUSIVE_MATCHES)
-            ]
-        )
-
-    def best_match(self, candidates: Iterable[Tuple[int, int, int]]) -> _Match:
-        """Return the candidate with the most matched revisions, breaking ties by the fewest skipped revisions."""
-        best = max(candidates, key=lambda candidate: (candidate[1], -candidate[2]), default=(0, 0, 0))
-        return _Match(anchor=best[0], matched=best[1], skipped=best[2])
-
-    def step(self, entry: Entry, candidates: Dict[int, Tuple[int, int, int]]) -> Dict[int, Tuple[int, int, int]]:
-        """Extend each candidate pairing of db revisions and WAL entries with ``entry``, dropping any it rules out."""
-        try:
-            request = requests.request_of(entry)
-        except WireError:
-            return candidates
-        if not simulate.possible_writes([entry]):
-            return candidates
-        writes = {frozenset(outcome) for outcome in simulate.possible_changes(request)}
-        must_write = not self.may_reject and simulate.has_only_plain_puts([entry])
-        remaining: Dict[int, Tuple[int, int, int]] = {}
-        for used, candidate in candidates.items():
-            if used >= len(self.records):
-                if not (must_write and self.records[-1].revision == FIRST_REVISION):
-                    remaining.setdefault(used, candidate)
-                continue
-            record = self.records[used]
-            if _could_write(request, writes, record.write):
-                counts = record.write in writes if self.exact else record.write is not None
-                extended = (candidate[0] or entry.index, candidate[1] + counts, candidate[2])
-                if used + 1 not in remaining or remaining[used + 1][1] < extended[1]:
-                    remaining[used + 1] = extended
-            if not must_write:
-                remaining.setdefault(used, candidate)
-        return remaining
-
-    def describe_mismatch(self, index: int, candidates: Dict[int, Tuple[int, int, int]]) -> str:
-        used = min(min(candidates), len(self.records) - 1)
-        return (
-            f"the db lacks the write in WAL entry {index}, and has a different write at revision "
-            f"{self.records[used].revision}"
-        )
+    indexes = matching.consecutive(entries, top, begin)
+    pairing = matching.pair(
+        records, entries, indexes, may_reject=may_reject, max_ahead=missing, enough=CONCLUSIVE_MATCHES
+    )
+    if pairing.lacking:
+        revision = records[min(*pairing.paths, len(records) - 1)].number
+        why = f"the db lacks the write in WAL entry {pairing.lacking}, and has a different write at revision {revision}"
+        return _Match(contradiction=why)
+    paths = matching.conclusive_paths(pairing, len(records), CONCLUSIVE_MATCHES)
+    if not paths and (pairing.oldest == 1 or not top) and len(records) not in pairing.paths:
+        # The db has more revisions than the WAL and the missing entries after it could have written.
+        return _Match(contradiction=f"the WAL entries up to {top} cannot have produced revision {records[0].number}")
+    if not paths and not missing:
+        paths = [path for path in pairing.paths.values() if path.matched]
+    best = max(paths, key=lambda path: path.merit, default=matching.Path())
+    return _Match(anchor=best.last_write, matched=best.matched, skipped=best.ahead)
 
 
-def _could_write(request: requests.Request, writes: "set[Write]", write: Optional[Write]) -> bool:
-    """Return whether ``request`` could have produced the changes in ``write``."""
-    if write is None or write in writes:
-        return True
-    if isinstance(request, (requests.Put, requests.DeleteRange)):
-        return _branch_could_write((request,), write)
-    if isinstance(request, requests.Revoke):
-        return all(deleted for deleted, _, _ in write)
-    if isinstance(request, requests.Txn):
-        return _branch_could_write(request.success, write) or _branch_could_write(request.failure, write)
-    return False
-
-
-def _branch_could_write(branch: Sequence[requests.Op], write: Write) -> bool:
-    """Return whether the operations of a transaction branch could have produced the changes in ``write``.
-
-    ``write`` must contain every put, with the same value unless the put sets ``ignore_value``. It may lack a delete,
-    because deleting a nonexistent key changes nothing.
-    """
-    if any(isinstance(request, requests.Txn) for request in branch):
-        return True
-    puts = [request for request in branch if isinstance(request, requests.Put)]
-    ranges = [request for request in branch if isinstance(request, requests.DeleteRange)]
-    required = {(False, put.key, put.value) for put in puts if not put.ignore_value}
-    value_ignored = {put.key for put in puts if put.ignore_value}
-    for deleted, key, _value in write - required:
-        if not (any(request.covers(key) for request in ranges) if deleted else key in value_ignored):
-            return False
-    return required <= write and value_ignored <= {key for deleted, key, _ in write if not deleted}
-
-
-def _search(wal: _Entries, records: List[_Record]) -> List[int]:
+def _search(wal: _Entries, records: List[Revision]) -> List[int]:
     """Search the whole WAL for entries that could have written the db's newest record.
 
     Return the indexes of the best matches, or an empty list if none matches well enough.
     """
-    newest = records[0].write
-    if newest is None:
-        return []
-    indexes = []
-    for entry in wal.read_all():
-        try:
-            request = requests.request_of(entry)
-        except WireError:
-            continue
-        if newest in {frozenset(outcome) for outcome in simulate.possible_changes(request)}:
-            indexes.append(entry.index)
-    if indexes and _too_few_entries(wal, records[0].revision, min(indexes)):
-        indexes = [candidate for candidate in indexes if records[0].revision <= 1 + candidate]
+    decoded = ((entry.index, requests.request_or_undecodable(entry)) for entry in wal.read_all())
+    indexes = [index for index, request in decoded if EntryWrites(request).names(records[0])]
+    if indexes and _too_few_entries(wal, records[0].number, min(indexes)):
+        indexes = [candidate for candidate in indexes if records[0].number <= 1 + candidate]
     best = 0
     best_indexes: List[int] = []
     for candidate in sorted(set(indexes), reverse=True)[:MAX_CANDIDATES]:
@@ -444,11 +292,10 @@ def _search(wal: _Entries, records: List[_Record]) -> List[int]:
             near = wal.read_near(candidate)
         except EtcdFileError:
             return []
-        below = {index: entry for index, entry in near.items() if index <= candidate}
-        match = _Matcher(records[:CONCLUSIVE_MATCHES], below, wal.begin).match_from(candidate, 0)
+        match = _match(records[:CONCLUSIVE_MATCHES], near, candidate, wal.begin)
         if match.contradiction or match.anchor != candidate or match.matched < best:
             continue
         best_indexes = [candidate] if match.matched > best else [candidate, *best_indexes]
         best = match.matched
-    min_matches = min(len([record for record in records[:CONCLUSIVE_MATCHES] if record.write is not None]), MIN_MATCHES)
+    min_matches = min(len([record for record in records[:CONCLUSIVE_MATCHES] if record.changes]), MIN_MATCHES)
     return best_indexes if best >= min_matches and best else []

@@ -10,15 +10,17 @@ All functions raise EtcdFileError, BadPage or WireError if a file cannot be read
 import hashlib
 import struct
 from bisect import bisect_left, bisect_right
-from collections import Counter, defaultdict
+from collections import defaultdict
 from itertools import islice, takewhile
-from typing import Callable, Dict, Iterable, Iterator, List, NamedTuple, Set, Tuple, Union
+from typing import Callable, Dict, Iterable, Iterator, List, NamedTuple, Set, Tuple
 
 from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.mvcc import remnants
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.etcdfiles.replay import requests, simulate
-from requorum.etcdfiles.replay.provenance import MIN_MATCHES, records_newest_first
+from requorum.etcdfiles.replay.matching import Anchor, find_anchors, records_newest_first
+from requorum.etcdfiles.replay.provenance import MIN_MATCHES
+from requorum.etcdfiles.replay.writes import WalWrites, fingerprint
 
 MIN_DISTINCTIVE_BYTES = 32
 """The size from which two independent writes are unlikely to differ in only one byte."""
@@ -27,11 +29,6 @@ MAX_BACKUP_RECORDS = 1_000_000
 MAX_ALTERED = 3
 """A backup that differs from a db in more records than this is assumed to be from another timeline."""
 _RECORD_HASH = struct.Struct(">qq8s")
-
-
-class _Anchor(NamedTuple):
-    revision: int
-    entry: int
 
 
 class _Suspect(NamedTuple):
@@ -54,28 +51,18 @@ def compare_with_wal(facts: DbFacts, read_entries: Callable[[], Iterable[Entry]]
 
     ``read_entries`` yields entries of the db's timeline, in any order and with any gaps. It is called up to twice.
     """
-    puts: Dict[int, int] = {}  # hash of a put -> its entry, or 0 if it is repeated
-    partial_puts: Set[bytes] = set()
-    indexes: Set[int] = set()
-    may_reject = bool(facts.alarms) or facts.auth_enabled
-    for entry in read_entries():
-        request = requests.request_of(entry)
-        indexes.add(entry.index)
-        may_reject = may_reject or requests.may_reject_writes(request)
-        for put in requests.puts_of(request):
-            if put.ignore_value or put.ignore_lease:
-                partial_puts.add(put.key)
-            puts[_hash(put)] = entry.index if puts.get(_hash(put), entry.index) == entry.index else 0
-    if not puts:
+    writes = WalWrites(read_entries())
+    if not writes.puts:
         return ""
-    suspects, stored = _find_suspects(facts, puts, partial_puts, sorted(indexes))
+    may_reject = bool(facts.alarms) or facts.auth_enabled or writes.may_reject
+    suspects, stored = _find_suspects(facts, writes)
     by_content: Dict[bytes, List[_Suspect]] = defaultdict(list)
     for suspect in suspects:
         for content in {suspect.record.key, suspect.record.value} - {b""}:
             by_content[content].append(suspect)
     for entry in read_entries() if suspects else ():
         for put in requests.puts_of(requests.request_of(entry)):
-            if _hash(put) in stored or put.key in partial_puts:
+            if fingerprint(put) in stored or put.key in writes.reused_keys:
                 continue
             for suspect in (*by_content.get(put.key, ()), *by_content.get(put.value, ())):
                 if suspect.first <= entry.index <= suspect.last and (
@@ -87,30 +74,27 @@ def compare_with_wal(facts: DbFacts, read_entries: Callable[[], Iterable[Entry]]
     return ""
 
 
-def _find_suspects(
-    facts: DbFacts, puts: Dict[int, int], partial_puts: Set[bytes], indexes: List[int]
-) -> Tuple[List[_Suspect], Set[int]]:
-    """Return the records that match none of ``puts``, and the hashes of the puts that the db has."""
+def _find_suspects(facts: DbFacts, writes: WalWrites) -> Tuple[List[_Suspect], Set[int]]:
+    """Return the records that match no entry, and the fingerprints of the entries' puts that the db has."""
+    indexes = sorted(writes.indexes)
     oldest = facts.revision - (facts.consistent_index - indexes[0])  # an entry adds at most one revision
     matched: List[Tuple[int, int]] = []
     unmatched: List[Tuple[int, KeyValue]] = []
     for revision, _, tombstone, record in records_newest_first(facts):
         if revision < oldest:
             break
-        if tombstone or record.key in partial_puts:
-            continue
-        if _hash(record) in puts:
-            matched.append((revision, _hash(record)))
-        else:
+        mark = None if tombstone else writes.mark_of(record)
+        if mark is not None and mark in writes.puts:
+            matched.append((revision, mark))
+        elif mark is not None:
             unmatched.append((revision, record))
-    counts = Counter(put for _, put in matched)
-    anchors = sorted({_Anchor(revision, puts[put]) for revision, put in matched if counts[put] == 1 and puts[put]})
+    anchors = find_anchors(matched, writes)
     revisions = [anchor.revision for anchor in anchors]
     suspects = []
     for revision, record in unmatched if len(anchors) >= MIN_MATCHES else ():
         position = bisect_left(revisions, revision)
-        before = anchors[position - 1] if position else _Anchor(revision, 0)
-        after = anchors[position] if position < len(anchors) else _Anchor(facts.revision, facts.consistent_index)
+        before = anchors[position - 1] if position else Anchor(revision, 0)
+        after = anchors[position] if position < len(anchors) else Anchor(facts.revision, facts.consistent_index)
         present = bisect_right(indexes, after.entry) - bisect_right(indexes, before.entry)
         suspects.append(
             _Suspect(
@@ -122,11 +106,7 @@ def _find_suspects(
                 uncompacted=before.revision >= facts.compact_revision,
             )
         )
-    return suspects, set(counts)
-
-
-def _hash(write: Union[requests.Put, KeyValue]) -> int:
-    return hash((write.key, write.value, write.lease))
+    return suspects, {mark for _, mark in matched}
 
 
 def _differs_in_one_byte(put: requests.Put, record: KeyValue) -> bool:
@@ -167,13 +147,13 @@ def compare_with_backup(facts: DbFacts, hashes: bytes, key: bytes, entries: Iter
         if originals.get((main, sub)) == digest:
             same += 1
         elif same and (main, sub) in originals:
-            differing[main, sub, digest] = _hash(record)
+            differing[main, sub, digest] = fingerprint(record)
     if same < MIN_MATCHES or not 0 < len(differing) <= MAX_ALTERED:
         return 0
     revisions = {put: found[0] for found, put in differing.items() if _RECORD_HASH.pack(*found) not in others}
     for entry in entries:
         for put in requests.puts_of(requests.request_of(entry)):
-            revisions.pop(_hash(put), None)
+            revisions.pop(fingerprint(put), None)
     return max(revisions.values(), default=0)
 
 

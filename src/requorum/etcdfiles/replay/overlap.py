@@ -5,16 +5,13 @@ and a WAL share a timeline: the entries before the index must have written the s
 and the entries after it must refer to revisions that a replay produces.
 """
 
-from collections import defaultdict
 from dataclasses import dataclass
-from typing import Dict, FrozenSet, List, Mapping, Optional, Sequence, Set, Tuple, Union
+from typing import Dict, List, Mapping, Optional, Sequence, Set, Tuple
 
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.bolt.bbolt import Bolt
 from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.mvcc.dbfile import DbFacts, parse_revision
-from requorum.etcdfiles.replay import permissions, requests, simulate
-from requorum.etcdfiles.replay.alignment import FIRST_REVISION
+from requorum.etcdfiles.mvcc.dbfile import DbFacts
+from requorum.etcdfiles.replay import matching, permissions, requests, simulate
+from requorum.etcdfiles.replay.writes import WalWrites
 
 
 @dataclass(frozen=True)
@@ -54,90 +51,21 @@ class References:
     newer: int = 0
 
 
-class _Revisions:
-    """An index of a db's latest revisions. In each mask, bit N stands for the Nth revision before the last one."""
-
-    def __init__(self, facts: DbFacts, limit: int) -> None:
-        self.by_put: Dict[int, Dict[FrozenSet[int], List[int]]] = defaultdict(dict)
-        self.deletes = 0
-        self._masks: Dict[FrozenSet[int], int] = {}
-        count = max(min(limit, facts.revision - FIRST_REVISION + 1), 0)
-        puts: Dict[int, Set[int]] = {}
-        with Bolt(facts.path) as bolt:
-            bucket = bolt.bucket(b"key")
-            for item in bolt.backwards(bucket) if bucket is not None else ():
-                revision, _, tombstone = parse_revision(item.key)
-                position = facts.revision - revision
-                if not 0 <= position < count or not item.value:  # an empty record marks a restore's revision bump
-                    count = max(min(count, position), 0)
-                    break
-                hashes = puts.setdefault(position, set())
-                if not tombstone:
-                    record = messages.decode_key_value(item.value)
-                    hashes.add(hash((record.key, record.value)))
-        self.all = self.compacted = (1 << count) - 1
-        for position, hashes in puts.items():
-            self.compacted &= ~(1 << position)
-            if hashes:
-                self.by_put[min(hashes)].setdefault(frozenset(hashes), []).append(position)
-            else:
-                self.deletes |= 1 << position
-
-    def written_by(self, puts: Set[int]) -> List[Tuple[FrozenSet[int], int]]:
-        """Return each write that consists only of ``puts``, with the mask of the revisions that made it."""
-        return [
-            (write, self._mask(write, positions))
-            for put in puts
-            for write, positions in self.by_put.get(put, {}).items()
-            if write <= puts
-        ]
-
-    def _mask(self, write: FrozenSet[int], positions: List[int]) -> int:
-        if write not in self._masks:  # a heartbeat can repeat one write thousands of times
-            self._masks[write] = sum(1 << position for position in positions)
-        return self._masks[write]
-
-
 def compare_records(facts: DbFacts, entries: Mapping[int, Entry], index: int, *, begins_empty: bool) -> Overlap:
-    """Pair a db's revisions with ``entries``, working backward from ``index``.
+    """Pair a db's revisions with ``entries``, which may have gaps, working backward from ``index``.
 
-    A conditional or missing entry may or may not have added a revision, so all pairings are tracked at once: bit N of
-    ``paired`` is set if the entries so far can account for exactly N revisions. Set ``begins_empty`` if the store was
-    empty before entry 1. Raises EtcdFileError, BadPage or WireError if the db or an entry cannot be read.
+    Set ``begins_empty`` if the store was empty before entry 1. Raises EtcdFileError, BadPage or WireError if the db or
+    an entry cannot be read.
     """
     first = min(entries, default=index + 1)
-    revisions = _Revisions(facts, index - first + 1)
-    decoded = {number: requests.request_of(entry) for number, entry in entries.items()}
-    may_reject = bool(facts.alarms) or facts.auth_enabled or any(map(requests.may_reject_writes, decoded.values()))
-    paired, unmatched, last_write = 1, 0, 0
-    matched: Set[FrozenSet[int]] = set()
-    for number in range(index, first - 1, -1):
-        candidates, must_write = revisions.all, False
-        if number in entries:
-            if not simulate.possible_writes([entries[number]]):
-                continue
-            must_write = not may_reject and simulate.has_only_plain_puts([entries[number]])
-            puts = requests.puts_of(decoded[number])
-            if not any(put.ignore_value for put in puts):
-                deletes = any(True for _ in requests.deletes_of(decoded[number]))
-                candidates = revisions.compacted | (revisions.deletes if deletes else 0)
-            known_writes = len(matched)
-            for write, mask in revisions.written_by({hash((put.key, put.value)) for put in puts}):
-                candidates |= mask
-                if paired & mask:
-                    matched.add(write)
-            # Shorter pairings are no evidence: any deletion matches the db's last tombstone, however old the entry is.
-            longest = 1 << paired.bit_length() - 1
-            explained = longest & (candidates | revisions.compacted << 1) or len(matched) > known_writes
-            unmatched = 0 if must_write or explained else unmatched + bool(puts)
-        advanced = (paired & candidates) << 1
-        last_write = last_write or (number if advanced else 0)
-        paired = advanced if must_write else paired | advanced
-        if not paired:
-            return missing_write(number)
-    if begins_empty and first == 1 and not paired >> (facts.revision - 1) & 1:
+    revisions = matching.latest_revisions(facts, index - first + 1)
+    may_reject = WalWrites(entries.values()).may_reject or bool(facts.alarms) or facts.auth_enabled
+    pairing = matching.pair(revisions, entries, range(index, first - 1, -1), may_reject=may_reject)
+    if pairing.lacking:
+        return missing_write(pairing.lacking)
+    if begins_empty and first == 1 and not pairing.reachable >> (facts.revision - 1) & 1:
         return Overlap(contradiction=f"WAL entries 1 to {index} did not write the snapshot's records")
-    return Overlap(len(matched), unmatched, last_write or first - 1)
+    return Overlap(len(pairing.distinct), pairing.unmatched, pairing.last_write or first - 1)
 
 
 def missing_write(index: int) -> Overlap:
@@ -166,7 +94,7 @@ def find_unapplied(store: simulate.Store, entries: Mapping[int, Entry], index: i
             if put.key in store.keys and (put.ignore_value or put.value == store.keys[put.key].value):
                 unchanged.discard(put.key)
         for delete in requests.deletes_of(request):
-            deleted = {key for key in absent if _may_delete(delete, key)}
+            deleted = {key for key in absent if isinstance(delete, requests.Revoke) or delete.covers(key)}
             unchanged -= deleted
             absent -= deleted
         if _certain_put(request, store) in unchanged and (
@@ -185,12 +113,6 @@ def _certain_put(request: requests.Request, store: simulate.Store) -> Optional[b
         return None
     holds = all(compare.key == put.key and not compare.end and store.evaluate(compare) for compare in compares)
     return put.key if holds else None
-
-
-def _may_delete(request: Union[requests.DeleteRange, requests.Revoke], key: bytes) -> bool:
-    if isinstance(request, requests.Revoke) or request.key == key:
-        return True
-    return request.key < key and (request.end == simulate.NO_END or key < request.end)
 
 
 def expected_revisions(entry: Entry) -> List[requests.Compare]:

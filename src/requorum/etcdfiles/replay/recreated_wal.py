@@ -6,14 +6,12 @@ cluster ids. etcd treats new entries up to the db's consistent index as already 
 clients (server.go, applyEntryNormal). Such a WAL therefore says nothing about the cluster's history.
 """
 
-from typing import Set
-
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import requests
+from requorum.etcdfiles.replay.writes import WalWrites, fingerprint
 from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.waldir import Log
 
@@ -31,16 +29,13 @@ def is_recreated_wal(facts: DbFacts, wal: Log, *, in_full: bool) -> bool:
     if facts.damage or not wal.runs or wal.runs[0].first != 1 or end >= facts.consistent_index:
         return False
     try:
-        puts: Set[int] = set()
-        for entry in waldir.entries_of(wal):
-            puts.update(hash((put.key, put.value, put.lease)) for put in requests.puts_of(requests.request_of(entry)))
+        puts = WalWrites(waldir.entries_of(wal)).puts
         with Bolt(facts.path) as bolt:
             bucket = bolt.bucket(b"key")
             for count, item in enumerate(bolt.items(bucket) if bucket is not None and puts else ()):
                 if count == QUICK_CHECK_RECORDS and not in_full:
                     break
-                kv = messages.decode_key_value(item.value)
-                if hash((kv.key, kv.value, kv.lease)) in puts:
+                if fingerprint(messages.decode_key_value(item.value)) in puts:
                     return False
     except (BadPage, WireError, EtcdFileError, OSError):
         return False

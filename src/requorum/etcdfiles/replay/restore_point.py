@@ -5,17 +5,12 @@ entries that may have written. Matching the entries with the db's records tighte
 wrote nothing, such as failed transactions. A compacted revision cannot be checked, so it is assumed to match.
 """
 
-from typing import Iterator, Optional, Sequence, Tuple
+from typing import Sequence
 
-from requorum.etcdfiles import messages
 from requorum.etcdfiles.bolt.bbolt import Bolt
 from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.mvcc.dbfile import parse_revision
-from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import requests, simulate
-
-Change = Tuple[bytes, Optional[bytes]]
-"""A (key, new value) pair. The value is None if the key was deleted."""
+from requorum.etcdfiles.replay import matching, requests
+from requorum.etcdfiles.replay.writes import EntryWrites, Revision, change_of
 
 
 def min_restore_revision(db: str, revision: int, applied: Sequence[Entry]) -> int:
@@ -24,44 +19,20 @@ def min_restore_revision(db: str, revision: int, applied: Sequence[Entry]) -> in
     ``revision`` is the db's revision after those entries. Later records are ignored. Returns 0 if a running etcd
     overwrote the db's pages during the read.
     """
-    writes = set(simulate.possible_writes(applied))
     with Bolt(db) as bolt:
-        newest_first = records(bolt)
-        current, change = next(newest_first, (0, None))
+        newest_first = (
+            Revision(main, frozenset([change_of(record, deleted=deleted)]))
+            for main, _, deleted, record in matching.records_of(bolt)
+        )
+        current = next(newest_first, Revision(0))
         for entry in reversed(applied):
-            while current > revision:
-                newer, (current, change) = current, next(newest_first, (0, None))
-                if current > newer:
+            while current.number > revision:
+                newer, current = current, next(newest_first, Revision(0))
+                if current.number > newer.number:
                     return 0
-            if current == revision and change is None:
+            stored = current if current.number == revision else Revision(revision)
+            if revision < 1 or matching.is_bump(stored):
                 break
-            if entry.index in writes and (current < revision or change is None or _may_have_written(entry, change)):
+            if EntryWrites(requests.request_or_undecodable(entry)).could_write(stored):
                 revision -= 1
-    return max(revision, 0)
-
-
-def records(bolt: Bolt) -> Iterator[Tuple[int, Optional[Change]]]:
-    """Yield (revision, change) for each db record, newest first. The change is None for a ``--bump-revision`` marker."""
-    bucket = bolt.bucket(b"key")
-    for item in bolt.backwards(bucket) if bucket is not None else ():
-        revision, _, deleted = parse_revision(item.key)
-        record = messages.decode_key_value(item.value)
-        yield revision, (record.key, None if deleted else record.value) if item.value else None
-
-
-def _may_have_written(entry: Entry, change: Change) -> bool:
-    try:
-        return _could_produce(requests.request_of(entry), change)
-    except WireError:
-        return True
-
-
-def _could_produce(request: object, change: Change) -> bool:
-    key, value = change
-    if isinstance(request, requests.Txn):
-        return any(_could_produce(operation, change) for operation in (*request.success, *request.failure))
-    if isinstance(request, requests.Put):
-        return request.key == key and value is not None and (request.ignore_value or request.value == value)
-    if isinstance(request, requests.DeleteRange):
-        return value is None and request.covers(key)
-    return value is None and isinstance(request, requests.Revoke)
+    return revision

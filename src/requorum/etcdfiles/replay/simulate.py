@@ -341,29 +341,3 @@ def holds(result: int, actual: _Operand, expected: _Operand) -> bool:
     if result == requests.GREATER:
         return actual > expected
     return result != requests.LESS or actual < expected
-
-
-def possible_changes(request: Request) -> List[Tuple[Tuple[bool, bytes, bytes], ...]]:
-    """Return the changes that a request could make, as one group of (is delete, key, value) per transaction branch.
-
-    Changes that depend on the store's contents, such as range deletes and lease revocations, are omitted.
-    """
-    if isinstance(request, Put):
-        return [] if request.ignore_value else [((False, request.key, request.value),)]
-    if isinstance(request, DeleteRange):
-        return [] if request.end else [((True, request.key, b""),)]
-    if isinstance(request, Txn):
-        return [write for branch in (request.success, request.failure) for write in _branch_writes(branch)]
-    return []
-
-
-def _branch_writes(branch: Sequence[Op]) -> List[Tuple[Tuple[bool, bytes, bytes], ...]]:
-    changes: List[Tuple[bool, bytes, bytes]] = []
-    for request in branch:
-        if isinstance(request, Range):
-            continue
-        sets = possible_changes(request) if isinstance(request, (Put, DeleteRange)) else []
-        if not sets:
-            return []
-        changes += sets[0]
-    return [tuple(changes)] if changes else []

@@ -5,15 +5,14 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Mapping, Sequence
 
-from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import BadPage
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.etcdfiles.mvcc.verify import DbScan
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import alignment, permissions, requests, simulate
+from requorum.etcdfiles.replay import alignment, matching, permissions, requests, simulate
+from requorum.etcdfiles.replay.writes import EntryWrites
 from requorum.etcdfiles.wal.waldir import Log
 from requorum.survey.readers import cache
 
@@ -28,22 +27,16 @@ def applied_index(facts: DbFacts, wal: Log, verified: DbScan | None, aligned: al
     if revision < 2 or facts.damage or facts.revision != revision:
         return consistent
     try:
-        with bbolt.Bolt(facts.path) as bolt:
-            records = dbfile.records_at(bolt, revision)
+        (stored,) = matching.latest_revisions(facts, 1)
     except (BadPage, WireError, EtcdFileError):
         return consistent
-    stored = {(tombstone, kv.key, b"" if tombstone else kv.value) for tombstone, kv in records}
-    for index in range(consistent, 0, -1):
-        entry = wal.entries.get(index)
-        if entry is None:
-            break
-        try:
-            request = requests.request_of(entry)
-        except WireError:
+    for index in matching.consecutive(wal.entries, consistent, 0):
+        writes = EntryWrites(requests.request_or_undecodable(wal.entries[index]))
+        if writes.request is requests.UNDECODABLE:
             return consistent
-        if any(set(outcome) == stored for outcome in simulate.possible_changes(request)):
+        if writes.names(stored):
             return index_before_missing_write(facts, wal.entries, verified, index)
-        if simulate.possible_writes([entry]) and not simulate.possible_changes(request):
+        if writes.could_write(stored):
             break
     if (
         aligned is not None

@@ -13,15 +13,16 @@ from __future__ import annotations
 import bisect
 import itertools
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import requests, restore_point, simulate
-from requorum.etcdfiles.replay.restore_point import Change
+from requorum.etcdfiles.replay import matching, requests, simulate
+from requorum.etcdfiles.replay.simulate import Written
+from requorum.etcdfiles.replay.writes import WalWrites, fingerprint
 from requorum.etcdfiles.wal import waldir
 from requorum.evidence.model import DbEvidence, Reapplied
 from requorum.hosts.timeouts import time_limit
@@ -48,15 +49,15 @@ def read_reapplied(
             # A db that was saved partway through the second pass also has the writes of later entries.
             for candidates in (applied, entries):
                 revisions = (
-                    next(rows) for _, rows in itertools.groupby(restore_point.records(bolt), lambda row: row[0])
+                    next(rows) for _, rows in itertools.groupby(matching.records_of(bolt), lambda row: row.revision)
                 )
                 surplus, after = count_surplus(revisions, db.last_revision, candidates, begins_empty=begins_empty)
                 if surplus:
                     break
             else:
                 return None
-            writers = _Writers(entries)
-            explained = begins_empty and all(writers.explains(change) for _, change in restore_point.records(bolt))
+            writes = WalWrites(entries)
+            explained = begins_empty and all(_writers(writes, written) != [] for written in matching.records_of(bolt))
         later = [entry for entry in entries if entry.index > after]
         return Reapplied(revisions=surplus, only_puts=simulate.has_only_plain_puts(later), explained=explained)
     except (EtcdFileError, BadPage, WireError):
@@ -64,28 +65,26 @@ def read_reapplied(
 
 
 def count_surplus(
-    revisions: Iterable[tuple[int, Change | None]], last_revision: int, applied: Sequence[Entry], *, begins_empty: bool
+    revisions: Iterable[Written], last_revision: int, applied: Sequence[Entry], *, begins_empty: bool
 ) -> tuple[int, int]:
     """Return a lower bound on the revisions that were written twice, and an index that precedes their entries.
 
     ``revisions`` has one change for each revision that survived compaction, newest first.
     """
-    writers = _Writers(applied)
-    writes = simulate.possible_writes(applied)
-    seen: Counter[Change] = Counter()
+    indexed, writes = WalWrites(applied), simulate.possible_writes(applied)
+    seen: Counter[int | bytes] = Counter()
     repeats = surplus = after = 0
     lowest = 1 << 64
-    for revision, change in revisions:
-        if change is None:
-            return surplus, after
-        if writers.is_uncountable(change):
+    for written in revisions:
+        indexes = _writers(indexed, written)
+        if indexes is None:
             continue
-        indexes = writers.indexes.get(change, [])
         if not indexes:
             return surplus, after
+        revision, change = written.revision, written.record.key if written.deleted else fingerprint(written.record)
         seen[change] += 1
         repeats += seen[change] > len(indexes)
-        if len(indexes) == 1 and indexes[0] < lowest and change[1] is not None:
+        if len(indexes) == 1 and indexes[0] < lowest and not written.deleted:
             # Compaction removes the first copy of a repeated write, but the revision numbers still show it.
             excess = max(repeats, last_revision - revision - (len(writes) - bisect.bisect_right(writes, indexes[0])))
             if excess > surplus:
@@ -95,37 +94,10 @@ def count_surplus(
     return (excess, 0) if excess > surplus else (surplus, after)
 
 
-class _Writers:
-    """The entries that could have made each change. ``indexes`` has those that name the key and the value."""
-
-    def __init__(self, entries: Sequence[Entry]) -> None:
-        self.indexes: dict[Change, list[int]] = {}
-        self._kept_values: set[bytes] = set()
-        self._deletes_unnamed_keys = False
-        for entry in entries:
-            for operation in _operations(requests.request_of(entry)):
-                if isinstance(operation, requests.Put) and operation.ignore_value:
-                    self._kept_values.add(operation.key)
-                elif isinstance(operation, requests.Put):
-                    self.indexes.setdefault((operation.key, operation.value), []).append(entry.index)
-                elif isinstance(operation, requests.DeleteRange) and not operation.end:
-                    self.indexes.setdefault((operation.key, None), []).append(entry.index)
-                elif isinstance(operation, (requests.DeleteRange, requests.Revoke)):
-                    self._deletes_unnamed_keys = True
-
-    def explains(self, change: Change | None) -> bool:
-        """Return whether some entry could have made the change."""
-        return change is not None and (change in self.indexes or self.is_uncountable(change))
-
-    def is_uncountable(self, change: Change) -> bool:
-        """Return whether an entry could have made the change without naming it."""
-        key, value = change
-        return self._deletes_unnamed_keys if value is None else key in self._kept_values
-
-
-def _operations(request: object) -> Iterator[object]:
-    if isinstance(request, requests.Txn):
-        for operation in (*request.success, *request.failure):
-            yield from _operations(operation)
-    else:
-        yield request
+def _writers(writes: WalWrites, written: Written) -> list[int] | None:
+    """Return the entries that state a record's change, or None if an entry can have made it without stating it."""
+    if written.deleted:
+        named = writes.deletes.get(requests.DeleteRange(written.record.key, b""), [])
+        return None if writes.deletes_unnamed_keys else named
+    mark = writes.mark_of(written.record)
+    return None if mark is None else writes.puts.get(mark, [])

@@ -32,7 +32,7 @@ def match_records(timeline: Timeline, bounds: Bounds) -> None:
         if record.deleted:
             groups = [timeline.touches.get(record.key, []), timeline.blind]
         else:
-            groups = [timeline.authors.get((record.key, digest), []) for digest in (record.digest, None)]
+            groups = [timeline.authors(record.key, digest) for digest in (record.digest, None)]
         ends = {at for group in (*groups, timeline.holes) for at in _outermost(group, first, last, bounds)}
         if not ends:
             raise Contradiction(first)
@@ -44,7 +44,7 @@ def match_records(timeline: Timeline, bounds: Bounds) -> None:
     for position, (_, txn, _, _) in enumerate(timeline.steps):
         if isinstance(txn, Txn) and not txn.failure and not bounds.is_settled(position):
             puts = (op for op in txn.success if isinstance(op, Put))
-            unmatched = any(op.ref and (op.key, digest_in(op.ref)) not in timeline.authors for op in puts)
+            unmatched = any(op.ref and not timeline.authors(op.key, digest_in(op.ref)) for op in puts)
             if unmatched and covers(timeline.db.known, *bounds.window(position)):
                 bounds.decide(position, False)
 
@@ -114,7 +114,7 @@ def _clues(timeline: Timeline, bounds: Bounds, counts: Sequence[int]) -> List[_C
     """Return the clues in order, without those that are impossible or that compete for a step or a revision."""
     found = [clue for key in timeline.touches for clue in _cited(timeline, bounds, counts, key)]
     for record in _recent_records(timeline, bounds):
-        authors = set(_outermost(timeline.authors.get((record.key, record.digest), ()), 0, ENDLESS, bounds))
+        authors = set(_outermost(timeline.authors(record.key, record.digest), 0, ENDLESS, bounds))
         if len(authors) == 1:
             found.append(_Clue(authors.pop(), record.revision, True, record.key))
     by_position: Dict[int, Optional[_Clue]] = {}

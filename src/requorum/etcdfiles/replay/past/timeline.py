@@ -2,7 +2,7 @@
 
 from bisect import bisect_left
 from collections import defaultdict
-from typing import Dict, Hashable, List, Mapping, Optional, Sequence, Set, Tuple
+from typing import Dict, Hashable, List, Mapping, Optional, Sequence, Set
 
 from requorum.etcdfiles.replay.past import gates
 from requorum.etcdfiles.replay.past.spans import ENDLESS, Span
@@ -10,6 +10,7 @@ from requorum.etcdfiles.replay.past.steps import Hole, Put, Step, Txn, writes_in
 from requorum.etcdfiles.replay.past.stored import Stored
 from requorum.etcdfiles.replay.past.versions import Change, digest_in
 from requorum.etcdfiles.replay.requests import Compaction, Grant, Revoke
+from requorum.etcdfiles.replay.writes import PutIndex
 
 _MIN_GENERATED_LEASE = 1 << 32
 """etcd's own lease IDs contain a timestamp. A smaller ID is a client's, whose grant may have failed as a duplicate."""
@@ -27,7 +28,6 @@ class Timeline:
     - ``touches``: the steps that may change each key.
     - ``attached``: the keys that each lease is known to have had at any time.
     - ``blind``: the revocations of leases that may also have unknown keys.
-    - ``authors``: the steps that put a surviving record's key and digest. Digest None is for ``ignore_value``.
     """
 
     def __init__(
@@ -39,7 +39,7 @@ class Timeline:
         self.blind: List[int] = []
         self.touches: Dict[bytes, List[int]] = defaultdict(list)
         self.attached: Dict[int, Set[bytes]] = defaultdict(set)
-        self.authors: Dict[Tuple[bytes, Optional[int]], List[int]] = defaultdict(list)
+        self._authors = PutIndex()
         written = (op.key for step in steps if isinstance(step.action, Txn) for op in writes_in([step.action]))
         self._keys = sorted({*records, *written})
         digests = set()
@@ -76,8 +76,12 @@ class Timeline:
                 self.attached[op.lease].add(op.key)
             digest = None if op.ref is None else digest_in(op.ref)
             if digest is None or digest in digests:
-                self.authors[op.key, digest].append(position)
+                self._authors.add(hash((op.key, digest)), position)
         return keys
+
+    def authors(self, key: bytes, digest: Optional[int]) -> List[int]:
+        """Return the steps that put a surviving record's key and digest. Digest None is for ``ignore_value``."""
+        return self._authors.get(hash((key, digest)), [])
 
     def keys_in(self, key: bytes, end: bytes) -> List[bytes]:
         """Return the keys in a range that any record or step names."""
