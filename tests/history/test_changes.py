@@ -12,9 +12,9 @@ from requorum.etcdfiles.bolt.bbolt import Bolt
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import HardState
 from requorum.etcdfiles.mvcc import dbfile
+from requorum.etcdfiles.replay.past.evidence import StepEvidence
 from requorum.etcdfiles.replay.past.steps import Hole, Step
 from requorum.etcdfiles.replay.past.stored import Stored
-from requorum.etcdfiles.replay.past.timeline import Timeline
 from requorum.etcdfiles.replay.requests import Grant, Revoke
 from requorum.etcdfiles.wal import waldir, writing
 from requorum.history import reading
@@ -68,7 +68,7 @@ def test_a_purged_wal_gives_deleted_values_and_names_the_rest(shop, tmp_path):
 @pytest.mark.parametrize(("lease", "blind"), [(1, [2]), (0x694D77AA9E38260F, [])])
 def test_a_lease_with_a_chosen_id_may_have_keys_from_before_its_grant(lease, blind):
     steps = [Step(9, Hole(9)), Step(10, Grant(lease, 60)), Step(11, Revoke(lease))]
-    assert Timeline(steps, {}, Stored(), {}).blind == blind
+    assert StepEvidence(steps, {}, Stored(), {}).blind == blind
 
 
 def test_a_backup_supplies_what_precedes_the_wal(shop, tmp_path):

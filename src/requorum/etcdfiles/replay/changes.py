@@ -12,9 +12,9 @@ from typing import Callable, Dict, Iterable, List, Optional, Sequence, Set
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.replay import alignment
 from requorum.etcdfiles.replay.past import bases, solving, spans, steps
+from requorum.etcdfiles.replay.past.evidence import Contradiction, StepEvidence
 from requorum.etcdfiles.replay.past.stored import Reader, Stored
 from requorum.etcdfiles.replay.past.sweep import Sweep
-from requorum.etcdfiles.replay.past.timeline import Contradiction, Timeline
 from requorum.etcdfiles.replay.past.versions import BACKUP, DB, Change
 from requorum.etcdfiles.replay.permissions import Policy
 from requorum.etcdfiles.replay.requests import Revoke
@@ -159,7 +159,7 @@ class _Job:
                 else:
                     self.notes.append(f"backup {path} is not used: it does not fit the db and the WAL")
         if sweep:
-            self.db = sweep.timeline.db
+            self.db = sweep.evidence.db
         return sweep or self._solve_without_records() or self._solve_tail(log)
 
     def _solve(self, db: Stored, backups: Iterable[Stored], origin: Optional[Stored] = None) -> Optional[Sweep]:
@@ -175,8 +175,8 @@ class _Job:
             return None
         records = _by_key(db.records, *(backup.records for backup in backups), db.freed)
         try:
-            timeline = Timeline(self.wal.steps, states, db, records)
-            return solving.solve(timeline, self.reader.values, restored=bool(self.wal.restored_at))
+            evidence = StepEvidence(self.wal.steps, states, db, records)
+            return solving.solve(evidence, self.reader.values, restored=bool(self.wal.restored_at))
         except Contradiction:
             return None
 
@@ -228,10 +228,10 @@ class _Job:
             _link(versions, result.known)
         result.revision = max([self.db.revision, *(versions[-1].revision for versions in result.versions.values())])
         if sweep:
-            dbs += sweep.timeline.states.values()
+            dbs += sweep.evidence.states.values()
             result.uncommitted = self.wal.uncommitted
             _count_steps(result, sweep)
-        placed = [state.records for state in sweep.timeline.states.values()] if sweep else []
+        placed = [state.records for state in sweep.evidence.states.values()] if sweep else []
         for path, backup in self.backups.items():
             if not spans.span_at(self.db.known, backup.revision) and all(backup.records is not own for own in placed):
                 self.notes.append(
@@ -245,7 +245,7 @@ class _Job:
 def _count_steps(result: Reconstruction, sweep: Sweep) -> None:
     bounds = sweep.bounds
     result.revision = max(result.revision, bounds.low[-1])
-    for position, step in enumerate(sweep.timeline.steps):
+    for position, step in enumerate(sweep.evidence.steps):
         if bounds.most[position] and not isinstance(step.action, steps.Hole):
             result.undecided += not spans.covers(result.known, *bounds.window(position))
             if bounds.is_settled(position):

@@ -4,9 +4,9 @@ import itertools
 from bisect import bisect_left, bisect_right
 from typing import Dict, Iterator, List, NamedTuple, Optional, Sequence, Set, Tuple
 
+from requorum.etcdfiles.replay.past.evidence import Bounds, Contradiction, StepEvidence
 from requorum.etcdfiles.replay.past.spans import ENDLESS, covers
 from requorum.etcdfiles.replay.past.steps import Put, Txn
-from requorum.etcdfiles.replay.past.timeline import Bounds, Contradiction, Timeline
 from requorum.etcdfiles.replay.past.versions import Change, digest_in
 
 MARGIN = 8
@@ -23,17 +23,17 @@ class _Clue(NamedTuple):
     key: bytes = b""
 
 
-def match_records(timeline: Timeline, bounds: Bounds) -> None:
+def match_records(evidence: StepEvidence, bounds: Bounds) -> None:
     """Require a step for each surviving record, and a record for each uncompacted put. Raises Contradiction."""
-    low, high, holes = list(bounds.low), list(bounds.high), set(timeline.holes)
-    for record in _recent_records(timeline, bounds):
+    low, high, holes = list(bounds.low), list(bounds.high), set(evidence.holes)
+    for record in _recent_records(evidence, bounds):
         revision = record.revision
         first, last = bisect_left(high, revision), bisect_left(low, revision)
         if record.deleted:
-            groups = [timeline.touches.get(record.key, []), timeline.blind]
+            groups = [evidence.touches.get(record.key, []), evidence.blind]
         else:
-            groups = [timeline.authors(record.key, digest) for digest in (record.digest, None)]
-        ends = {at for group in (*groups, timeline.holes) for at in _outermost(group, first, last, bounds)}
+            groups = [evidence.authors(record.key, digest) for digest in (record.digest, None)]
+        ends = {at for group in (*groups, evidence.holes) for at in _outermost(group, first, last, bounds)}
         if not ends:
             raise Contradiction(first)
         bounds.limit(max(ends), revision, ENDLESS)
@@ -41,16 +41,16 @@ def match_records(timeline: Timeline, bounds: Bounds) -> None:
             bounds.limit(min(ends) - 1, 1, revision - 1)
         if len(ends) == 1 and ends.isdisjoint(holes):
             bounds.pin(min(ends), revision, revision)
-    for position, (_, txn, _, _) in enumerate(timeline.steps):
+    for position, (_, txn, _, _) in enumerate(evidence.steps):
         if isinstance(txn, Txn) and not txn.failure and not bounds.is_settled(position):
             puts = (op for op in txn.success if isinstance(op, Put))
-            unmatched = any(op.ref and not timeline.authors(op.key, digest_in(op.ref)) for op in puts)
-            if unmatched and covers(timeline.db.known, *bounds.window(position)):
+            unmatched = any(op.ref and not evidence.authors(op.key, digest_in(op.ref)) for op in puts)
+            if unmatched and covers(evidence.db.known, *bounds.window(position)):
                 bounds.decide(position, False)
 
 
-def _recent_records(timeline: Timeline, bounds: Bounds) -> Iterator[Change]:
-    return (record for records in timeline.records.values() for record in records if record.revision > bounds.low[0])
+def _recent_records(evidence: StepEvidence, bounds: Bounds) -> Iterator[Change]:
+    return (record for records in evidence.records.values() for record in records if record.revision > bounds.low[0])
 
 
 def _outermost(positions: Sequence[int], first: int, last: int, bounds: Bounds) -> Iterator[int]:
@@ -60,25 +60,25 @@ def _outermost(positions: Sequence[int], first: int, last: int, bounds: Bounds) 
         yield from itertools.islice((positions[at] for at in order if bounds.most[positions[at]]), 1)
 
 
-def pin_agreeing(timeline: Timeline, bounds: Bounds, *, quorum: int, restored: bool) -> None:
-    """Pin steps where ``quorum`` clues in a row agree exactly with the count of the steps between them.
+def pin_agreeing(evidence: StepEvidence, bounds: Bounds, *, clues_required: int, restored: bool) -> None:
+    """Pin steps where ``clues_required`` clues in a row agree exactly with the count of the steps between them.
 
     Logic alone cannot rule out that every conditional write in a WAL failed. This is the one rule that goes beyond it.
     """
     counts = list(itertools.accumulate(bounds.most))
-    clues = _clues(timeline, bounds, counts)
-    if restored and timeline.db.bump >= bounds.low[0]:
-        clues.insert(0, _Clue(0, timeline.db.bump, True))
+    clues = _clues(evidence, bounds, counts)
+    if restored and evidence.db.bump >= bounds.low[0]:
+        clues.insert(0, _Clue(0, evidence.db.bump, True))
     runs = [list(run) for _, run in itertools.groupby(clues, lambda clue: counts[clue.position] - clue.revision)]
-    runs = [run for run in runs if len(run) >= quorum]
+    runs = [run for run in runs if len(run) >= clues_required]
     refuted: Set[int] = set()
     for number, (left, right) in enumerate(zip(runs, runs[1:])):
         if not 0 < right[0].revision - left[-1].revision <= counts[right[0].position] - counts[left[-1].position]:
             refuted.update((number, number + 1))
-    signs = _signs_of_success(timeline, bounds, clues)
+    signs = _signs_of_success(evidence, bounds, clues)
     for number, run in enumerate(runs):
         for at, clue in enumerate(() if number in refuted else run):
-            hole = timeline.holes[bisect_right(timeline.holes, clue.position) - 1]
+            hole = evidence.holes[bisect_right(evidence.holes, clue.position) - 1]
             follows_success = bisect_right(signs, hole) < bisect_right(signs, clue.position)
             is_clear = (restored and not hole) or (follows_success and counts[clue.position] - counts[hole] > MARGIN)
             if not clue.position:
@@ -87,14 +87,14 @@ def pin_agreeing(timeline: Timeline, bounds: Bounds, *, quorum: int, restored: b
                 bounds.pin(clue.position, clue.revision, clue.revision)
 
 
-def _signs_of_success(timeline: Timeline, bounds: Bounds, clues: Sequence[_Clue]) -> List[int]:
+def _signs_of_success(evidence: StepEvidence, bounds: Bounds, clues: Sequence[_Clue]) -> List[int]:
     """Return the steps that are known to have written, or that have a key's second clue since a hole.
 
     Before the first of these, a whole batch may have lost to the same batch in the hole. Its clues would all agree.
     """
     signs, seen = {position for position, wrote in enumerate(bounds.least) if wrote}, set()
     for clue in clues:
-        subject = bisect_right(timeline.holes, clue.position), clue.key
+        subject = bisect_right(evidence.holes, clue.position), clue.key
         if subject in seen:
             signs.add(clue.position)
         seen.add(subject)
@@ -110,11 +110,11 @@ def _is_enclosed(run: Sequence[_Clue], at: int) -> bool:
     return all(len(side) == MARGIN or any(clue.key != run[at].key for clue in side) for side in sides)
 
 
-def _clues(timeline: Timeline, bounds: Bounds, counts: Sequence[int]) -> List[_Clue]:
+def _clues(evidence: StepEvidence, bounds: Bounds, counts: Sequence[int]) -> List[_Clue]:
     """Return the clues in order, without those that are impossible or that compete for a step or a revision."""
-    found = [clue for key in timeline.touches for clue in _cited(timeline, bounds, counts, key)]
-    for record in _recent_records(timeline, bounds):
-        authors = set(_outermost(timeline.authors(record.key, record.digest), 0, ENDLESS, bounds))
+    found = [clue for key in evidence.touches for clue in _cited(evidence, bounds, counts, key)]
+    for record in _recent_records(evidence, bounds):
+        authors = set(_outermost(evidence.authors(record.key, record.digest), 0, ENDLESS, bounds))
         if len(authors) == 1:
             found.append(_Clue(authors.pop(), record.revision, True, record.key))
     by_position: Dict[int, Optional[_Clue]] = {}
@@ -129,11 +129,11 @@ def _clues(timeline: Timeline, bounds: Bounds, counts: Sequence[int]) -> List[_C
     return sorted(clue for clue in by_position.values() if clue)
 
 
-def _cited(timeline: Timeline, bounds: Bounds, counts: Sequence[int], key: bytes) -> Iterator[_Clue]:
+def _cited(evidence: StepEvidence, bounds: Bounds, counts: Sequence[int], key: bytes) -> Iterator[_Clue]:
     """Yield a clue for each mod revision in a condition on ``key`` that only one earlier put can plausibly have made."""
     puts: List[Tuple[int, Optional[int]]] = []
-    for position in timeline.touches[key]:
-        txn = timeline.steps[position].action
+    for position in evidence.touches[key]:
+        txn = evidence.steps[position].action
         if not isinstance(txn, Txn) or not bounds.most[position]:
             continue
         cited = None if txn.failure else txn.expected(key)

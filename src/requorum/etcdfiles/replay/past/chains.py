@@ -7,9 +7,9 @@ keeps those that can lead to what a later db shows. A step that is left with one
 from bisect import bisect_left, bisect_right
 from typing import List, NamedTuple, Sequence, Tuple
 
+from requorum.etcdfiles.replay.past.evidence import Bounds, Contradiction, StepEvidence
 from requorum.etcdfiles.replay.past.spans import ENDLESS, Span, common, merged
 from requorum.etcdfiles.replay.past.steps import Hole, Put, Txn, writes_in
-from requorum.etcdfiles.replay.past.timeline import Bounds, Contradiction, Timeline
 from requorum.etcdfiles.replay.requests import DeleteRange
 
 _ANY, _ABSENT, _PRESENT = [(0, ENDLESS)], [(0, 0)], [(1, ENDLESS)]
@@ -30,11 +30,11 @@ class _Move(NamedTuple):
     decisive: bool = False
 
 
-def follow(timeline: Timeline, bounds: Bounds) -> None:
+def follow(evidence: StepEvidence, bounds: Bounds) -> None:
     """Narrow ``bounds`` using every key that has an unsettled step. Raises Contradiction."""
-    for key, positions in timeline.touches.items():
+    for key, positions in evidence.touches.items():
         if not all(map(bounds.is_settled, positions)):
-            _follow_key(_moves(timeline, bounds, key), bounds)
+            _follow_key(_moves(evidence, bounds, key), bounds)
 
 
 def _follow_key(moves: List[Tuple[int, _Move]], bounds: Bounds) -> None:
@@ -61,22 +61,22 @@ def _joined(spans: List[Span]) -> List[Span]:
     return spans if len(spans) <= _MAX_SPANS else [spans[0], (spans[1][0], spans[-5][1]), *spans[-4:]]
 
 
-def _moves(timeline: Timeline, bounds: Bounds, key: bytes) -> List[Tuple[int, _Move]]:
+def _moves(evidence: StepEvidence, bounds: Bounds, key: bytes) -> List[Tuple[int, _Move]]:
     """Return a key's moves with their positions. The position is 0 for a move that is not one entry."""
     moves, last, unseen = [], 0, bounds.high[0]
-    touches = set(timeline.touches[key])
-    for position in sorted({*touches, *timeline.holes, *timeline.states}):
-        if bisect_left(timeline.blind, last) < bisect_right(timeline.blind, position):
+    touches = set(evidence.touches[key])
+    for position in sorted({*touches, *evidence.holes, *evidence.states}):
+        if bisect_left(evidence.blind, last) < bisect_right(evidence.blind, position):
             moves.append((0, _Move([(1, unseen)], _ABSENT, _ANY)))  # a put that is not in the WAL may have had a lease
-        action, last = timeline.steps[position].action, position
+        action, last = evidence.steps[position].action, position
         if position in touches:
-            moves.append((position, _move(timeline, bounds, key, position)))
+            moves.append((position, _move(evidence, bounds, key, position)))
             if isinstance(action, Txn) and any(isinstance(op, Put) and op.lease is None for op in writes_in([action])):
                 unseen = bounds.high[position]
         elif position and isinstance(action, Hole) and bounds.most[position]:
             unseen = bounds.high[position]
             moves.append((0, _Move(_ANY, merged([(0, 0), (bounds.low[position - 1] + 1, unseen)]), _ANY)))
-        state = timeline.states.get(position)
+        state = evidence.states.get(position)
         if state and (state.intact or key in state.latest):
             record = state.latest.get(key)
             revision = record.revision if record and not record.deleted else 0
@@ -84,8 +84,8 @@ def _moves(timeline: Timeline, bounds: Bounds, key: bytes) -> List[Tuple[int, _M
     return moves
 
 
-def _move(timeline: Timeline, bounds: Bounds, key: bytes, position: int) -> _Move:
-    txn, may_write = timeline.steps[position].action, bounds.most[position]
+def _move(evidence: StepEvidence, bounds: Bounds, key: bytes, position: int) -> _Move:
+    txn, may_write = evidence.steps[position].action, bounds.most[position]
     if not isinstance(txn, Txn):
         return _Move(_PRESENT, _ABSENT if may_write else (), _ANY)
     first, last = bounds.window(position)

@@ -6,10 +6,10 @@ With a known starting state, one pass decides everything. The rules match :mod:`
 from typing import Dict, Iterable, List, Optional, Sequence, Set, Tuple
 
 from requorum.etcdfiles.replay import requests
+from requorum.etcdfiles.replay.past.evidence import Bounds, Contradiction, StepEvidence
 from requorum.etcdfiles.replay.past.spans import covers
 from requorum.etcdfiles.replay.past.steps import Condition, Hole, Op, Put, Txn, writes_in
 from requorum.etcdfiles.replay.past.stored import Stored
-from requorum.etcdfiles.replay.past.timeline import Bounds, Contradiction, Timeline
 from requorum.etcdfiles.replay.past.versions import WAL, Change, Values
 from requorum.etcdfiles.replay.requests import Compaction, DeleteRange, Grant, Range, Revoke
 from requorum.etcdfiles.replay.simulate import COMPARED_FIELDS, MAX_LEASE_TTL, holds, is_readable
@@ -32,21 +32,21 @@ class Sweep:
     - ``keys``: each key's current version, or None if unknown. If ``closed``, no other key exists.
     """
 
-    def __init__(self, timeline: Timeline, bounds: Bounds, values: Values) -> None:
-        self.timeline, self.bounds, self.values = timeline, bounds, values
+    def __init__(self, evidence: StepEvidence, bounds: Bounds, values: Values) -> None:
+        self.evidence, self.bounds, self.values = evidence, bounds, values
         self.changes: List[Change] = []
         self.whole: Set[int] = set()
         self.keys: Dict[bytes, Optional[Change]] = {}
         self.leases: Dict[int, Optional[bool]] = {}
         self.closed = self.leases_closed = False
         self.compacted: Optional[int] = None
-        self.blind = set(timeline.blind)
+        self.blind = set(evidence.blind)
         self.at = 0
 
     def run(self) -> "Sweep":
         """Replay every step. Raises Contradiction."""
         bounds = self.bounds
-        for at, (_, action, _, _) in enumerate(self.timeline.steps):
+        for at, (_, action, _, _) in enumerate(self.evidence.steps):
             self.at, gates = at, bounds.gates[at]
             allowed = False if gates is None else bounds.open_gates.issuperset(gates) or None
             if isinstance(action, Hole):
@@ -65,8 +65,8 @@ class Sweep:
                 self.compacted = max(self.compacted, action.revision) if action.revision <= bounds.low[at - 1] else None
             if at:
                 self._count()
-            if at in self.timeline.states:
-                self._load(self.timeline.states[at])
+            if at in self.evidence.states:
+                self._load(self.evidence.states[at])
         return self
 
     def _count(self) -> None:
@@ -93,7 +93,7 @@ class Sweep:
         return self.leases.get(lease, False if self.leases_closed else None)
 
     def _holds(self, condition: Condition) -> Optional[bool]:
-        found = [self._get(key) for key in self.timeline.keys_in(condition.key, condition.end)]
+        found = [self._get(key) for key in self.evidence.keys_in(condition.key, condition.end)]
         if condition.end and not self.closed:
             found.append(None)
         return _all(_compare(condition, kv) for kv in [kv for kv in found if kv is not _ABSENT] or [_ABSENT])
@@ -155,7 +155,7 @@ class Sweep:
             elif isinstance(op, DeleteRange):
                 if op.end and not self.closed:
                     effects.append((b"", None, False))
-                for key in self.timeline.keys_in(op.key, op.end):
+                for key in self.evidence.keys_in(op.key, op.end):
                     old = self._get(key)
                     existed = exists.get(key, None if old is None else not old.deleted)
                     if existed is not False:
@@ -172,14 +172,14 @@ class Sweep:
             if revision == 0:
                 self.keys[key] = _ABSENT
             elif revision is not None and any(not isinstance(op, (Txn, Range)) and op.key == key for op in txn.success):
-                self.keys[key] = self.timeline.record(key, revision) or Change(key, revision, None, False, WAL)
+                self.keys[key] = self.evidence.record(key, revision) or Change(key, revision, None, False, WAL)
 
     def _revoke(self, lease: int, allowed: Optional[bool]) -> None:
         effects: List[_Effect] = []
         if self._lease(lease) is not False:
             if self.at in self.blind and not self.closed:
                 effects.append((b"", None, False))
-            for key in sorted(self.timeline.attached[lease]):
+            for key in sorted(self.evidence.attached[lease]):
                 old = self._get(key)
                 if old is None or old.lease == lease:
                     effects.append((key, None, bool(old and allowed)))
@@ -194,10 +194,10 @@ class Sweep:
             return
         self._count()
         revision = bounds.low[at] if bounds.is_settled(at) else 0
-        in_db = revision and covers(self.timeline.db.known, revision, revision)
+        in_db = revision and covers(self.evidence.db.known, revision, revision)
         whole = bool(revision)
         for sub, (key, put, sure) in enumerate(effects):
-            record = self.timeline.record(key, revision) if revision else None
+            record = self.evidence.record(key, revision) if revision else None
             change = None
             if key and revision and (sure or len(effects) == 1):
                 change = self._change(key, put, revision, sub if whole else None)

@@ -20,7 +20,7 @@ class Contradiction(Exception):
     """No history fits all of the evidence."""
 
 
-class Timeline:
+class StepEvidence:
     """The evidence, indexed. A position is an offset in ``steps``.
 
     - ``states``: the dbs, by the position of the last step that they applied.
@@ -105,20 +105,20 @@ class Bounds:
     - ``progress``: a counter that grows with each deduction.
     """
 
-    def __init__(self, timeline: Timeline) -> None:
-        size, self.gates = len(timeline.steps), timeline.gates
+    def __init__(self, evidence: StepEvidence) -> None:
+        size, self.gates = len(evidence.steps), evidence.gates
         self.least, self.low, self.high = [0] * size, [1] * size, [ENDLESS] * size
         self.most = [
             action.entries if isinstance(action, Hole) else int(isinstance(action, (Txn, Revoke)) and gate is not None)
-            for (_, action, _, _), gate in zip(timeline.steps, timeline.gates)
+            for (_, action, _, _), gate in zip(evidence.steps, evidence.gates)
         ]
         self.accepted = bytearray(size)
         self.open_gates: Set[Hashable] = set()
         self.progress = 0
-        for position, state in timeline.states.items():
+        for position, state in evidence.states.items():
             self.limit(position, state.revision, state.revision if state.facts or state.intact else ENDLESS)
             for earlier in range(position, 0, -1):
-                action = timeline.steps[earlier].action
+                action = evidence.steps[earlier].action
                 if isinstance(action, Compaction) and action.revision == state.compact_revision:
                     self.limit(earlier, action.revision, ENDLESS)
                 if isinstance(action, (Hole, Compaction)):
