@@ -7,7 +7,7 @@ from requorum.etcdfiles.protowire import bytes_field, int_field
 from requorum.etcdfiles.replay import changes, requests, simulate
 from requorum.etcdfiles.replay.partial import PartialStore
 from requorum.etcdfiles.wal import writing
-from requorum.salvage.fill_replay import encoded
+from requorum.salvage.repair.replaying import encoded
 from tests.contract.differential import Client
 
 RAFT_FIELDS = {"Put": 4, "DeleteRange": 5, "Txn": 6, "Compaction": 7, "Grant": 8, "Revoke": 9}

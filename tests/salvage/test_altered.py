@@ -7,9 +7,10 @@ from random import Random
 import pytest
 
 from requorum.etcdfiles import messages, protowire
-from requorum.salvage import combine, engine, values
-from requorum.salvage.fill_replay import encode
+from requorum.etcdfiles.messages import encode_key_value
+from requorum.salvage import combine, engine
 from requorum.salvage.model import main_of, revision_key
+from requorum.salvage.read import values
 from tests.damage import rawdisk
 from tests.fixtures import kubernetes
 from tests.salvage.campaign import contents
@@ -61,7 +62,7 @@ def test_flipped_sub_revision_of_a_compacted_record_is_reported_if_a_copy_differ
 def test_altered_create_revision_is_reported(stored, tmp_path):
     original = items(stored.data_dir / DB)
     key, put = next((k, put) for k, v in original.items() if (put := messages.decode_key_value(v)).version == 2)
-    altered = original | {key: encode(replace(put, create_revision=put.create_revision - 1))}
+    altered = original | {key: encode_key_value(replace(put, create_revision=put.create_revision - 1))}
     db = rewritten(stored.data_dir / DB, tmp_path / "db", altered)
     assert engine.salvage(db, tmp_path / "out").unverified_keys == (put.key,)
 
@@ -88,7 +89,9 @@ def test_last_value_that_ends_like_another_page_is_reported(stored, tmp_path, to
     put = messages.KeyValue(key=b"/text", create_revision=3, mod_revision=3, version=1, value=b"x" * 2400, lease=0)
     first = replace(put, key=b"/first", create_revision=2, mod_revision=2, value=b"x")
     db = rewritten(
-        stored.data_dir / DB, tmp_path / "db", {revision_key(2): encode(first), revision_key(3): encode(put)}
+        stored.data_dir / DB,
+        tmp_path / "db",
+        {revision_key(2): encode_key_value(first), revision_key(3): encode_key_value(put)},
     )
     start = leaves_of(db)[0][0].at // PAGE * PAGE + 2048
     ending = protowire.int_field(1, 9000) * 9 if torn else b"x" * 27  # a value may be padded with zeros

@@ -15,11 +15,11 @@ from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.bolt import bbolt
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, b64
-from requorum.salvage import buckets, pages, values
 from requorum.salvage.engine import salvage
-from requorum.salvage.keytree import KeyTree
 from requorum.salvage.model import BucketState, NothingToSalvage, SalvageResult, main_of
-from requorum.salvage.remains import DbRemains
+from requorum.salvage.read import buckets, pages, values
+from requorum.salvage.read.keytree import KeyTree
+from requorum.salvage.read.remains import DbRemains
 
 COMMITS = 5
 PAGE = os.sysconf("SC_PAGE_SIZE")

@@ -4,10 +4,10 @@ import pytest
 
 from requorum.etcdfiles import protowire
 from requorum.salvage import combine, engine
-from requorum.salvage.fill_compare import name_of
-from requorum.salvage.fill_records import RecordFiller
-from requorum.salvage.fill_replay import Replayed
 from requorum.salvage.model import END, START, Gap, Record, main_of, revision_key
+from requorum.salvage.repair.comparing import name_of
+from requorum.salvage.repair.records import RecordFiller
+from requorum.salvage.repair.replaying import Replayed
 from tests.fixtures import kubernetes
 from tests.history.workload import rewrite_wal
 from tests.salvage.test_fill import items, members

@@ -5,8 +5,8 @@ import struct
 import pytest
 
 from requorum.etcdfiles import protowire
-from requorum.salvage import leaves, pages, values
 from requorum.salvage.model import revision_key
+from requorum.salvage.read import leaves, pages, values
 
 
 @pytest.fixture
@@ -64,4 +64,4 @@ def test_record_of_another_leaf_inside_a_large_value_is_reported(file):
     raw = leaf(14000)
     assert leaves.read(file, bytes(raw), 2)[0].verdict == values.SOUND
     raw[5120:8192] = leaf(5500, 9000)[5120:8192]
-    assert leaves.read(file, bytes(raw), 2)[0].verdict == values.ODD
+    assert leaves.read(file, bytes(raw), 2)[0].verdict == values.UNVERIFIED

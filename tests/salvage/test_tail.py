@@ -12,9 +12,10 @@ from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.replay.partial import PartialStore
 from requorum.operations import rebuild
 from requorum.operations.salvage import salvage
-from requorum.salvage import combine, engine, tail
+from requorum.salvage import combine, engine
 from requorum.salvage.model import main_of
-from requorum.salvage.tail_evidence import witnessed
+from requorum.salvage.repair import tail
+from requorum.salvage.repair.tail_evidence import witnessed
 from tests.history import workload
 from tests.history.workload import DB, WAL
 from tests.salvage.test_fill import destroy, items

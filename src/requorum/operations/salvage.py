@@ -16,7 +16,7 @@ from requorum.reports import salvage_summary
 from requorum.reports.salvage import Salvage
 from requorum.salvage import combine
 from requorum.salvage.model import NothingToSalvage
-from requorum.salvage.tail import Mode
+from requorum.salvage.repair.tail import Mode
 from requorum.shellwords import quote
 from requorum.survey import salvage_paths
 

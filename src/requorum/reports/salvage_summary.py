@@ -10,8 +10,8 @@ from requorum.kubernetes.storage import keys
 from requorum.reasons import Reason, with_warnings
 from requorum.reports.salvage import AffectedKey, KeyProblem, LostRevisions, Salvage
 from requorum.salvage.combine import Combined
-from requorum.salvage.fill_log import own_wal
 from requorum.salvage.model import AUTH_BUCKETS, SalvageResult
+from requorum.salvage.repair.raft_log import own_wal
 from requorum.shellwords import quote
 from requorum.survey.salvage_paths import Inputs
 

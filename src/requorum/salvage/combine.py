@@ -6,12 +6,13 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from requorum.etcdfiles import messages
-from requorum.salvage import audit, engine, fill_log, tail
-from requorum.salvage.fill import Filling, Findings, is_same_state, is_sealed
-from requorum.salvage.fill_compare import compare, is_open_ended, tracks_raft
-from requorum.salvage.fill_log import RaftLog
+from requorum.salvage import engine
 from requorum.salvage.model import Filler, NothingToSalvage, SalvageResult
-from requorum.salvage.remains import DbRemains
+from requorum.salvage.read.remains import DbRemains
+from requorum.salvage.repair import audit, raft_log, tail
+from requorum.salvage.repair.comparing import compare, is_open_ended, tracks_raft
+from requorum.salvage.repair.passes import Findings, Repair, is_same_state, is_sealed
+from requorum.salvage.repair.raft_log import RaftLog
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,7 +54,7 @@ def combine(
     ``compact_gaps`` marks any lost revisions as compacted. Without that, a restore rejects the snapshot as damaged.
     Raises NothingToSalvage or OSError.
     """
-    wals = fill_log.read_wals(wal_dirs)
+    wals = raft_log.read_wals(wal_dirs)
     unreadable = {wal_dir: "no WAL file can be read" for wal_dir in wal_dirs if wal_dir not in wals}
     base = primary or (dbs[0] if len(dbs) == 1 else None)
     findings, log, proven = Findings(), RaftLog(), True
@@ -73,15 +74,15 @@ def combine(
             if not others:
                 raise NothingToSalvage("; ".join(dict.fromkeys(unreadable[path] for path in dbs)) or "there is no db")
             lead = min(others, key=lambda path: _rank(others[path]))
-            log = fill_log.log_of(others[lead], lead, wals)
+            log = raft_log.log_of(others[lead], lead, wals)
             base, proven = _choose_base(lead, others, log)
             del others[base]
 
         def repair(db: DbRemains, take: Callable[[Filler], None]) -> None:
             nonlocal log
-            log = log if log.dirs else fill_log.log_of(db, base, wals)
+            log = log if log.dirs else raft_log.log_of(db, base, wals)
             donors = {str(path): donor for path, donor in others.items()}
-            filling = Filling(db, take, log, findings, tail_mode)
+            filling = Repair(db, take, log, findings, tail_mode)
             filling.run(base, donors, with_tail=with_tail)
             if not primary:
                 if wals and not log.dirs and db.gaps and not db.tree.pieces.last:
@@ -129,10 +130,10 @@ def _cut_short(result: DbRemains, dbs: Mapping[Path, DbRemains], log: RaftLog, n
     voters = {int(key, 16) for key, value in members.items() if not _is_learner(value)}
     if 2 * len(voters.intersection(log.complete.values())) > len(voters):
         return
-    separate = log.complete.keys() - set(map(fill_log.own_wal, named))
+    separate = log.complete.keys() - set(map(raft_log.own_wal, named))
     for path, db in dbs.items():
         may_own_separate = not db.file.is_snapshot and (db is result or path == named[0])
-        if fill_log.own_wal(path) in log.complete or (separate and may_own_separate):
+        if raft_log.own_wal(path) in log.complete or (separate and may_own_separate):
             continue
         if db is result:
             if db.basis.rolled_back and log.dirs:  # without a WAL, the result itself says so

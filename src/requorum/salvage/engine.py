@@ -10,11 +10,13 @@ from pathlib import Path
 from typing import BinaryIO
 
 from requorum.etcdfiles import faults
-from requorum.salvage import leaves, pages, pieces, ranges, trailer, writer
-from requorum.salvage.keytree import Advance
-from requorum.salvage.ledger import Ledger
+from requorum.salvage import ranges
 from requorum.salvage.model import Filler, Gap, NothingToSalvage, PageDamage, SalvageResult, main_of
-from requorum.salvage.remains import DbRemains
+from requorum.salvage.read import leaves, pages, pieces, trailer
+from requorum.salvage.read.keytree import Advance
+from requorum.salvage.read.remains import DbRemains
+from requorum.salvage.write import writer
+from requorum.salvage.write.ledger import Ledger
 
 _PROGRESS_STEP = 1 << 20
 RootCheck = Callable[[DbRemains], bool]
@@ -127,8 +129,8 @@ def _fill(remains: DbRemains, filler: Filler, origin: int, spool: BinaryIO) -> N
                 rejected.append(gap)
             elif gap.low <= key < gap.high:
                 offered[key[:17]] = pieces.Piece(key, origin, len(key), key, spool.tell(), spool.write(key + value), 0)
-                if key in remains.tree.odd and not any(held.between(key, ranges.after(key))):
-                    remains.tree.odd.remove(key)  # the doubt was about a copy that was not kept
+                if key in remains.tree.unverified and not any(held.between(key, ranges.after(key))):
+                    remains.tree.unverified.remove(key)  # the doubt was about a copy that was not kept
         claimed = ranges.subtract(filler.covered(gap), rejected)
         parts = ranges.subtract([gap], ranges.subtract([gap], claimed))
         # An orphaned put that a complete filler lacks came from a freed page.

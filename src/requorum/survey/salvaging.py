@@ -25,7 +25,7 @@ from requorum.hosts.system.files import measure_free_space
 from requorum.kubernetes.storage import keys
 from requorum.salvage import combine
 from requorum.salvage.model import NothingToSalvage, SalvageResult
-from requorum.salvage.tail import Mode, count_for_etcd
+from requorum.salvage.repair.tail import Mode, count_for_etcd
 from requorum.survey.compare import base_fit, merge, snapshot_timelines
 from requorum.survey.readers import data_dir
 

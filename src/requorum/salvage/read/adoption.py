@@ -7,11 +7,12 @@ record, and that it was committed.
 from collections.abc import Iterator
 from itertools import groupby, pairwise
 
-from requorum.salvage import keytree, leaves, pages, pieces, ranges, values
-from requorum.salvage.basis import Basis
-from requorum.salvage.keytree import KeyTree
+from requorum.salvage import ranges
 from requorum.salvage.model import END, START, Gap, main_of, revision_key
-from requorum.salvage.orphans import Orphans
+from requorum.salvage.read import keytree, leaves, pages, pieces, values
+from requorum.salvage.read.basis import Basis
+from requorum.salvage.read.keytree import KeyTree
+from requorum.salvage.read.orphans import Orphans
 
 _MAX_OTHER_TREES = 4
 
@@ -22,7 +23,7 @@ class Adoption:
     def __init__(self, tree: KeyTree, basis: Basis, scan: Orphans) -> None:
         self.tree, self.basis, self.scan = tree, basis, scan
         self.file, self.root = tree.file, basis.root
-        self.index_known = not basis.loose
+        self.index_known = not basis.root_untrusted
         self._uncompacted = revision_key(self.root.compact + 1) if self.root.compact else START
 
     def run(self) -> None:
@@ -42,7 +43,7 @@ class Adoption:
     def _committed_limit(self) -> bytes:
         """Return the key from which orphaned records may belong to a later transaction than the root."""
         root, older, scan, tree = self.root, self.basis.older, self.scan, self.tree
-        if self.basis.loose or tree.gaps[-1].high != END:
+        if self.basis.root_untrusted or tree.gaps[-1].high != END:
             return END
         newest = main_of(scan.newest)
         later = [other for other in scan.roots if other.index > root.index]
@@ -71,7 +72,7 @@ class Adoption:
         high = revision_key(main_of(other.root.last) + 1) if named else ranges.after(other.root.last)
         # etcd 3.4, which stores no term, can delete the keys of a lease without advancing the index.
         has_term = main_of(self.root.meta.get(b"term", b"")) > 1
-        if named and has_term and other.root.index == self.root.index and not self.basis.loose:
+        if named and has_term and other.root.index == self.root.index and not self.basis.root_untrusted:
             high = END
         # A freed root can point to a reused page, which may be only a part of some tree.
         low = START if named or first.first <= revision_key(2) else first.first
@@ -84,7 +85,7 @@ class Adoption:
                 for part in [piece] if inside else keytree.split(self.file, piece):
                     if gap.low <= part.first < gap.high:
                         self.tree.pieces.add(part._replace(origin=pieces.OLDER_TREE))
-        self.tree.odd |= other.odd
+        self.tree.unverified |= other.unverified
         self.tree.gaps = left
 
     def _take_orphans(self, limit: bytes) -> None:
@@ -109,8 +110,8 @@ class Adoption:
             for item in self._confirmed(run):
                 if ranges.contains(tree.gaps, item.key):
                     found.add(pieces.of_record(item, pgid * size, pieces.ORPHAN if is_whole else pieces.PARTIAL_LEAF))
-                    if item.verdict == values.ODD:
-                        tree.odd.add(item.key)
+                    if item.verdict == values.UNVERIFIED:
+                        tree.unverified.add(item.key)
         disputed = self._keep(found, ranges.union(absent), limit)
         complete += self.scan.links(whole)
         complete += self._under_lost_branches()
@@ -138,7 +139,7 @@ class Adoption:
             if piece.origin == pieces.ORPHAN:  # a whole leaf outranks a damaged one
                 others = [self.file.read(copy.offset, copy.size) for copy in copies if copy.origin != pieces.ORPHAN]
                 if any(values.differ_by_one_bit(self.file.read(piece.offset, piece.size), raw) for raw in others):
-                    self.tree.odd.add(piece.key)
+                    self.tree.unverified.add(piece.key)
                 copies = [copy for copy in copies if copy.origin == pieces.ORPHAN]
             if key >= limit or (piece.key_size == 17 and ranges.contains(compacted, key)):
                 self.file.suspects.add(piece.key)
@@ -152,7 +153,7 @@ class Adoption:
     def _under_lost_branches(self) -> Iterator[Gap]:
         """Yield the gaps if only branches were destroyed, so that all their leaves are among the orphans."""
         tree = self.tree
-        if self.basis.loose or not self.index_known or self.file.truncated or not tree.lost_depths:
+        if self.basis.root_untrusted or not self.index_known or self.file.truncated or not tree.lost_depths:
             return
         if tree.leaf_depth is None:
             live = [(piece.elements or 1, piece.size) for piece in tree.pieces.between(self._uncompacted)]

@@ -2,11 +2,11 @@
 
 from dataclasses import dataclass, replace
 
-from requorum.salvage import buckets, pages
-from requorum.salvage.buckets import Root
-from requorum.salvage.keytree import KeyTree
 from requorum.salvage.model import START, main_of
-from requorum.salvage.orphans import Orphans
+from requorum.salvage.read import buckets, pages
+from requorum.salvage.read.buckets import Root
+from requorum.salvage.read.keytree import KeyTree
+from requorum.salvage.read.orphans import Orphans
 
 
 @dataclass(frozen=True)
@@ -17,7 +17,7 @@ class Basis:
     older: Root | None = None
     """The root of the transaction before it, if a meta page names it."""
     rolled_back: bool = False
-    loose: bool = False
+    root_untrusted: bool = False
     """Whether the root is of unknown age, so that it says nothing about the newest records."""
     tail_disputed: bool = False
     """Whether other pages continue the tree's last leaf. Either that leaf is stale or they were never committed."""
@@ -55,7 +55,7 @@ def choose(file: pages.PageFile, damage: dict[int, str]) -> Basis:
             return Basis(older, rolled_back=True)  # in both cases, the tree belongs with the higher index
         if older.last is not None and current.last is not None and older.last < current.last:
             damage[current.pgid] = "the two root pages disagree about which is newer"
-            return Basis(current, rolled_back=True, loose=True)
+            return Basis(current, rolled_back=True, root_untrusted=True)
         return Basis(current, rolled_back=True)
     if older:
         return Basis(older, rolled_back=True)
@@ -92,7 +92,7 @@ def _search(file: pages.PageFile, named: Root | None, *, is_last: bool) -> Basis
     root = best or named or Root(0)
     if named and is_last and named.last is not None:
         root = replace(root, buckets=root.buckets | {"key": named.buckets["key"]}, key_offset=named.key_offset)
-    return Basis(replace(root, whole=False), rolled_back=True, loose=True, remnant=named if is_last else None)
+    return Basis(replace(root, whole=False), rolled_back=True, root_untrusted=True, remnant=named if is_last else None)
 
 
 def _age(root: Root) -> tuple[int, int, int, bytes]:

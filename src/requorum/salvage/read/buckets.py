@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.salvage import leaves, pages, values
 from requorum.salvage.model import END, START, Gap, main_of
+from requorum.salvage.read import leaves, pages, values
 
 NAMES = tuple(sorted(name.decode() for name in dbfile.BUCKETS - {b"key"}))
 _COUNTER, _REVISION, _VERSION = rb"\0.{7}", rb"[\0-\x7f].{7}_\0{8}", rb"3\.\d+\.\d+"

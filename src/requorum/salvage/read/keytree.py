@@ -6,10 +6,11 @@ from collections.abc import Callable, Iterator, Sequence
 
 from requorum.etcdfiles import workers
 from requorum.etcdfiles.mvcc.verify import MIN_PARALLEL_BYTES
-from requorum.salvage import leaves, pages, pieces, ranges, values
-from requorum.salvage.buckets import Root
-from requorum.salvage.leaves import Item
+from requorum.salvage import ranges
 from requorum.salvage.model import END, START, Gap, main_of
+from requorum.salvage.read import leaves, pages, pieces, values
+from requorum.salvage.read.buckets import Root
+from requorum.salvage.read.leaves import Item
 
 Advance = Callable[[int], None] | None
 
@@ -25,7 +26,7 @@ class KeyTree:
         self.damage: dict[int, str] = {}
         self.lost_depths: set[int] = set()
         self.leaf_depth: int | None = None
-        self.odd: set[bytes] = set()
+        self.unverified: set[bytes] = set()
         """The revision keys of records whose values look like damage."""
         self.suspects: dict[bytes, pieces.Piece] = {}
         """The well-formed puts that were left out because their values look damaged, by revision key."""
@@ -103,7 +104,7 @@ class KeyTree:
         self.gaps += other.gaps
         self.damage |= other.damage
         self.lost_depths |= other.lost_depths
-        self.odd |= other.odd
+        self.unverified |= other.unverified
         self.holes |= other.holes
         self.suspects |= other.suspects
         self.misplaced |= other.misplaced
@@ -174,8 +175,8 @@ class KeyTree:
                 self.lost_depths.add(slot.depth)
                 self.starts_late |= not self._previous
                 self._open_gap()
-            if item.verdict == values.ODD:
-                self.odd.add(item.key)
+            if item.verdict == values.UNVERIFIED:
+                self.unverified.add(item.key)
             self._close_gap(item.key[:17])
             self._previous = item.key[:17]
             self.pieces.add(pieces.of_record(item, base, origin))

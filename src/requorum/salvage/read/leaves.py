@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from requorum.etcdfiles.faults import BLOCK
-from requorum.salvage import pages, values
+from requorum.salvage.read import pages, values
 
 KEY = re.compile(rb"[\0-\x7f].{7}_\0{5}...t?", re.DOTALL)
 _VARINT = rb"([\x80-\xff]{0,9}[\x01-\x7f])"
@@ -101,7 +101,7 @@ def read(file: pages.PageFile, raw: bytes, pgid: int | None) -> list[Item]:
             large = end - start > values.SECTOR and pgid is not None and not file.has_valid_checksum
             verdict = values.assess(raw, fields[4], fields[5], file.page_size) if large else values.SOUND
             if large and verdict == values.SOUND and _holds_record(raw, fields[4], fields[5], file.page_size):
-                verdict = values.ODD
+                verdict = values.UNVERIFIED
             suspect = verdict == values.DAMAGED
         elif valid_key and middle == end and key[9:] == bytes(8):
             verdict = values.SOUND  # the empty record that --bump-revision writes
@@ -120,7 +120,7 @@ def read(file: pages.PageFile, raw: bytes, pgid: int | None) -> list[Item]:
         if not _ends_cleanly(raw, items[-1], file.page_size):
             _condemn(items, -1, suspect=items[-1].suspect or items[-1].verdict != values.DAMAGED)
         elif items[-1].verdict == values.SOUND and values.ends_like_another_page(raw, items[-1].start, items[-1].end):
-            items[-1] = items[-1]._replace(verdict=values.ODD)
+            items[-1] = items[-1]._replace(verdict=values.UNVERIFIED)
         for number, item in enumerate(items) if file.bad_blocks.starts else ():
             if _is_unreadable(file, pgid, item):
                 _condemn(items, number)

@@ -6,8 +6,9 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from requorum.etcdfiles.bolt import bbolt
-from requorum.salvage import buckets, leaves, pages, ranges, values
+from requorum.salvage import ranges
 from requorum.salvage.model import START, Gap, main_of
+from requorum.salvage.read import buckets, leaves, pages, values
 
 Run = tuple[int, bytes, list[leaves.Item], bool]
 """A page id, the bytes from that page on, records that were neighbors in a leaf, and whether they are a whole leaf."""

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from functools import partial
 from typing import NamedTuple
 
-from requorum.salvage.leaves import Item
 from requorum.salvage.model import END, START, Origin
+from requorum.salvage.read.leaves import Item
 
 ORIGINS = tuple(Origin)
 TREE, OLDER_TREE, ORPHAN, PARTIAL_LEAF = range(len(ORIGINS))

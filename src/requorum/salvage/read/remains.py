@@ -8,11 +8,12 @@ from itertools import pairwise
 
 from requorum.etcdfiles.bolt import bbolt
 from requorum.kubernetes.storage import decoding
-from requorum.salvage import basis, buckets, leaves, pages, pieces, ranges, staleness, trailer, values
-from requorum.salvage.adoption import Adoption
-from requorum.salvage.keytree import KeyTree
+from requorum.salvage import ranges
 from requorum.salvage.model import END, START, BucketState, Gap, NothingToSalvage, Record, main_of, revision_key
-from requorum.salvage.orphans import Orphans
+from requorum.salvage.read import basis, buckets, leaves, pages, pieces, staleness, trailer, values
+from requorum.salvage.read.adoption import Adoption
+from requorum.salvage.read.keytree import KeyTree
+from requorum.salvage.read.orphans import Orphans
 
 
 class DbRemains:
@@ -34,7 +35,7 @@ class DbRemains:
         self.basis = basis.choose(file, self.damage)
         root = self.basis.root
         if stale_root:
-            self.basis = replace(self.basis, rolled_back=True, loose=True)
+            self.basis = replace(self.basis, rolled_back=True, root_untrusted=True)
             self.damage[root.pgid] = "the root page is older than its tree"
         self.tree = KeyTree(file, root).walk(advance=advance)
         contents = {name: buckets.read(file, root, name) for name in sorted({*buckets.NAMES, *root.buckets} - {"key"})}
@@ -51,9 +52,9 @@ class DbRemains:
         if self.basis.rolled_back:
             scan.search_fragments()
         if keep_newest and self.basis.rolled_back and staleness.has_newer(self.tree, scan):
-            self.basis = replace(self.basis, loose=True)
+            self.basis = replace(self.basis, root_untrusted=True)
         if sealed:
-            self.tree.odd.clear()
+            self.tree.unverified.clear()
         else:
             self.orphans = scan = self._review(scan, contents)
         adopted = self.tree.gaps = ranges.subtract(self.tree.gaps, ())
@@ -64,7 +65,7 @@ class DbRemains:
             self._compare_copies(scan, adopted)
         if not self.tree.pieces.last and not root.buckets.keys() & {"key", "auth", "lease"}:
             raise NothingToSalvage("the file is empty" if not file.size else "no etcd record survives in the file")
-        if not self.basis.loose:
+        if not self.basis.root_untrusted:
             self.damage |= self.tree.damage
         self.auth_seen = any(
             other.index >= root.index and buckets.read(file, other, "auth").items.get(b"authEnabled") == b"\x01"
@@ -103,14 +104,14 @@ class DbRemains:
         for key, piece in tree.suspects.items():
             if ranges.contains(self.gaps, key) and not any(self.records(key, ranges.after(key))):
                 tree.pieces.add(piece)
-                tree.odd.add(key)
+                tree.unverified.add(key)
                 del tree.named[key]
                 kept.add(key)
         closed = []
         for gap, hole in tree.holes.items():
             keys = [item.key for item in hole]
             # Other doubts may have been added to a gap that reaches the end, so that one stays open.
-            if kept.issuperset(keys) and gap.high != END and not self.basis.loose:
+            if kept.issuperset(keys) and gap.high != END and not self.basis.root_untrusted:
                 chain = pairwise([tree.pieces.last_before(keys[0]), *keys, gap.high])
                 closed += [gap] if all(ranges.follows(*pair, self.compact_revision) for pair in chain) else []
         self.gaps = ranges.subtract(self.gaps, closed)
@@ -122,7 +123,7 @@ class DbRemains:
         for key, value in self.records():
             fields = leaves.parse(value, key, 0)
             if fields and decoding.is_malformed(fields[0], value[fields[4] : fields[5]]):
-                self.tree.odd.add(key)
+                self.tree.unverified.add(key)
 
     def open_end(self, low: bytes) -> None:
         """Add a gap from revision key ``low`` on."""
@@ -155,7 +156,7 @@ class DbRemains:
     def _note_damage(self, contents: Mapping[str, buckets.Contents]) -> None:
         file = self.file
         for name, found in contents.items():
-            for slot in () if self.basis.loose else found.lost:
+            for slot in () if self.basis.root_untrusted else found.lost:
                 self.damage.setdefault(slot.pgid, f"a page of the {name} bucket is damaged")
         for meta in file.metas[:1]:
             if file.truncated:
@@ -191,7 +192,7 @@ class DbRemains:
                     reliable = item.verdict == values.SOUND and item.start // size == item.end // size
                     reliable = reliable or values.differ_by_one_bit(value, copy)
                     if sound or (reliable and not ranges.contains(adopted, key)):
-                        self.tree.odd.add(key)
+                        self.tree.unverified.add(key)
 
     def _recover(self, name: str, found: buckets.Contents, scan: Orphans) -> tuple[dict[bytes, bytes], BucketState]:
         """Return the best version of a bucket, and how far it can be trusted."""
@@ -199,13 +200,13 @@ class DbRemains:
         if self.basis.remnant and name != "meta" and not (current := buckets.read(file, self.basis.remnant, name)).lost:
             return current.items, BucketState.INTACT
         if not found.lost:
-            stale = self.basis.loose or name in self.basis.disputed
+            stale = self.basis.root_untrusted or name in self.basis.disputed
             return found.items, BucketState.STALE if stale else BucketState.INTACT
         if older and name in ("authUsers", "authRoles"):
             before = buckets.read(file, older, name)
             # Each change to a user or role raises authRevision.
             if not before.lost and buckets.read(file, older, "auth").items == buckets.read(file, root, "auth").items:
-                return before.items, BucketState.STALE if self.basis.loose else BucketState.INTACT
+                return before.items, BucketState.STALE if self.basis.root_untrusted else BucketState.INTACT
         spare = self._spare_items(name, found, scan) if name != "meta" else {}
         lost = [key for key in spare.keys() - found.items.keys() if any(buckets.in_slot(s, key) for s in found.lost)]
         if lost:

@@ -7,11 +7,12 @@ two have no such key, and the last leaf keeps its first key while it grows. The 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
-from requorum.salvage import buckets, leaves, ranges
-from requorum.salvage.basis import Basis
-from requorum.salvage.keytree import KeyTree
+from requorum.salvage import ranges
 from requorum.salvage.model import END, START, Gap, Record, main_of, revision_key
-from requorum.salvage.orphans import Orphans
+from requorum.salvage.read import buckets, leaves
+from requorum.salvage.read.basis import Basis
+from requorum.salvage.read.keytree import KeyTree
+from requorum.salvage.read.orphans import Orphans
 
 
 def has_newer(tree: KeyTree, scan: Orphans) -> bool:
@@ -45,12 +46,12 @@ class Review:
     def gaps(self) -> Iterator[Gap]:
         """Yield the ranges before and after the tree that may lack records."""
         tree = self._tree
-        if self._short or self.basis.loose:
+        if self._short or self.basis.root_untrusted:
             yield Gap(ranges.after(tree.pieces.last), END)
         if self.top and (first := next(tree.pieces.between(), None)):
             # A stale top page can be an inner branch of an earlier tree. Compaction then hides the late start.
             suspect = self._ends_early() or tree.misplaced or (self._end_lost and self._newer)
-            if self.basis.loose or (suspect and any(last < first.first for _, _, last in self._scan.branches)):
+            if self.basis.root_untrusted or (suspect and any(last < first.first for _, _, last in self._scan.branches)):
                 yield Gap(START, first.first)
 
     def _is_short(self) -> bool:
@@ -72,7 +73,7 @@ class Review:
 
     def _ends_early(self) -> bool:
         all_compacted = main_of(self._tree.pieces.last) <= self._root.compact
-        return self._short or self.basis.loose or (self._newer and all_compacted)
+        return self._short or self.basis.root_untrusted or (self._newer and all_compacted)
 
     def _review_root(self) -> None:
         older = self._older
@@ -85,7 +86,7 @@ class Review:
         if END in self._tree.misplaced and older and older.last is None and older.buckets["key"].root != self.top:
             # Commits that neither meta page records may have reused the pages of both trees.
             self.damage |= self._tree.damage
-            self.basis = replace(self.basis, rolled_back=True, loose=True)
+            self.basis = replace(self.basis, rolled_back=True, root_untrusted=True)
 
     def _review_top(self) -> bool:
         """Return whether the top page may be stale."""
@@ -96,13 +97,13 @@ class Review:
         if not (self._starts_late() or outdated or (tree.leaf_depth == 0 and self._ends_early())):
             return False
         self.basis = replace(self.basis, older=None if self._later else self._older, tail_disputed=False)
-        if not (self._older or outdated or self.basis.loose or self._file.is_snapshot):
+        if not (self._older or outdated or self.basis.root_untrusted or self._file.is_snapshot):
             self._distrust_root()  # nothing shows which of the two pages is the stale one
         return True
 
     def _distrust_root(self) -> None:
         self.damage |= self._tree.damage | {self._root.pgid: "the root page may be older than its tree"}
-        self.basis = replace(self.basis, rolled_back=True, loose=True)
+        self.basis = replace(self.basis, rolled_back=True, root_untrusted=True)
 
     def _root_may_be_stale(self) -> bool:
         """Return whether a root with a higher index is explained by neither an unfinished commit nor a restore.

@@ -10,7 +10,7 @@ from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import HEADER_SIZE
 from requorum.etcdfiles.bolt.layout import encode_page
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.salvage.pages import PageFile, kind_of
+from requorum.salvage.read.pages import PageFile, kind_of
 
 _CHUNK = 1 << 20
 _FIELDS = struct.Struct("<IIIIQQQQ")

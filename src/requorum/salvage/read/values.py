@@ -9,7 +9,7 @@ import re
 from requorum.etcdfiles import protowire
 
 SECTOR = 512
-SOUND, ODD, DAMAGED = range(3)
+SOUND, UNVERIFIED, DAMAGED = range(3)
 _STEP = 16
 _MIN_ZEROED_END = SECTOR - 8
 """A zeroed sector can reach into the next record's revision and leave its key well-formed."""
@@ -26,7 +26,7 @@ _EDGE = 32
 
 
 def assess(raw: bytes, start: int, end: int, page_size: int) -> int:
-    """Return SOUND, ODD or DAMAGED for the value ``raw[start:end]``. ``raw`` begins on a page boundary."""
+    """Return SOUND, UNVERIFIED or DAMAGED for the value ``raw[start:end]``. ``raw`` begins on a page boundary."""
     for offset in range(start + -start % page_size, end, page_size):
         if offset + 16 <= end and _PAGE_HEADER.match(raw, offset) and _is_header(raw, offset):
             return DAMAGED
@@ -86,7 +86,7 @@ def _assess_blanks(raw: bytes, start: int, end: int) -> int:
             return SOUND
         if -low % SECTOR < 4 and (high % SECTOR < 4 or high == end):
             return DAMAGED
-        verdict = ODD
+        verdict = UNVERIFIED
     return verdict
 
 

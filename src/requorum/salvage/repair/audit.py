@@ -13,13 +13,14 @@ from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.replay.matching import Anchor
 from requorum.etcdfiles.replay.writes import WalWrites, fingerprint
 from requorum.etcdfiles.wal import waldir
-from requorum.salvage import fill_buckets, ranges
-from requorum.salvage.fill_compare import compare, is_open_ended, is_put, tracks_raft
-from requorum.salvage.fill_log import RaftLog, own_wal
-from requorum.salvage.fill_replay import replay
+from requorum.salvage import ranges
 from requorum.salvage.model import Remains, main_of, revision_key
-from requorum.salvage.remains import DbRemains
-from requorum.salvage.values import differ_by_one_bit
+from requorum.salvage.read.remains import DbRemains
+from requorum.salvage.read.values import differ_by_one_bit
+from requorum.salvage.repair import bucket_states
+from requorum.salvage.repair.comparing import compare, is_open_ended, is_put, tracks_raft
+from requorum.salvage.repair.raft_log import RaftLog, own_wal
+from requorum.salvage.repair.replaying import replay
 
 _MAX_MINIMUM_TTL = 75
 """etcd raises a TTL to 1.5 times its election timeout, which is at most 50 seconds."""
@@ -93,7 +94,7 @@ def has_stale_leases(db: Remains, log: RaftLog) -> bool:
         if isinstance(event, requests.Revoke):
             wrong = stored is not None
         else:
-            granted = fill_buckets.with_lease_events({}, [event]).get(key)
+            granted = bucket_states.with_lease_events({}, [event]).get(key)
             altered = stored and granted and event.ttl > _MAX_MINIMUM_TTL and differ_by_one_bit(stored, granted)
             wrong = bool(altered or (granted and not stored))
         if wrong:
@@ -118,4 +119,4 @@ def _last_lease_events(db: Remains, log: RaftLog) -> Iterator[tuple[bytes, reque
         if isinstance(event, requests.Grant | requests.Revoke) and event.lease not in seen:
             seen.add(event.lease)
             if at <= index and not under_alarm and not (under_auth and isinstance(event, requests.Revoke)):
-                yield fill_buckets.lease_key(event.lease), event
+                yield bucket_states.lease_key(event.lease), event

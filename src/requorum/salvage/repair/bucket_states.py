@@ -4,10 +4,10 @@ from collections.abc import Iterator, Mapping
 
 from requorum.etcdfiles import protowire
 from requorum.etcdfiles.replay import requests, simulate
-from requorum.salvage.fill_compare import tracks_raft
-from requorum.salvage.fill_log import RaftLog
 from requorum.salvage.model import AUTH_BUCKETS, BucketState, Remains
-from requorum.salvage.values import differ_by_one_bit
+from requorum.salvage.read.values import differ_by_one_bit
+from requorum.salvage.repair.comparing import tracks_raft
+from requorum.salvage.repair.raft_log import RaftLog
 
 
 def at(db: Remains, name: str, index: int, log: RaftLog) -> Mapping[bytes, bytes] | None:

@@ -8,9 +8,10 @@ import heapq
 from dataclasses import dataclass, field
 from itertools import groupby, pairwise
 
-from requorum.salvage import leaves, ranges
+from requorum.salvage import ranges
 from requorum.salvage.model import END, Record, Remains, main_of, revision_key
-from requorum.salvage.values import differ_by_one_bit
+from requorum.salvage.read import leaves
+from requorum.salvage.read.values import differ_by_one_bit
 
 _MIN_DAMAGED_RUN = 256
 MIN_DISTINCTIVE_BYTES = 32

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.replay.writes import fingerprint
 from requorum.salvage import ranges
-from requorum.salvage.fill_compare import is_open_ended, is_put, tracks_raft
-from requorum.salvage.fill_log import RaftLog
 from requorum.salvage.model import START, Gap, Remains, main_of, revision_key
+from requorum.salvage.repair.comparing import is_open_ended, is_put, tracks_raft
+from requorum.salvage.repair.raft_log import RaftLog
 
 
 def lacking_start(db: Remains, other: Remains) -> Gap | None:

@@ -3,10 +3,11 @@
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 
-from requorum.salvage import pieces, ranges, values
-from requorum.salvage.fill_compare import is_put, name_of
+from requorum.salvage import ranges
 from requorum.salvage.model import END, START, Gap, Record, Remains, main_of
-from requorum.salvage.remains import DbRemains
+from requorum.salvage.read import pieces, values
+from requorum.salvage.read.remains import DbRemains
+from requorum.salvage.repair.comparing import is_put, name_of
 
 
 class Freed:

@@ -9,9 +9,10 @@ from itertools import islice, product
 
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.layout import encode_branch, encode_leaf, encode_page
-from requorum.salvage import buckets, leaves, pages, ranges
+from requorum.salvage import ranges
 from requorum.salvage.model import END, START
-from requorum.salvage.remains import DbRemains
+from requorum.salvage.read import buckets, leaves, pages
+from requorum.salvage.read.remains import DbRemains
 
 _MAX_GUESSES = 4
 _MAX_BYTES = 4 << 20

@@ -9,10 +9,10 @@ from requorum.etcdfiles.replay import requests
 from requorum.etcdfiles.replay.matching import Anchor
 from requorum.etcdfiles.replay.requests import Put
 from requorum.etcdfiles.replay.writes import fingerprint
-from requorum.salvage.fill_compare import MIN_DISTINCTIVE_BYTES, looks_altered
-from requorum.salvage.fill_log import RaftLog
 from requorum.salvage.model import Record, Remains
-from requorum.salvage.values import differ_by_one_bit
+from requorum.salvage.read.values import differ_by_one_bit
+from requorum.salvage.repair.comparing import MIN_DISTINCTIVE_BYTES, looks_altered
+from requorum.salvage.repair.raft_log import RaftLog
 
 
 def check(db: Remains, log: RaftLog, suspects: set[bytes]) -> Iterator[tuple[bytes, Record | None]]:

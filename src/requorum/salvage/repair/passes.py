@@ -9,25 +9,16 @@ from pathlib import Path
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.replay.matching import Anchor
-from requorum.salvage import (
-    audit,
-    fill_buckets,
-    fill_end,
-    fill_log,
-    fill_past,
-    fill_values,
-    keytree,
-    lost_pages,
-    ranges,
-    tail,
-)
-from requorum.salvage.fill_compare import Agreement, compare, is_open_ended, name_of, tracks_raft
-from requorum.salvage.fill_freed import Freed
-from requorum.salvage.fill_log import RaftLog
-from requorum.salvage.fill_records import RecordFiller
-from requorum.salvage.fill_replay import Replayed, replay
+from requorum.salvage import ranges
 from requorum.salvage.model import END, BucketState, Filler, Gap, Record, Remains, main_of, revision_key
-from requorum.salvage.remains import DbRemains
+from requorum.salvage.read import keytree
+from requorum.salvage.read.remains import DbRemains
+from requorum.salvage.repair import audit, bucket_states, ends, lost_pages, originals, past, raft_log, tail
+from requorum.salvage.repair.comparing import Agreement, compare, is_open_ended, name_of, tracks_raft
+from requorum.salvage.repair.freed import Freed
+from requorum.salvage.repair.raft_log import RaftLog
+from requorum.salvage.repair.records import RecordFiller
+from requorum.salvage.repair.replaying import Replayed, replay
 
 WAL, WAL_TAIL = "wal", "wal-tail"
 
@@ -70,7 +61,7 @@ def is_same_state(db: Remains, other: Remains) -> bool:
     )
 
 
-class Filling:
+class Repair:
     """The repair of one db. ``take`` applies a filler to it."""
 
     def __init__(
@@ -88,7 +79,7 @@ class Filling:
     def run(self, path: Path, donors: Mapping[str, DbRemains], *, with_tail: bool) -> None:
         """Repair the db at ``path`` with every donor and the log. ``with_tail`` also applies the entries after the db."""
         db = self.db
-        self._uncompacted = fill_log.own_wal(path) in self.log.dirs and self.log.never_compacted()
+        self._uncompacted = raft_log.own_wal(path) in self.log.dirs and self.log.never_compacted()
         if not is_sealed(db):
             db.mark_undecodable()
             self._check_values()
@@ -120,11 +111,11 @@ class Filling:
         self._confirm_auth_off()
         related = [donor for name, donor in donors.items() if self.findings.shared[name]]
         sound = [donor for donor in related if not audit.has_stale_leases(donor, self.log)]
-        disputed = [] if is_sealed(db) else [name for donor in sound for name in fill_buckets.disputed(db, donor)]
+        disputed = [] if is_sealed(db) else [name for donor in sound for name in bucket_states.disputed(db, donor)]
         if not (with_tail and db.consistent_index and self._mode is tail.Mode.PREFER_ETCD and tail.is_replayable(db)):
             if with_tail or not db.consistent_index:  # without an index, no later replay can apply the entries
                 self._apply_tail()
-            disputed += fill_buckets.awaiting_replay(db, self.log)
+            disputed += bucket_states.awaiting_replay(db, self.log)
         self._add_leases(related)
         for name in disputed:
             self._set_bucket(name, db.buckets[name], BucketState.STALE)
@@ -159,18 +150,18 @@ class Filling:
         """Fill from ``donor``, which has records of the db ``source``, and carry over the doubts about them."""
         db, doubtful = self.db, set[bytes]()
         if isinstance(source, DbRemains):
-            doubtful = {key for key in source.tree.odd if ranges.contains(db.gaps, key)}
+            doubtful = {key for key in source.tree.unverified if ranges.contains(db.gaps, key)}
             if source.checksum_mismatch:
                 doubtful = {record.key for gap in db.gaps for record in donor.records(gap.low, gap.high)}
         self._fill(name, donor, proven, final=final)
-        db.tree.odd |= doubtful
+        db.tree.unverified |= doubtful
 
     def _correct(self, name: str, originals: Sequence[Record]) -> None:
         """Replace records that the db has."""
         db, held, gaps = self.db, self.db.tree.pieces, self.db.gaps
         for record in originals:
             place = Gap(record.key[:17], ranges.after(record.key))
-            db.tree.odd.discard(record.key)
+            db.tree.unverified.discard(record.key)
             if record in db.records(place.low, place.high):
                 continue
             for leaf in list(held.between(place.low, place.high)):
@@ -183,8 +174,8 @@ class Filling:
         db.gaps = gaps
 
     def _check_values(self) -> None:
-        checked = dict(fill_values.check(self.db, self.log, self.db.tree.odd))
-        self.db.tree.odd |= checked.keys()
+        checked = dict(originals.check(self.db, self.log, self.db.tree.unverified))
+        self.db.tree.unverified |= checked.keys()
         self._correct(WAL, [record for record in checked.values() if record])
 
     def _check_changes(self) -> bool:
@@ -207,10 +198,10 @@ class Filling:
         db = self.db
         if is_sealed(db):
             return
-        db.tree.odd |= {record.key for record in agreement.disputed} | set(agreement.renumbered)
+        db.tree.unverified |= {record.key for record in agreement.disputed} | set(agreement.renumbered)
         self._changed |= bool(agreement.disputed)
         if trusted:
-            keys = sorted(key for key in db.tree.odd if main_of(key) <= proven)
+            keys = sorted(key for key in db.tree.unverified if main_of(key) <= proven)
             held = [key for key in keys if any(db.records(key, ranges.after(key)))]
             self._correct(name, [record for key in held for record in donor.records(key, ranges.after(key))])
 
@@ -218,9 +209,9 @@ class Filling:
         db, agreement = self.db, compare(self.db, donor)
         proven, final = agreement.revision, False
         comparable = proven and not (agreement.forked or donor.checksum_mismatch or is_sealed(db))
-        if comparable and fill_end.ends_early(db, donor, self.log):
+        if comparable and ends.ends_early(db, donor, self.log):
             db.open_end(revision_key(main_of(db.tree.pieces.last) + 1))
-        if comparable and (start := fill_end.lacking_start(db, donor)):
+        if comparable and (start := ends.lacking_start(db, donor)):
             db.gaps = ranges.union([start, *db.gaps])
         needed = db.gaps or not all(state.exact for state in db.states.values())
         if needed and name not in self._audited and not is_sealed(donor) and self.log.wrote(donor):
@@ -313,7 +304,7 @@ class Filling:
         anchors = self.log.anchors(db) if db.gaps and db.states["meta"].exact else []
         if anchors and any(gap.last and gap.last >= anchors[0].revision - 1 for gap in db.gaps):
             with contextlib.suppress(EtcdFileError):
-                exact, self._uncounted = fill_past.deduce(db, path, self.log)
+                exact, self._uncounted = past.deduce(db, path, self.log)
                 self._fill(WAL, exact, db.revision)
             self._replay_gaps()
 
@@ -349,9 +340,9 @@ class Filling:
         db = self.db
         for base in reversed(self._bases) if db.consistent_index else ():
             for name in [name for name, state in db.states.items() if not state.exact and name != "meta"]:
-                if (items := fill_buckets.at(base, name, db.consistent_index, self.log)) is not None:
-                    current = tracks_raft(db) or fill_buckets.is_settled(name, db.consistent_index, self.log)
-                    if name == "lease" and fill_buckets.may_have_revoked_after(base, db.consistent_index, self.log):
+                if (items := bucket_states.at(base, name, db.consistent_index, self.log)) is not None:
+                    current = tracks_raft(db) or bucket_states.is_settled(name, db.consistent_index, self.log)
+                    if name == "lease" and bucket_states.may_have_revoked_after(base, db.consistent_index, self.log):
                         current = False
                     if current or not db.buckets[name]:
                         self._set_bucket(name, items, BucketState.FILLED if current else BucketState.STALE)
@@ -373,7 +364,7 @@ class Filling:
         if not db.states["lease"].exact:
             known = {key: value for donor in donors for key, value in donor.buckets["lease"].items()}
             events = [event for at, event in self.log.events.items() if at <= (db.consistent_index or self.log.last)]
-            leases = {**fill_buckets.with_lease_events(known, events), **db.buckets["lease"]}
+            leases = {**bucket_states.with_lease_events(known, events), **db.buckets["lease"]}
             if leases != db.buckets["lease"]:
                 self._set_bucket("lease", leases, BucketState.STALE)
 
@@ -395,7 +386,7 @@ class Filling:
                 if after < index <= applied.last
                 if not (isinstance(event, requests.Revoke) and event.lease in applied.kept_leases)
             ]
-            self._set_bucket("lease", fill_buckets.with_lease_events(db.buckets["lease"], events))
+            self._set_bucket("lease", bucket_states.with_lease_events(db.buckets["lease"], events))
             self._set_index(after := applied.last)
         findings, skipped = self.findings, self.findings.applied.skipped
         readable = [entry for index, entry in log.entries.items() if index > after]

@@ -7,9 +7,9 @@ from pathlib import Path
 from requorum.etcdfiles.replay import changes
 from requorum.etcdfiles.replay.past import spans, versions
 from requorum.salvage import ranges
-from requorum.salvage.fill_log import RaftLog
-from requorum.salvage.fill_replay import Replayed
 from requorum.salvage.model import END, START, Gap, Record, Remains, revision_key
+from requorum.salvage.repair.raft_log import RaftLog
+from requorum.salvage.repair.replaying import Replayed
 
 
 def deduce(db: Remains, path: Path, log: RaftLog) -> tuple[Replayed, list[Record]]:

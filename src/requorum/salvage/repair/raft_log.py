@@ -12,8 +12,8 @@ from requorum.etcdfiles.replay import permissions, requests
 from requorum.etcdfiles.replay.matching import Anchor, find_anchors, in_sequence
 from requorum.etcdfiles.replay.writes import WalWrites, fingerprint
 from requorum.etcdfiles.wal import scan, waldir
-from requorum.salvage.fill_compare import is_open_ended, is_put, tracks_raft
 from requorum.salvage.model import Remains, revision_key
+from requorum.salvage.repair.comparing import is_open_ended, is_put, tracks_raft
 
 _NEWEST_PUTS = 3
 """How many of a db's newest puts are looked up in a log. More than one, because a value may be altered."""

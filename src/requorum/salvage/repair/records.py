@@ -2,9 +2,10 @@
 
 from collections.abc import Iterator
 
-from requorum.salvage import leaves, ranges
-from requorum.salvage.fill_compare import name_of
+from requorum.salvage import ranges
 from requorum.salvage.model import END, START, Gap, Record, Remains, main_of, revision_key
+from requorum.salvage.read import leaves
+from requorum.salvage.repair.comparing import name_of
 
 
 class RecordFiller:

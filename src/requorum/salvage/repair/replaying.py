@@ -12,10 +12,12 @@ from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.replay import permissions, requests, simulate
 from requorum.etcdfiles.replay.matching import Anchor
 from requorum.etcdfiles.replay.partial import PartialStore, UnknownOutcome
-from requorum.salvage import buckets, fill_buckets, leaves, ranges
-from requorum.salvage.fill_compare import name_of, tracks_raft
-from requorum.salvage.fill_log import RaftLog
+from requorum.salvage import ranges
 from requorum.salvage.model import AUTH_BUCKETS, END, START, BucketState, Gap, Record, Remains, main_of, revision_key
+from requorum.salvage.read import buckets, leaves
+from requorum.salvage.repair import bucket_states
+from requorum.salvage.repair.comparing import name_of, tracks_raft
+from requorum.salvage.repair.raft_log import RaftLog
 
 
 @dataclass
@@ -104,7 +106,7 @@ def _may_depend_on(entry: Entry, keys: set[bytes]) -> bool:
 def rules(dbs: Sequence[Remains], index: int, log: RaftLog) -> tuple[bool, permissions.Policy | None]:
     """Return whether it is known which writes etcd accepted after entry ``index``, and the permissions, if enforced."""
     for db in dbs:
-        alarms, auth, roles, users = (fill_buckets.at(db, name, index, log) for name in ("alarm", *AUTH_BUCKETS))
+        alarms, auth, roles, users = (bucket_states.at(db, name, index, log) for name in ("alarm", *AUTH_BUCKETS))
         if alarms is None or alarms or auth is None:
             continue
         if auth.get(b"authEnabled") != b"\x01":
@@ -137,7 +139,7 @@ def load(
         if index <= start.entry and isinstance(event, requests.Compaction) and event.revision <= start.revision
     ]
     compact = base.compact_revision if start.entry == base.consistent_index else max(compactions, default=0)
-    store = PartialStore(start.revision, compact, {}, fill_buckets.lease_ids(base, start.entry, log))
+    store = PartialStore(start.revision, compact, {}, bucket_states.lease_ids(base, start.entry, log))
     store.leases_known = base.states["lease"].exact
     last_lost = (gaps[-1].last or 0) if gaps else 0
     # A finished compaction left one record per key, so a loss there supersedes no record that survives.

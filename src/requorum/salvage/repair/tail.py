@@ -16,12 +16,13 @@ from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.replay.matching import Anchor
 from requorum.etcdfiles.replay.partial import Assume, PartialStore, UnknownOutcome
-from requorum.salvage import fill_replay, ranges
-from requorum.salvage.fill_compare import is_put, name_of
-from requorum.salvage.fill_log import RaftLog
+from requorum.salvage import ranges
 from requorum.salvage.model import AUTH_BUCKETS, START, Record, Remains, SalvageResult, main_of, revision_key
-from requorum.salvage.remains import DbRemains
-from requorum.salvage.tail_evidence import keys_in_gap, witnessed
+from requorum.salvage.read.remains import DbRemains
+from requorum.salvage.repair import replaying
+from requorum.salvage.repair.comparing import is_put, name_of
+from requorum.salvage.repair.raft_log import RaftLog
+from requorum.salvage.repair.tail_evidence import keys_in_gap, witnessed
 
 
 class Mode(enum.Enum):
@@ -64,7 +65,7 @@ def is_replayable(db: DbRemains) -> bool:
     """Return whether every entry has the same outcome on a db as on the original, so that etcd can apply them."""
     needed = AUTH_BUCKETS if db.buckets["auth"].get(b"authEnabled") == b"\x01" else ["auth"]
     exact = all(db.states[name].exact for name in ("alarm", "lease", *needed))
-    return exact and not (db.gaps or db.tree.odd or db.checksum_mismatch)
+    return exact and not (db.gaps or db.tree.unverified or db.checksum_mismatch)
 
 
 def count_for_etcd(result: SalvageResult, entries: Iterable[Entry]) -> int:
@@ -99,7 +100,7 @@ def compute(
     stops = (at - 1 for at, event in log.events.items() if at > start.entry and requests.may_reject_writes(event))
     last = next(stops, log.last)
     if is_replayable(db):
-        replayed = fill_replay.replay(db, start, last, log, db)
+        replayed = replaying.replay(db, start, last, log, db)
         revision, reached = replayed.certain
         if not guess or reached == last:
             return Tail(reached, [record for record in replayed.written if main_of(record.key) <= revision])
@@ -123,7 +124,7 @@ def _find_record(peers: Sequence[Remains], name: bytes, revision: int) -> KeyVal
 
 def _permitted(db: DbRemains, log: RaftLog, last: int) -> tuple[list[Entry], int]:
     """Return the entries that pass etcd's permission checks, and the index up to which that is known."""
-    known, policy = fill_replay.rules([db], db.consistent_index, log)
+    known, policy = replaying.rules([db], db.consistent_index, log)
     entries, reached = [], db.consistent_index
     for entry in log.between(reached, last):
         request = requests.request_or_undecodable(entry)
@@ -145,11 +146,11 @@ def _load(db: DbRemains, log: RaftLog, entries: Sequence[Entry], named: Mapping[
         if (names := keys_in_gap(db, gap, log, anchors, named)) is None:
             blind.append(gap)
         lost |= dict.fromkeys(names or (), gap.last or db.revision)
-    for key in db.tree.odd:
+    for key in db.tree.unverified:
         for name in map(name_of, db.records(key, ranges.after(key))):
             lost[name] = max(lost.get(name, 0), main_of(key))
     start = Anchor(db.revision, db.consistent_index)
-    store = fill_replay.load(db, start, blind, entries, log, trusted=not db.checksum_mismatch)
+    store = replaying.load(db, start, blind, entries, log, trusted=not db.checksum_mismatch)
     for name, revision in lost.items():
         if name not in store.keys or store.keys[name].mod_revision <= revision:
             store.unknown.add(name)
@@ -182,7 +183,7 @@ def apply(
             continue
         if shown and not before < shown == store.revision:
             raise _Contradiction
-        tail.written += fill_replay.encoded(records)
+        tail.written += replaying.encoded(records)
         position += 1
     tail.guessed_keys, tail.uncounted_keys = store.guessed, store.uncounted - store.guessed
     tail.kept_leases = {put.lease for put in store.keys.values()}
@@ -233,7 +234,7 @@ def _extreme(store: PartialStore, stretch: Sequence[Entry], assume: Assume) -> l
         leases |= {store.keys[name].lease for name in names if name in store.keys}
         leases |= {write.lease for write in writes if isinstance(write, requests.Put)}
         try:
-            written = fill_replay.encoded(store.run(request, assume))
+            written = replaying.encoded(store.run(request, assume))
         except UnknownOutcome:
             return None
         wrote = store.revision > before
@@ -253,6 +254,6 @@ def _guess(store: PartialStore, stretch: Sequence[Entry], target: int | None, ta
     """Give each entry its likely outcome. Writes that would pass revision ``target`` share it."""
     for entry in stretch:
         store.revision = min(store.revision, target - 1) if target else store.revision
-        for key, value in fill_replay.encoded(store.run(requests.request_or_undecodable(entry), Assume.LIKELY)):
+        for key, value in replaying.encoded(store.run(requests.request_or_undecodable(entry), Assume.LIKELY)):
             free = ranges.after(tail.written[-1].key) if tail.written else START
             tail.written.append(Record(max(key[:17], free) + key[17:], value))

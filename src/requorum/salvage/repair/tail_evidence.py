@@ -7,10 +7,10 @@ from requorum.etcdfiles.replay import requests
 from requorum.etcdfiles.replay.matching import Anchor
 from requorum.kubernetes.storage import keys
 from requorum.salvage import ranges
-from requorum.salvage.fill_compare import name_of
-from requorum.salvage.fill_log import RaftLog
 from requorum.salvage.model import Gap
-from requorum.salvage.remains import DbRemains
+from requorum.salvage.read.remains import DbRemains
+from requorum.salvage.repair.comparing import name_of
+from requorum.salvage.repair.raft_log import RaftLog
 
 
 def witnessed(tail: Mapping[int, requests.Request], start: int) -> dict[int, int]:

@@ -5,9 +5,10 @@ from collections import Counter
 from collections.abc import Sequence
 
 from requorum.etcdfiles.protowire import signed
-from requorum.salvage import leaves, ranges
-from requorum.salvage.keytree import KeyTree
+from requorum.salvage import ranges
 from requorum.salvage.model import Gap, revision_key
+from requorum.salvage.read import leaves
+from requorum.salvage.read.keytree import KeyTree
 
 _MASK = (1 << 64) - 1
 
@@ -41,7 +42,7 @@ class Ledger:
             self._maybe_compacted.discard(name)
         if name in self._lost_puts and self._lost_puts[name] <= key:
             del self._lost_puts[name]
-        if key in self.tree.odd:
+        if key in self.tree.unverified:
             self.unverified.add(name)
         if not version:
             self.live.pop(name, None)

@@ -14,7 +14,7 @@ from requorum.etcdfiles import faults
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import ELEMENT_SIZE, HEADER_SIZE
 from requorum.etcdfiles.bolt.layout import FIRST_PAGE, Layout, encode_leaf, encode_page, fill
-from requorum.salvage.pieces import Piece, Pieces
+from requorum.salvage.read.pieces import Piece, Pieces
 
 _BATCH_BYTES = 4 << 20
 _BATCHES_IN_FLIGHT = 8
