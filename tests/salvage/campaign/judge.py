@@ -71,7 +71,7 @@ class Judgment:
             warned |= not scene.with_tail or combined.wal_end_lost or bool(self.findings.omitted_entries)
         if scene.db != first.db and self.revision < self.first_revision and not warned:
             self.failures["older base"].append(str(scene.db))
-        if not first.damage and scene.db == first.db:
+        if scene.db == first.db and self.raw == scene.original.read_bytes():
             self._check_undamaged()
         self._check_origins()
         self._check_absences()
