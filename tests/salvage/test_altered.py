@@ -8,13 +8,14 @@ import pytest
 
 from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.messages import encode_key_value
-from requorum.salvage import combine, engine
+from requorum.salvage import combine
 from requorum.salvage.model import main_of, revision_key
 from requorum.salvage.read import values
 from tests.damage import rawdisk
 from tests.fixtures import kubernetes
 from tests.salvage.campaign import contents
 from tests.salvage.campaign.stores import DB
+from tests.salvage.test_engine import salvage_alone
 from tests.salvage.test_fill import PAGE, destroy, items, members, overwrite
 from tests.salvage.test_fill_end import rewritten
 
@@ -45,7 +46,7 @@ def test_flipped_sub_revision_is_rejected_without_a_root(tmp_path):
     )
     overwrite(db, item.at - 1, b"\x04")
     destroy(db, b"consistent_index")
-    result = engine.salvage(db, out)
+    result = salvage_alone(db, out)
     assert items(out).items() == original.items() - {(item.key, item.value)}
     assert any(gap.low <= item.key < gap.high for gap in result.gaps)
 
@@ -54,7 +55,7 @@ def test_flipped_sub_revision_of_a_compacted_record_is_reported_if_a_copy_differ
     db = rewritten(stored.compacted / DB, tmp_path / "db")
     item = next(leaf[1] for leaf in leaves_of(db) if len(leaf) > 2)
     overwrite(db, item.at - 8, (256).to_bytes(8))  # as after the deletion of 256 keys in the same transaction
-    assert engine.salvage(db, tmp_path / "out").lossless
+    assert salvage_alone(db, tmp_path / "out").lossless
     result = combine.combine([stored.compacted / DB], [], tmp_path / "out", primary=db).result
     assert result.unverified_keys == (name_in(item.value),)
 
@@ -64,7 +65,7 @@ def test_altered_create_revision_is_reported(stored, tmp_path):
     key, put = next((k, put) for k, v in original.items() if (put := messages.decode_key_value(v)).version == 2)
     altered = original | {key: encode_key_value(replace(put, create_revision=put.create_revision - 1))}
     db = rewritten(stored.data_dir / DB, tmp_path / "db", altered)
-    assert engine.salvage(db, tmp_path / "out").unverified_keys == (put.key,)
+    assert salvage_alone(db, tmp_path / "out").unverified_keys == (put.key,)
 
 
 @pytest.mark.parametrize("name", [b"scheduledCompactRev", b"finishedCompactRev"])
@@ -72,7 +73,7 @@ def test_flipped_bit_in_a_compact_revision_does_not_raise_the_revision(stored, t
     source, out = stored.compacted / DB, tmp_path / "out"
     meta, original = items(source, b"meta"), items(source)
     db = rewritten(source, tmp_path / "db", meta=meta | {name: revision_key(main_of(meta[name]) ^ 1 << 15)})
-    result = engine.salvage(db, out)
+    result = salvage_alone(db, out)
     assert result.damage
     assert (result.revision, items(out), items(out, b"meta")) == (main_of(max(original)), original, meta)
 
@@ -96,7 +97,7 @@ def test_last_value_that_ends_like_another_page_is_reported(stored, tmp_path, to
     start = leaves_of(db)[0][0].at // PAGE * PAGE + 2048
     ending = protowire.int_field(1, 9000) * 9 if torn else b"x" * 27  # a value may be padded with zeros
     overwrite(db, start, ending.ljust(PAGE - 2048, b"\0"))
-    assert engine.salvage(db, tmp_path / "out").unverified_keys == ((b"/text",) if torn else ())
+    assert salvage_alone(db, tmp_path / "out").unverified_keys == ((b"/text",) if torn else ())
 
 
 def test_altered_page_count_of_a_small_bucket_hides_no_leaf(stored, tmp_path):
@@ -109,5 +110,5 @@ def test_altered_page_count_of_a_small_bucket_hides_no_leaf(stored, tmp_path):
     overwrite(db, end * PAGE, end.to_bytes(8, "little") + pages.raw[lost * PAGE + 8 : roles["leaf"][4] * PAGE])
     overwrite(db, lost * PAGE, bytes(PAGE))
     overwrite(db, roles["small bucket"][0] * PAGE + 12, b"\x40")
-    engine.salvage(db, tmp_path / "out")
+    salvage_alone(db, tmp_path / "out")
     assert {item.key for item in leaf} <= items(tmp_path / "out").keys()

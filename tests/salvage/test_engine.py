@@ -15,14 +15,22 @@ from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.bolt import bbolt
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, b64
-from requorum.salvage.engine import salvage
+from requorum.salvage.combine import combine
 from requorum.salvage.model import BucketState, NothingToSalvage, SalvageResult, main_of
 from requorum.salvage.read import buckets, pages, values
+from requorum.salvage.read.examine import examine, examine_file
 from requorum.salvage.read.keytree import KeyTree
-from requorum.salvage.read.remains import DbRemains
+from requorum.salvage.read.remains import Spool
+from requorum.salvage.write.snapshot import write_snapshot
 
 COMMITS = 5
 PAGE = os.sysconf("SC_PAGE_SIZE")
+
+
+def salvage_alone(db: Path, target: Path, **options: bool) -> SalvageResult:
+    """Write what survives in a db, without any repair."""
+    with examine(db, **options) as remains:
+        return write_snapshot(remains, target)
 
 
 def contents(path: Path) -> dict[bytes, dict[bytes, bytes]]:
@@ -67,7 +75,7 @@ class Case:
 
     def run(self, **options: bool) -> SalvageResult:
         self.db.write_bytes(self.raw)
-        result = salvage(self.db, self.target, **options)
+        result = salvage_alone(self.db, self.target, **options)
         self.after = contents(self.target)
         return result
 
@@ -150,7 +158,7 @@ def test_an_intact_db_becomes_a_private_snapshot_with_the_same_contents(case: Ca
     assert hashlib.sha256(raw[:-32]).digest() == raw[-32:]
     assert case.target.stat().st_mode & 0o777 == 0o600
     steps: list[int] = []
-    assert salvage(case.db, case.target, progress=steps.append).sha256 == raw[-32:].hex()
+    assert combine([case.db], [], case.target, progress=steps.append).result.sha256 == raw[-32:].hex()
     assert sum(steps) == len(case.raw)
 
 
@@ -194,7 +202,7 @@ def test_a_record_on_an_unreadable_block_is_left_out(case: Case) -> None:
     with case.db.open("rb") as opened:
         file = pages.PageFile(opened.fileno())
         file.bad_blocks.starts.add(pgid * PAGE)
-        kept = dict(DbRemains(file, None, keep_newest=False).records())
+        kept = dict(examine_file(file, Spool(None)).records())
     assert kept == {key: value for key, value in case.before[b"key"].items() if b"new text" not in value}
 
 
@@ -236,7 +244,7 @@ def test_etcd_serves_a_key_whose_lease_is_lost(case: Case, etcd_dir: Path, run_a
 def test_a_file_without_records_leaves_no_output(tmp_path: Path, raw: bytes) -> None:
     (tmp_path / "db").write_bytes(raw)
     with pytest.raises(NothingToSalvage):
-        salvage(tmp_path / "db", tmp_path / "out")
+        salvage_alone(tmp_path / "db", tmp_path / "out")
     assert [path.name for path in tmp_path.iterdir()] == ["db"]
 
 

@@ -8,8 +8,9 @@ import pytest
 
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.wal import waldir, writing
-from requorum.salvage import combine, engine
+from requorum.salvage import combine
 from tests.fixtures import archive, kubernetes, store
+from tests.salvage.test_engine import salvage_alone
 
 PAGE = 4096
 
@@ -53,7 +54,7 @@ def test_wal_fills_any_lost_leaf(tmp_path, minor):
     ((db, wal),) = members(tmp_path, "one", minor)
     original, out = items(db), tmp_path / "out"
     destroy(db, min(original), max(original), *Random(1).sample(sorted(original), 3))
-    assert engine.salvage(db, out).gaps
+    assert salvage_alone(db, out).gaps
     assert combine.combine([db], [wal], out).result.lossless
     assert items(out) == original
 
@@ -65,7 +66,7 @@ def test_recent_gap_is_filled(tmp_path, helper):
     destroy(db, sorted(original)[-30])
     destroy(peer, min(original))
     dbs, wals = ([peer], []) if helper == "peer" else ([], [purged(wal, tmp_path / "wal")])
-    assert engine.salvage(db, out).gaps
+    assert salvage_alone(db, out).gaps
     assert combine.combine(dbs, wals, out, primary=db).result.lossless
     assert items(out) == original
 

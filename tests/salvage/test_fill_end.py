@@ -3,11 +3,12 @@
 import pytest
 
 from requorum.etcdfiles import protowire
-from requorum.salvage import combine, engine
+from requorum.salvage import combine
 from requorum.salvage.model import END, START, Gap, Record, main_of, revision_key
+from requorum.salvage.read.examine import examine
+from requorum.salvage.read.remains import Offer
 from requorum.salvage.repair.comparing import name_of
-from requorum.salvage.repair.records import RecordFiller
-from requorum.salvage.repair.replaying import Replayed
+from requorum.salvage.write.snapshot import write_snapshot
 from tests.fixtures import kubernetes
 from tests.history.workload import rewrite_wal
 from tests.salvage.test_fill import items, members
@@ -17,13 +18,12 @@ def rewritten(db, target, records=None, **buckets):
     """Return a well-formed copy of a db, without a trailer or freed pages, that has other records or buckets."""
     written = [Record(*item) for item in (records or items(db)).items()]
 
-    def repair(remains, take):
-        remains.buckets = {**remains.buckets, **buckets}
+    with examine(db) as remains:
+        for name, found in buckets.items():
+            remains.set_bucket(name, found)
         remains.tree.pieces.remove(START, END)
-        remains.gaps = [Gap(START, END)]
-        take(RecordFiller("test", Replayed(), Replayed(written=written), main_of(written[-1].key), final=True))
-
-    engine.salvage(db, target, repair=repair)
+        remains.add_records("test", [Offer(Gap(START, END), written)])
+        write_snapshot(remains, target)
     target.write_bytes(target.read_bytes()[:-32])
     return target
 

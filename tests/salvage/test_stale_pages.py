@@ -8,12 +8,14 @@ from lab import bbolt, etcds
 from lab.programs import run
 from requorum.etcdfiles import checksum
 from requorum.rehearsal import cluster
-from requorum.salvage import combine, engine
+from requorum.salvage import combine
 from requorum.salvage.model import revision_key
+from requorum.salvage.read.examine import examine
 from tests.damage import rawdisk
 from tests.fixtures import kubernetes
 from tests.salvage.campaign import contents
 from tests.salvage.campaign.stores import DB, WAL, create
+from tests.salvage.test_engine import salvage_alone
 from tests.salvage.test_fill import PAGE, items, overwrite, purged
 from tests.salvage.test_fill_end import rewritten
 
@@ -32,7 +34,7 @@ def test_flipped_bit_in_the_first_key_of_a_leaf_invents_no_revision(stored, tmp_
     original, pages = items(db), rawdisk.open_db(db)
     first = next(iter(rawdisk.items(pages, contents.layout(pages)["leaf"][3])))
     overwrite(db, first.at - 2, b"\x20")
-    engine.salvage(db, out)
+    salvage_alone(db, out)
     assert items(out).items() <= original.items()
 
 
@@ -43,7 +45,7 @@ def test_root_with_an_outdated_index_is_not_used(stored, tmp_path):
     root = pages.raw[pages.root * PAGE :][:PAGE]
     overwrite(db, older * PAGE + 8, root[8:])
     overwrite(db, pages.root * PAGE, root.replace(b"_index" + index, b"_index" + (20).to_bytes(8)))
-    assert engine.salvage(db, out).consistent_index == int.from_bytes(index)
+    assert salvage_alone(db, out).consistent_index == int.from_bytes(index)
 
 
 @pytest.mark.versions
@@ -54,7 +56,7 @@ def test_stale_root_that_both_meta_pages_name_gives_no_index(stored, tmp_path):
     root, count = pages.raw[pages.root * PAGE :][:PAGE], db.stat().st_size // PAGE
     overwrite(db, count * PAGE, count.to_bytes(8, "little") + root[8:])
     overwrite(db, pages.root * PAGE, root.replace(b"_index" + index, b"_index" + (20).to_bytes(8)))
-    result = engine.salvage(db, out)
+    result = salvage_alone(db, out)
     assert not result.consistent_index
     assert not result.lossless
     assert items(out).items() >= original.items()
@@ -84,11 +86,11 @@ def test_lost_meta_pages_of_a_snapshot_hide_no_altered_value(stored, tmp_path, s
     db, out = stored.snapshot, tmp_path / "out"
     record = items(db)[revision_key(78)]
     overwrite(db, slot * PAGE, bytes(count * PAGE))
-    assert engine.salvage(db, out).lossless
+    assert salvage_alone(db, out).lossless
     overwrite(out, slot * PAGE, bytes(count * PAGE))
-    assert engine.salvage(out, tmp_path / "again").lossless
+    assert salvage_alone(out, tmp_path / "again").lossless
     flip(db, record, -20)
-    assert engine.salvage(db, out).checksum_mismatch
+    assert salvage_alone(db, out).checksum_mismatch
 
 
 def test_oldest_put_of_a_wal_is_compared(stored, tmp_path):
@@ -145,36 +147,36 @@ def root_with_index(db, change):
 def test_tree_that_was_rewritten_without_a_change_may_lack_its_end(stored, tmp_path):
     db, out = stored.compacted / DB, tmp_path / "out"
     original, pages, root = items(db), rawdisk.open_db(db), root_with_index(db, -1)
-    with engine.examine(db) as remains:
+    with examine(db) as remains:
         top, older = remains.basis.root.buckets["key"].root, remains.file.metas[1].root
     overwrite(db, older * PAGE + 8, root[8:])
-    assert engine.salvage(db, out).lossless
+    assert salvage_alone(db, out).lossless
     copy = append_page(db, pages.raw[top * PAGE :])
     overwrite(db, older * PAGE + 8, root[8:].replace(*(b"key" + pgid.to_bytes(8, "little") for pgid in (top, copy))))
-    assert engine.salvage(db, out).revision_may_be_lower
+    assert salvage_alone(db, out).revision_may_be_lower
     assert items(out) == original
 
 
 def test_root_that_is_two_commits_old_gives_no_index(stored, tmp_path):
     db, out = stored.compacted / DB, tmp_path / "out"
-    with engine.examine(db) as remains:
+    with examine(db) as remains:
         top, slot = remains.basis.root.buckets["key"].root, remains.file.metas[1].slot
     for change in (1, 2):  # the later trees are lost
         append_page(db, root_with_index(db, change).replace(b"key" + top.to_bytes(4, "little"), b"key\xff\xff\0\0"))
     overwrite(db, slot * PAGE, bytes(PAGE))
-    assert not engine.salvage(db, out).consistent_index
+    assert not salvage_alone(db, out).consistent_index
 
 
 def test_freed_root_that_points_to_one_leaf_closes_no_earlier_gap(stored, tmp_path):
     db, out = stored.compacted / DB, tmp_path / "out"
     pages = rawdisk.open_db(db)
     first, *_, last = sorted(contents.layout(pages)["leaf"], key=lambda n: next(iter(rawdisk.items(pages, n))).key)
-    with engine.examine(db) as remains:
+    with examine(db) as remains:
         top = remains.basis.root.buckets["key"].root
     append_page(db, root_with_index(db, -5).replace(*(b"key" + pgid.to_bytes(8, "little") for pgid in (top, last))))
     db.write_bytes(db.read_bytes().replace(bytes(PAGE), b"x" * PAGE))
     overwrite(db, first * PAGE, b"x" * PAGE)
-    assert engine.salvage(db, out).gaps
+    assert salvage_alone(db, out).gaps
 
 
 def erase_smallest_put(db):
@@ -190,7 +192,7 @@ def test_records_of_another_leaf_inside_a_torn_leaf_are_recovered(stored, tmp_pa
     record = key + original[key]
     torn = next(n for n in contents.layout(pages)["leaf"] if min(item.key for item in rawdisk.items(pages, n)) > key)
     overwrite(db, torn * PAGE + 512, (record + revision_key(1000)).ljust(PAGE - 512, b"\0"))
-    engine.salvage(db, out)
+    salvage_alone(db, out)
     assert key in items(out)
     assert items(out).items() <= original.items()
 
@@ -201,7 +203,7 @@ def test_records_of_a_leaf_inside_a_torn_root_are_recovered(stored, tmp_path, te
     original, pages = items(db), rawdisk.open_db(db)
     key = erase_smallest_put(db)
     overwrite(db, pages.root * PAGE + tear, (key + original[key]).ljust(PAGE - tear, b"\0"))
-    engine.salvage(db, out)
+    salvage_alone(db, out)
     assert key in items(out)
     assert items(out).items() <= original.items()
 
@@ -212,10 +214,10 @@ def test_record_across_freed_pages_without_a_header_is_compared(stored, tmp_path
     freed = b"x" * (PAGE - 100) + key + record
     freed += bytes(-len(freed) % PAGE)
     overwrite(db, end, freed)
-    assert engine.salvage(db, out).lossless
+    assert salvage_alone(db, out).lossless
     flip(db, record, -20)
     overwrite(db, end, freed)
-    assert engine.salvage(db, out).unverified_keys == (contents.field(record, contents.NAME),)
+    assert salvage_alone(db, out).unverified_keys == (contents.field(record, contents.NAME),)
 
 
 def test_snapshot_with_a_high_transaction_id_is_confirmed_only_if_the_id_survives(stored, tmp_path):
@@ -226,9 +228,9 @@ def test_snapshot_with_a_high_transaction_id_is_confirmed_only_if_the_id_survive
         raw[slot * PAGE + 16 : slot * PAGE + 80] = meta + checksum.fnv1a64(meta).to_bytes(8, "little")
     db.write_bytes(raw + hashlib.sha256(raw).digest())
     overwrite(db, 0, bytes(PAGE + 32))
-    assert engine.salvage(db, out).lossless
+    assert salvage_alone(db, out).lossless
     overwrite(db, PAGE, bytes(PAGE))
-    assert engine.salvage(db, out).checksum_mismatch
+    assert salvage_alone(db, out).checksum_mismatch
     assert items(out) == original
 
 
@@ -247,7 +249,7 @@ def test_donor_is_used_again_after_another_proves_more_of_it(stored, tmp_path):
 
 
 def top_and_older(db):
-    with engine.examine(db) as remains:
+    with examine(db) as remains:
         return remains.basis.root.buckets["key"].root, remains.file.metas[1].root
 
 
@@ -260,7 +262,7 @@ def test_unfinished_commit_that_reused_freed_pages_leaves_no_doubt(stored, tmp_p
     original, (top, older) = items(db), top_and_older(db)
     earlier = contents.layout(rawdisk.open_db(db))["leaf"][-9]
     overwrite(db, older * PAGE + 8, pointing_to(root_with_index(db, -1), top, earlier)[8:])
-    assert engine.salvage(db, out).lossless
+    assert salvage_alone(db, out).lossless
     assert items(out) == original
 
 
@@ -271,10 +273,10 @@ def test_lost_branch_hides_no_lost_last_leaf_that_another_branch_lists(stored, t
     (top,), (last,) = roles["branch"], roles["last leaf"]
     copy = pages.raw[top * PAGE + 8 :][: PAGE - 8]
     overwrite(db, top * PAGE, bytes(PAGE))
-    assert engine.salvage(db, out).lossless
+    assert salvage_alone(db, out).lossless
     for pgid in range(last, top):  # the last leaf's pages still hold earlier branches
         overwrite(db, pgid * PAGE, pgid.to_bytes(8, "little") + copy)
-    assert engine.salvage(db, out).revision_may_be_lower
+    assert salvage_alone(db, out).revision_may_be_lower
 
 
 def test_last_leaf_in_place_of_the_top_page_hides_no_compacted_start(stored, tmp_path):
@@ -285,7 +287,7 @@ def test_last_leaf_in_place_of_the_top_page_hides_no_compacted_start(stored, tmp
     pages, (top, _) = rawdisk.open_db(db), top_and_older(db)
     append_page(db, root_with_index(db, -1))
     overwrite(db, pages.root * PAGE, pointing_to(root_with_index(db, 0), top, contents.layout(pages)["last leaf"][0]))
-    assert not engine.salvage(db, out).lossless
+    assert not salvage_alone(db, out).lossless
     assert items(out) == original
 
 
@@ -299,5 +301,5 @@ def test_last_leaf_in_place_of_the_only_branch_hides_no_key_that_it_changes(stor
     meta = items(source, b"meta") | {b"scheduledCompactRev": revision_key(contents.number(start) - 1)}
     pages = rawdisk.open_db(rewritten(source, db, meta=meta))
     overwrite(db, pages.root * PAGE, pointing_to(root_with_index(db, 0), top, last))
-    assert not engine.salvage(db, out).lossless
+    assert not salvage_alone(db, out).lossless
     assert items(out) == original

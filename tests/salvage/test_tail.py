@@ -12,8 +12,9 @@ from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.replay.partial import PartialStore
 from requorum.operations import rebuild
 from requorum.operations.salvage import salvage
-from requorum.salvage import combine, engine
+from requorum.salvage import combine
 from requorum.salvage.model import main_of
+from requorum.salvage.read.examine import examine
 from requorum.salvage.repair import tail
 from requorum.salvage.repair.tail_evidence import witnessed
 from tests.history import workload
@@ -29,7 +30,7 @@ def recorded(request, tmp_path_factory, etcd_dir):
     style, guarded = request.param
     root = workload.record(tmp_path_factory.mktemp("tail"), etcd_dir, 1, style, guarded=guarded).root
     shutil.copy(root / "middle" / DB, root / "base")
-    with engine.examine(root / "base") as db:
+    with examine(root / "base") as db:
         workload.rewrite_wal(root / "full" / WAL, root / "wal", lambda index: index > db.consistent_index - 15)
     return root, request.param
 

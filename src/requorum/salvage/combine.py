@@ -1,18 +1,45 @@
-"""Salvage one db with the help of other dbs, backups and WALs."""
+"""Salvage one db with the help of other dbs, backups and WALs.
+
+:func:`combine` runs the three stages: ``read`` finds what survives, ``repair`` adds what the other inputs prove, and
+``write`` builds the snapshot.
+"""
 
 import contextlib
+import errno
+import functools
+import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from requorum.etcdfiles import messages
-from requorum.salvage import engine
-from requorum.salvage.model import Filler, NothingToSalvage, SalvageResult
+from requorum.salvage.model import NothingToSalvage, SalvageResult
+from requorum.salvage.read.examine import examine
 from requorum.salvage.read.remains import DbRemains
 from requorum.salvage.repair import audit, raft_log, tail
-from requorum.salvage.repair.comparing import compare, is_open_ended, tracks_raft
-from requorum.salvage.repair.passes import Findings, Repair, is_same_state, is_sealed
+from requorum.salvage.repair.comparing import compare, is_open_ended, is_same_state, tracks_raft
+from requorum.salvage.repair.passes import Findings, Repair
 from requorum.salvage.repair.raft_log import RaftLog
+from requorum.salvage.write.snapshot import write_snapshot
+
+_PROGRESS_STEP = 1 << 20
+
+
+class _Progress:
+    """Reports the reading and the copying of a file as one pass."""
+
+    def __init__(self, total: int, report: Callable[[int], None] | None) -> None:
+        self.total, self._report, self._read, self._reported = total, report, 0, 0
+
+    def advance(self, size: int) -> None:
+        self._read += size
+        if self._read // 2 - self._reported >= _PROGRESS_STEP:
+            self.reach(min(self._read // 2, self.total))
+
+    def reach(self, position: int) -> None:
+        if self._report:
+            self._report(position - self._reported)
+        self._reported = position
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -52,22 +79,21 @@ def combine(
 
     ``with_tail`` also applies the entries after the db's consistent index that ``tail_mode`` selects.
     ``compact_gaps`` marks any lost revisions as compacted. Without that, a restore rejects the snapshot as damaged.
-    Raises NothingToSalvage or OSError.
+    ``progress`` receives byte counts that add up to the db's size. Raises NothingToSalvage or OSError.
     """
     wals = raft_log.read_wals(wal_dirs)
     unreadable = {wal_dir: "no WAL file can be read" for wal_dir in wal_dirs if wal_dir not in wals}
     base = primary or (dbs[0] if len(dbs) == 1 else None)
-    findings, log, proven = Findings(), RaftLog(), True
-    cut_short: list[Path] = []
+    log, proven, cut_short = RaftLog(), True, list[Path]()
 
-    def root_check(path: Path) -> engine.RootCheck:
-        return lambda db: audit.has_stale_root(db, path, wals)
+    def root_check(path: Path) -> Callable[[DbRemains], bool]:
+        return functools.partial(audit.has_stale_root, path=path, wals=wals)
 
     with contextlib.ExitStack() as stack:
         others: dict[Path, DbRemains] = {}
         for path in dict.fromkeys(path for path in dbs if path != base):
             try:
-                others[path] = stack.enter_context(engine.examine(path, root_check(path)))
+                others[path] = stack.enter_context(examine(path, has_stale_root=root_check(path)))
             except (NothingToSalvage, OSError) as err:
                 unreadable[path] = str(err)
         if base is None:
@@ -77,30 +103,31 @@ def combine(
             log = raft_log.log_of(others[lead], lead, wals)
             base, proven = _choose_base(lead, others, log)
             del others[base]
-
-        def repair(db: DbRemains, take: Callable[[Filler], None]) -> None:
-            nonlocal log
-            log = log if log.dirs else raft_log.log_of(db, base, wals)
-            donors = {str(path): donor for path, donor in others.items()}
-            filling = Repair(db, take, log, findings, tail_mode)
-            filling.run(base, donors, with_tail=with_tail)
-            if not primary:
-                if wals and not log.dirs and db.gaps and not db.tree.pieces.last:
-                    raise NothingToSalvage("no key survives, so nothing links a db to a WAL")
-                cut_short.extend(_cut_short(db, {base: db, **others}, log, dbs))
-            if compact_gaps:
-                filling.compact_gaps()
-            if disable_auth:
-                filling.disable_auth()
-
-        result = engine.salvage(
-            base,
-            target,
-            progress=progress,
-            keep_newest=with_tail and not wals,
-            root_check=root_check(base),
-            repair=repair,
+        if target.exists() and os.path.exists(base) and target.samefile(base):
+            raise OSError(errno.EINVAL, "the output would replace the damaged db", str(target))
+        meter = _Progress(base.stat().st_size if os.path.exists(base) else 0, progress)
+        db = stack.enter_context(
+            examine(
+                base,
+                has_stale_root=root_check(base),
+                keep_newest=with_tail and not wals,
+                advance=meter.advance,
+                spool_dir=target.parent,
+            )
         )
+        log = log if log.dirs else raft_log.log_of(db, base, wals)
+        repair = Repair(db, base, {str(path): other_db for path, other_db in others.items()}, log)
+        repair.run(tail_mode if with_tail else None)
+        if not primary:
+            if wals and not log.dirs and db.gaps and not db.last_key:
+                raise NothingToSalvage("no key survives, so nothing links a db to a WAL")
+            cut_short += _cut_short(db, {base: db, **others}, log, dbs)
+        if compact_gaps:
+            repair.compact_gaps()
+        if disable_auth:
+            repair.disable_auth()
+        result, findings = write_snapshot(db, target, meter.advance), repair.findings
+        meter.reach(meter.total)
     caught_up = 0 < log.last == result.consistent_index and result.revision >= result.newest_revision_seen
     if caught_up and result.term > 1 and not log.end_lost and result.auth_enabled is None and result.auth.exact:
         result = replace(result, auth_enabled=False)
@@ -156,7 +183,7 @@ def _highest_index(db: DbRemains) -> int:
 
 def _rank(db: DbRemains) -> tuple[bool, bool]:
     """Return a sort key that puts a member's db before a snapshot, and a damaged snapshot before an intact one."""
-    return db.file.is_snapshot, is_sealed(db)
+    return db.file.is_snapshot, db.has_valid_checksum
 
 
 def _is_whole(db: DbRemains) -> bool:
@@ -169,7 +196,7 @@ def _choose_base(lead: Path, dbs: Mapping[Path, DbRemains], log: RaftLog) -> tup
 
     def merit(path: Path) -> tuple[int, ...]:
         db = dbs[path]
-        return db.revision, db.consistent_index, _is_whole(db), is_sealed(db), path == lead
+        return db.revision, db.consistent_index, _is_whole(db), db.has_valid_checksum, path == lead
 
     for path in sorted(dbs, key=merit, reverse=True):
         db = dbs[path]

@@ -1,8 +1,8 @@
-"""The result of a salvage, and the interface through which other files fill its gaps."""
+"""The result of a salvage, and what the stages share."""
 
 import enum
 import struct
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
@@ -68,7 +68,7 @@ class BucketState(enum.StrEnum):
 
     INTACT = "intact"
     FILLED = "filled"
-    """Taken from a filler, exactly as it was at the db's consistent index."""
+    """Taken from another input, exactly as it was at the db's consistent index."""
     STALE = "stale"
     """Taken, at least in part, from pages that may be out of date. Items may also be missing."""
     PARTIAL = "partial"
@@ -102,7 +102,7 @@ class SalvageResult:
     size: int = 0
     sha256: str = ""
     records: Mapping[str, int] = field(default_factory=dict)
-    """The number of records by :class:`Origin` value or filler name."""
+    """The number of records by :class:`Origin` value or by the name of another input."""
     live_keys: int = 0
     damage: tuple[PageDamage, ...] = ()
     gaps: tuple[Gap, ...] = ()
@@ -165,34 +165,35 @@ class SalvageResult:
 
 
 class Remains(Protocol):
-    """What survives of a db before filling. A filler compares itself with this to prove that it has the same history."""
+    """The records and buckets of a db or a replay. Two of these are compared to prove that they have one history."""
 
-    revision: int
-    """The newest revision that survives. The db's own was possibly higher if the last gap ends at ``END``."""
-    compact_revision: int
-    consistent_index: int
-    """0 if unknown."""
-    term: int
-    gaps: Sequence[Gap]
-    buckets: Mapping[str, Mapping[bytes, bytes]]
-    states: Mapping[str, BucketState]
+    @property
+    def revision(self) -> int:
+        """The newest revision that survives. The db's own was possibly higher if the last gap ends at ``END``."""
+
+    @property
+    def compact_revision(self) -> int:
+        """The revision up to which records may have been compacted."""
+
+    @property
+    def consistent_index(self) -> int:
+        """The last entry that the records reflect, or 0 if that is unknown."""
+
+    @property
+    def term(self) -> int:
+        """The term of that entry, as far as the db records it."""
+
+    @property
+    def gaps(self) -> Sequence[Gap]:
+        """The ranges that may lack records, sorted and disjoint. Every other range is complete."""
+
+    @property
+    def buckets(self) -> Mapping[str, Mapping[bytes, bytes]]:
+        """The items of each bucket other than ``key``."""
+
+    @property
+    def states(self) -> Mapping[str, BucketState]:
+        """How far each of those buckets can be trusted."""
 
     def records(self, low: bytes = START, high: bytes = END) -> Iterator[Record]:
         """Yield the surviving records in [``low``, ``high``), in order."""
-
-
-class Filler(Protocol):
-    """Another file that may hold what a db lost."""
-
-    @property
-    def name(self) -> str:
-        """The label for this filler in ``SalvageResult.records``."""
-
-    def records(self, gap: Gap) -> Iterable[Record]:
-        """Yield records that the db held in ``gap``, in order.
-
-        Leave out those written after the db's consistent index, and puts that the db's compaction removed.
-        """
-
-    def covered(self, gap: Gap) -> Iterable[Gap]:
-        """Return the parts of ``gap`` for which :meth:`records` yielded everything. Called after it."""

@@ -14,6 +14,11 @@ def after(key: bytes) -> bytes:
     return (int.from_bytes(key[:17], "big") + 1).to_bytes(17, "big") if key else START
 
 
+def of_key(key: bytes) -> Gap:
+    """Return the range that can hold only the record under a revision key."""
+    return Gap(key[:17], after(key))
+
+
 def follows(previous: bytes, key: bytes, compact: int) -> bool:
     """Return whether ``key`` can come directly after ``previous`` in a db that is compacted at ``compact``."""
     main = int.from_bytes(key[:8])

@@ -1,13 +1,14 @@
 """Walk one transaction's ``key`` bucket, and find the ranges that its damaged pages held."""
 
 import contextlib
+import errno
 import functools
 from collections.abc import Callable, Iterator, Sequence
 
 from requorum.etcdfiles import workers
 from requorum.etcdfiles.mvcc.verify import MIN_PARALLEL_BYTES
 from requorum.salvage import ranges
-from requorum.salvage.model import END, START, Gap, main_of
+from requorum.salvage.model import END, START, Gap, Record, main_of
 from requorum.salvage.read import leaves, pages, pieces, values
 from requorum.salvage.read.buckets import Root
 from requorum.salvage.read.leaves import Item
@@ -66,6 +67,17 @@ class KeyTree:
             self._read_halves(bucket.root, advance)
         self._close_gap(END)
         return self
+
+    def records(self, low: bytes = START, high: bytes = END) -> Iterator[Record]:
+        """Yield the records in [``low``, ``high``), in order."""
+        return records_in(self.pieces, self.load, low, high)
+
+    def load(self, piece: pieces.Piece) -> bytes:
+        """Return the bytes of a piece of this file. Raises OSError if they have become unreadable."""
+        raw = self.file.load(piece.offset, piece.size)
+        if len(raw) != piece.size:
+            raise OSError(errno.EIO, "a part of the db became unreadable during the salvage")
+        return raw
 
     def _read(self, top: int, within: Sequence[Gap], advance: Advance = None) -> "KeyTree":
         branches: set[int] = set()
@@ -233,6 +245,15 @@ class KeyTree:
             if not self._previous and high != END:  # each damaged record accounts for at most one revision
                 self.starts_late |= main_of(high) > max(self._compact, 1) + 1 + len(self._hole)
         self._low = None
+
+
+def records_in(held: pieces.Pieces, load: Callable[[pieces.Piece], bytes], low: bytes, high: bytes) -> Iterator[Record]:
+    """Yield the records of ``held`` in [``low``, ``high``), in order."""
+    for piece in held.between(low, high):
+        raw = load(piece)
+        for start, middle, end in (pages.elements(raw) or ()) if piece.elements else [(0, piece.key_size, len(raw))]:
+            if low <= raw[start:middle] < high:
+                yield Record(raw[start:middle], raw[middle:end])
 
 
 def split(file: pages.PageFile, piece: pieces.Piece) -> Iterator[pieces.Piece]:

@@ -119,6 +119,11 @@ class Orphans:
             for run in _neighbors(foreign):
                 yield pgid, raw, run, False
 
+    def equal_roots(self, root: buckets.Root) -> list[int]:
+        """Return the page ids of ``root`` and of the other roots that seem to be of the same transaction."""
+        equal = [other.pgid for other in self.roots if (other.meta, other.last) == (root.meta, root.last)]
+        return [*dict.fromkeys([root.pgid, *equal])]
+
     def lists_after(self, last: bytes, compact: int) -> bool:
         """Return whether a branch lists a child after revision key ``last`` and after compact revision ``compact``."""
         return any(branch.last > last and main_of(branch.last) > compact for branch in self.branches)

@@ -56,6 +56,11 @@ class PageFile:
         self.has_valid_checksum = False
         """Whether the file is a snapshot whose SHA-256 matches. No value in it is then taken for damage."""
         self._window, self._window_at = b"", 0
+        self._head = self.read(0, 2 * self.page_size)
+
+    def has_changed(self) -> bool:
+        """Return whether a transaction was committed since the file was opened."""
+        return self.read(0, len(self._head)) != self._head
 
     def read(self, offset: int, size: int) -> bytes:
         """Read up to ``size`` bytes. Unreadable blocks are filled with 0xFF and added to ``bad_blocks``."""

@@ -18,7 +18,7 @@ class Piece(NamedTuple):
     """A whole leaf with ``elements`` records or, if that is 0, one record.
 
     ``first`` and ``last`` are revision keys without the deletion mark, and ``key_size`` is the first one's full size.
-    ``origin`` is a position in ``ORIGINS``, or beyond it for a filler.
+    ``origin`` is a position in ``ORIGINS``, or beyond it for another input.
     """
 
     first: bytes

@@ -4,11 +4,11 @@ A lost write leaves a well-formed earlier page. Its parent's key exposes most of
 two have no such key, and the last leaf keeps its first key while it grows. The evidence is in the pages outside the tree.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 
 from requorum.salvage import ranges
-from requorum.salvage.model import END, START, Gap, Record, main_of, revision_key
+from requorum.salvage.model import END, START, Gap, main_of, revision_key
 from requorum.salvage.read import buckets, leaves
 from requorum.salvage.read.basis import Basis
 from requorum.salvage.read.keytree import KeyTree
@@ -21,12 +21,10 @@ def has_newer(tree: KeyTree, scan: Orphans) -> bool:
 
 
 class Review:
-    """The doubts about a tree. ``records`` yields the tree's records in a range."""
+    """The doubts about a tree."""
 
-    def __init__(
-        self, tree: KeyTree, basis: Basis, scan: Orphans, records: Callable[[bytes, bytes], Iterator[Record]]
-    ) -> None:
-        self._tree, self._scan, self._records = tree, scan, records
+    def __init__(self, tree: KeyTree, basis: Basis, scan: Orphans) -> None:
+        self._tree, self._scan = tree, scan
         self._file, self._root, self._older = tree.file, basis.root, basis.older
         self._is_named = any(meta.root == basis.root.pgid for meta in tree.file.metas[:1])
         """Whether the newest surviving meta page names the root."""
@@ -148,7 +146,7 @@ class Review:
     def _continues_an_orphan(self, first: bytes) -> bool:
         """Return whether the tree changes a key that outlived the compaction, and that only an earlier orphan has."""
         compact, seen, lacking = self._root.compact, set(), set()
-        for key, value in self._records(START, END):
+        for key, value in self._tree.records(START, END):
             if fields := leaves.parse(value, key, 0):
                 name, create, *_ = fields
                 if create <= compact < main_of(key) and name not in seen:
@@ -160,7 +158,7 @@ class Review:
     def _predates_compaction(self) -> bool:
         """Return whether the tree has two records of a key where a finished compaction leaves at most one."""
         names = set()
-        for key, value in self._records(START, revision_key(self._root.finished)):
+        for key, value in self._tree.records(START, revision_key(self._root.finished)):
             if fields := leaves.parse(value, key, 0):
                 if fields[0] in names:
                     return True
@@ -171,6 +169,6 @@ class Review:
         """Return whether the tree has a record that compaction removed from another leaf, which is therefore newer."""
         for _, _, run, whole in self._scan.runs():
             high = min(run[-1].key, revision_key(self._root.compact))
-            if whole and {key for key, _ in self._records(run[0].key, high)} - {item.key for item in run}:
+            if whole and {key for key, _ in self._tree.records(run[0].key, high)} - {item.key for item in run}:
                 return True
         return False

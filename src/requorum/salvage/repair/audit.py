@@ -14,7 +14,7 @@ from requorum.etcdfiles.replay.matching import Anchor
 from requorum.etcdfiles.replay.writes import WalWrites, fingerprint
 from requorum.etcdfiles.wal import waldir
 from requorum.salvage import ranges
-from requorum.salvage.model import Remains, main_of, revision_key
+from requorum.salvage.model import END, BucketState, Gap, Remains, main_of, revision_key
 from requorum.salvage.read.remains import DbRemains
 from requorum.salvage.read.values import differ_by_one_bit
 from requorum.salvage.repair import bucket_states
@@ -60,11 +60,19 @@ def _is_ahead(db: Remains, wal: waldir.Log) -> bool:
     return bool(applied) and firsts[-1] > index and log.has_all(applied[-1], index)
 
 
+def mark_stale_parts(db: DbRemains, log: RaftLog) -> None:
+    """Put a db's end or its leases in doubt if the log contradicts them."""
+    if lacking := first_lacking(db, log):
+        db.open_gap(Gap(lacking, END))
+    if has_stale_leases(db, log):
+        db.set_state("lease", BucketState.STALE)
+
+
 def first_lacking(db: DbRemains, log: RaftLog) -> bytes | None:
     """Return the key from which a db lacks records that its applied entries wrote, or None if the log proves none."""
     if is_open_ended(db) or not db.consistent_index:
         return None
-    last, anchors = db.tree.pieces.last, log.anchors(db)
+    last, anchors = db.last_key, log.anchors(db)
     # A transaction can continue in the next leaf.
     may_continue = bool(anchors) and anchors[-1].revision == db.revision and _has_several_writes(log, anchors[-1])
     for start in anchors[-2:] if may_continue else anchors[-1:]:

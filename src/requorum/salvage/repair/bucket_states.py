@@ -5,9 +5,23 @@ from collections.abc import Iterator, Mapping
 from requorum.etcdfiles import protowire
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.salvage.model import AUTH_BUCKETS, BucketState, Remains
+from requorum.salvage.read.remains import DbRemains
 from requorum.salvage.read.values import differ_by_one_bit
 from requorum.salvage.repair.comparing import tracks_raft
 from requorum.salvage.repair.raft_log import RaftLog
+
+
+def fill(db: DbRemains, base: Remains, log: RaftLog) -> None:
+    """Replace the damaged buckets of ``db`` with those that follow from ``base``, a db of the same raft log."""
+    index = db.consistent_index
+    for name in [name for name, state in db.states.items() if not state.exact and name != "meta"]:
+        if (items := at(base, name, index, log)) is None:
+            continue
+        is_current = tracks_raft(db) or is_settled(name, index, log)
+        if name == "lease" and may_have_revoked_after(base, index, log):
+            is_current = False
+        if is_current or not db.buckets[name]:
+            db.set_bucket(name, items, BucketState.FILLED if is_current else BucketState.STALE)
 
 
 def at(db: Remains, name: str, index: int, log: RaftLog) -> Mapping[bytes, bytes] | None:

@@ -50,6 +50,14 @@ def is_open_ended(db: Remains) -> bool:
     return bool(db.gaps) and db.gaps[-1].high == END
 
 
+def is_same_state(db: Remains, other: Remains) -> bool:
+    """Return whether two dbs with a common history are at the same entry of the same cluster."""
+    same_members = db.buckets["members"].keys() == other.buckets["members"].keys() or not db.states["members"].exact
+    same_revision = db.revision == other.revision or is_open_ended(db if db.revision < other.revision else other)
+    same_entry = 0 < db.consistent_index == other.consistent_index and db.term == other.term
+    return same_members and same_revision and same_entry
+
+
 def tracks_raft(db: Remains) -> bool:
     """Return whether a db's term and index are current.
 
@@ -87,7 +95,7 @@ def compare(db: Remains, other: Remains, after: int = 0) -> Agreement:
             result.forked = _must_hold(db if side else other, key)
             if not side and (result.forked or key[9:] != bytes(8)) and _is_renumbered(record, other):
                 result.renumbered.append(record.key)
-                # A filler that has the original would replace an orphan, and skip the original as superseded.
+                # An input that has the original would replace an orphan, and skip the original as superseded.
                 result.forked = ranges.contains(db.gaps, key)
         elif record != (theirs := rest[0][2]):
             result.disputed.append(theirs)

@@ -5,9 +5,18 @@ from collections.abc import Sequence
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.replay.writes import fingerprint
 from requorum.salvage import ranges
-from requorum.salvage.model import START, Gap, Remains, main_of, revision_key
+from requorum.salvage.model import END, START, Gap, Remains, main_of, revision_key
+from requorum.salvage.read.remains import DbRemains
 from requorum.salvage.repair.comparing import is_open_ended, is_put, tracks_raft
 from requorum.salvage.repair.raft_log import RaftLog
+
+
+def open_gaps(db: DbRemains, other: Remains, log: RaftLog) -> None:
+    """Open a gap at each end of ``db`` that ``other``, which shares records and contradicts none, puts in doubt."""
+    if ends_early(db, other, log):
+        db.open_gap(Gap(revision_key(main_of(db.last_key) + 1), END))
+    if start := lacking_start(db, other):
+        db.open_gap(start)
 
 
 def lacking_start(db: Remains, other: Remains) -> Gap | None:

@@ -11,31 +11,31 @@ from requorum.salvage.repair.comparing import is_put, name_of
 
 
 class Freed:
-    """The orphans of ``donor`` that ``db`` may have held. Implements ``Remains``, and is complete nowhere."""
+    """The orphans of ``other_db`` that ``db`` may have held. Implements ``Remains``, and is complete nowhere."""
 
-    def __init__(self, donor: DbRemains, db: Remains) -> None:
-        self.revision = donor.newest_seen
-        self._compact = donor.compact_revision if donor.compact_revision > db.compact_revision else 0
+    def __init__(self, other_db: DbRemains, db: Remains) -> None:
+        self.revision = other_db.newest_seen
+        self._compact = other_db.compact_revision if other_db.compact_revision > db.compact_revision else 0
         self.compact_revision = self.consistent_index = self.term = 0
         self.gaps: Sequence[Gap] = [Gap(START, END)]
-        self.buckets, self.states = donor.buckets, donor.states
-        self._donor, self._pieces = donor, pieces.Pieces()
-        for pgid, _, run, _ in donor.orphans.runs():
+        self.buckets, self.states = other_db.buckets, other_db.states
+        self._other_db, self._pieces = other_db, pieces.Pieces()
+        for pgid, _, run, _ in other_db.orphans.runs():
             for item in run:
-                if item.verdict == values.SOUND and not self._compact < main_of(item.key) <= donor.revision:
-                    self._pieces.add(pieces.of_record(item, pgid * donor.file.page_size, pieces.ORPHAN))
+                if item.verdict == values.SOUND and not self._compact < main_of(item.key) <= other_db.revision:
+                    self._pieces.add(pieces.of_record(item, pgid * other_db.file.page_size, pieces.ORPHAN))
 
     def records(self, low: bytes = START, high: bytes = END) -> Iterator[Record]:
         """Yield the records in [``low``, ``high``) whose copies agree, in order."""
         for key, copies in groupby(self._pieces.between(low, high), key=lambda piece: piece.key):
-            raw, *others = {self._donor.load(piece) for piece in copies}
+            raw, *others = {self._other_db.load(piece) for piece in copies}
             if not others:
                 yield Record(key, raw[len(key) :])
 
     def withhold_dead(self, db: Remains, proven: int) -> dict[bytes, bytes]:
         """Drop the puts that would bring a deleted key back into ``db``, and return their etcd keys by revision key.
 
-        ``db`` already has the donor's other records up to revision ``proven``.
+        ``db`` already has the other db's other records up to revision ``proven``.
         """
         if not 0 < self._compact <= db.revision:
             return {}  # the deletion may be later than the db

@@ -2,6 +2,7 @@
 
 from bisect import bisect_left
 from collections.abc import Iterator
+from collections.abc import Set as AbstractSet
 from dataclasses import replace
 
 from requorum.etcdfiles.messages import KeyValue, encode_key_value
@@ -15,7 +16,7 @@ from requorum.salvage.repair.comparing import MIN_DISTINCTIVE_BYTES, looks_alter
 from requorum.salvage.repair.raft_log import RaftLog
 
 
-def check(db: Remains, log: RaftLog, suspects: set[bytes]) -> Iterator[tuple[bytes, Record | None]]:
+def check(db: Remains, log: RaftLog, suspects: AbstractSet[bytes]) -> Iterator[tuple[bytes, Record | None]]:
     """Yield the key and the original of each put that is altered, and of each confirmed one among ``suspects``.
 
     The original is None unless exactly one entry can have written the record.

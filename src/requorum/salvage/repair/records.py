@@ -1,33 +1,30 @@
 """Select the records of another db that a damaged db provably held."""
 
-from collections.abc import Iterator
-
 from requorum.salvage import ranges
-from requorum.salvage.model import END, START, Gap, Record, Remains, main_of, revision_key
+from requorum.salvage.model import END, START, Gap, Remains, main_of, revision_key
 from requorum.salvage.read import leaves
+from requorum.salvage.read.remains import Offer
 from requorum.salvage.repair.comparing import name_of
 
 
-class RecordFiller:
-    """A filler that supplies the records of ``donor``, which has the history of ``db`` up to revision ``proven``.
+class Selection:
+    """The records to take from ``other_db``, which has the history of ``db`` up to revision ``proven``.
 
     ``final`` says that the db has no later revision, and ``uncompacted`` that its WAL rules out any compaction.
     """
 
-    def __init__(
-        self, name: str, db: Remains, donor: Remains, proven: int, *, final: bool = False, uncompacted: bool = False
-    ) -> None:
-        self.name, self._donor, self._high = name, donor, revision_key(proven + 1)
+    def __init__(self, db: Remains, other_db: Remains, proven: int, *, final: bool, uncompacted: bool) -> None:
+        self._other_db, self._high = other_db, revision_key(proven + 1)
         self.withheld: dict[bytes, bytes] = {}
         """The etcd keys, by revision key, of the puts that the db may have deleted and compacted."""
         self._skipped: dict[bytes, bytes] = {}
-        compact, unknown = db.compact_revision, list(donor.gaps)
+        compact, unknown = db.compact_revision, list(other_db.gaps)
         later_gap = proven < db.revision and ranges.intersects(db.gaps, self._high, revision_key(db.revision))
         if later_gap and not db.buckets["meta"] and not uncompacted:
             # A later gap may be the work of a compaction that nothing records any more.
             compact, unknown = db.revision, [Gap(START, END)]
-        if donor.compact_revision > db.compact_revision or (donor.compact_revision and not _is_compacted(db)):
-            unknown.append(Gap(START, revision_key(donor.compact_revision + 1)))
+        if other_db.compact_revision > db.compact_revision or (other_db.compact_revision and not _is_compacted(db)):
+            unknown.append(Gap(START, revision_key(other_db.compact_revision + 1)))
         if db.gaps and db.gaps[0].first <= compact:
             self._skip_compacted(db, compact)
         unknown += [Gap(key, ranges.after(key)) for key in self.withheld]
@@ -36,10 +33,10 @@ class RecordFiller:
 
     def _skip_compacted(self, db: Remains, compact: int) -> None:
         """Find the records that compaction removed from the db's gaps, or may have."""
-        donor, high, finished = self._donor, revision_key(compact + 1), _is_compacted(db)
+        other_db, high, finished = self._other_db, revision_key(compact + 1), _is_compacted(db)
         orphans = {name_of(record) for gap in db.gaps for record in db.records(gap.low, min(gap.high, high))}
         live: dict[bytes, tuple[bytes, int, int]] = {}
-        for key, value in donor.records(START, min(high, self._high)):
+        for key, value in other_db.records(START, min(high, self._high)):
             if not (fields := leaves.parse(value, key, 0)):
                 continue
             if older := live.pop(fields[0], None):
@@ -50,9 +47,9 @@ class RecordFiller:
                 live[fields[0]] = key, fields[1], fields[2]
             elif finished and main_of(key) < compact and fields[0] not in orphans:
                 self._skipped[key] = fields[0]
-        # A deletion can hide only where the donor has no records to show it.
-        settled = revision_key(donor.compact_revision + 1) if _is_compacted(donor) else START
-        blind = ranges.subtract([*donor.gaps, Gap(self._high, END)], [Gap(high, END)])
+        # A deletion can hide only where the other db has no records to show it.
+        settled = revision_key(other_db.compact_revision + 1) if _is_compacted(other_db) else START
+        blind = ranges.subtract([*other_db.gaps, Gap(self._high, END)], [Gap(high, END)])
         blind = ranges.subtract(blind, [Gap(START, min(settled, self._high))])
         doubtful = {name: put for name, put in live.items() if blind and put[0] < blind[-1].high}
         for key, value in db.records() if doubtful else ():
@@ -78,15 +75,11 @@ class RecordFiller:
             names = set(self.withheld.values())
             self._skipped = {key: name for key, name in self._skipped.items() if name in names}
 
-    def records(self, gap: Gap) -> Iterator[Record]:
-        """Yield the records that the db held in ``gap``. The donor's orphans close no gap, so they stay in doubt."""
-        for record in self._donor.records(gap.low, min(gap.high, self._high)):
-            if record.key not in self._skipped and record.key not in self.withheld:
-                yield record
-
-    def covered(self, gap: Gap) -> list[Gap]:
-        """Return the ranges in which the donor has everything that the db held."""
-        return [self._covered[position] for position in ranges.overlapping(self._covered, gap.low, gap.high)]
+    def offer(self, gap: Gap) -> Offer:
+        """Return the records that the db held in ``gap``. The other db's orphans close no gap, so they stay in doubt."""
+        found = self._other_db.records(gap.low, min(gap.high, self._high))
+        records = (record for record in found if record.key not in self._skipped and record.key not in self.withheld)
+        return Offer(gap, records, [self._covered[at] for at in ranges.overlapping(self._covered, gap.low, gap.high)])
 
 
 def _is_compacted(db: Remains) -> bool:

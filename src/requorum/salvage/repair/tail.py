@@ -65,7 +65,7 @@ def is_replayable(db: DbRemains) -> bool:
     """Return whether every entry has the same outcome on a db as on the original, so that etcd can apply them."""
     needed = AUTH_BUCKETS if db.buckets["auth"].get(b"authEnabled") == b"\x01" else ["auth"]
     exact = all(db.states[name].exact for name in ("alarm", "lease", *needed))
-    return exact and not (db.gaps or db.tree.unverified or db.checksum_mismatch)
+    return exact and not (db.gaps or db.unverified or db.checksum_mismatch)
 
 
 def count_for_etcd(result: SalvageResult, entries: Iterable[Entry]) -> int:
@@ -146,7 +146,7 @@ def _load(db: DbRemains, log: RaftLog, entries: Sequence[Entry], named: Mapping[
         if (names := keys_in_gap(db, gap, log, anchors, named)) is None:
             blind.append(gap)
         lost |= dict.fromkeys(names or (), gap.last or db.revision)
-    for key in db.tree.unverified:
+    for key in db.unverified:
         for name in map(name_of, db.records(key, ranges.after(key))):
             lost[name] = max(lost.get(name, 0), main_of(key))
     start = Anchor(db.revision, db.consistent_index)
