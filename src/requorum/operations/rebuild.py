@@ -117,7 +117,9 @@ def _build(
             recipe = replace(recipe, db=files.salvaged(chosen.salvage.sha256))
         elif chosen.from_snapshot:
             recipe = replace(recipe, db=str(files.local_path(files.host(chosen.host), chosen.db)))
-        built = build.build(recipe, directory / "snapshot.db", directory / "bench", binaries)
+        unchecked = replace(recipe, revision=None) if recipe.parts else recipe  # etcd's replay outranks a prediction
+        built = build.build(unchecked, directory / "snapshot.db", directory / "bench", binaries)
+        mismatch = build.describe_mismatch(recipe, built.revision)
         audit_result = _audit_snapshot(survey, verdict, Path(built.path))
         if audit_result.differ and not source:
             raise Refused(
@@ -148,6 +150,9 @@ def _build(
         _warnings(survey, verdict, chosen, audit_result, explicit_source=bool(source))
         + rebuild_for.warnings(restore, binaries),
     )
+    if mismatch:
+        text = f"{mismatch}; the snapshot has etcd's result, so the stated loss may be wrong; keep the input files"
+        report = with_warnings(report, [*report.warning_reasons, Reason(code="prediction-wrong", text=text)])
     return RebuildResult(judged=assessment, report=report)
 
 

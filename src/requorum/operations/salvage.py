@@ -1,16 +1,19 @@
 """Build a working snapshot from damaged dbs, data dirs and backups."""
 
 import errno
+import functools
 import os
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 from requorum import output_files, private_dirs
 from requorum.errors import NoSource, RequorumError, UsageError
+from requorum.etcd.binaries import Binaries
 from requorum.hosts import activity
 from requorum.hosts.system import files
-from requorum.operations.hosts import HostSelection
+from requorum.operations.hosts import HostSelection, find_binaries
 from requorum.operations.inputs import open_inputs
 from requorum.reports import salvage_summary
 from requorum.reports.salvage import Salvage
@@ -19,6 +22,7 @@ from requorum.salvage.model import NothingToSalvage
 from requorum.salvage.repair.tail import Mode
 from requorum.shellwords import quote
 from requorum.survey import salvage_paths
+from requorum.workbench import settling
 
 __all__ = ["salvage"]
 
@@ -39,7 +43,8 @@ def salvage(
     ``paths`` are dbs, data dirs, WAL directories and backups, which are only read. ``identities`` are the age identity
     files that decrypt the backups. ``disable_auth`` turns authentication off in the snapshot. ``apply_uncertain``
     also applies the WAL entries whose outcome depends on lost keys. ``where`` has the hosts and stores, for a path
-    that is ``HOST:/PATH`` or names a stored backup.
+    that is ``HOST:/PATH`` or names a stored backup. If etcd's binaries are in ``where.etcd_dir`` or on PATH, a temporary
+    etcd replays the entries whose outcome cannot be predicted.
 
     Raises UsageError if ``target`` exists or is inside an input, Refused if etcd is using an input, and NoSource if no
     db has any of etcd's records.
@@ -61,7 +66,7 @@ def salvage(
         rebuild = _rebuild_command(local, inputs, target, named.where.identities)
         try:
             mode = Mode.GUESS if apply_uncertain else Mode.CERTAIN
-            report = _write(inputs, target, mode, rebuild, disable_auth=disable_auth)
+            report = _write(inputs, target, mode, rebuild, named.where.etcd_dir, disable_auth=disable_auth)
         except NothingToSalvage as err:
             raise NoSource(
                 "; ".join([f"no etcd db can be salvaged from {', '.join(map(str, paths))}: {err}", *skipped]),
@@ -97,7 +102,17 @@ def _rebuild_command(paths: Sequence[Path], inputs: salvage_paths.Inputs, target
     return " ".join(map(quote, ["requorum", "rebuild", *words]))
 
 
-def _write(inputs: salvage_paths.Inputs, target: Path, mode: Mode, rebuild: str, *, disable_auth: bool) -> Salvage:
+def _binaries_for(minor: str, etcd_dir: Path | None) -> Binaries:
+    """Return this machine's etcd binaries. Raises RequorumError unless they are of the cluster's minor version."""
+    binaries = find_binaries(etcd_dir, None)
+    if minor and binaries.minor != minor:
+        raise RequorumError(f"{binaries.etcd} is version {binaries.version}, and the cluster ran {minor}")
+    return binaries
+
+
+def _write(
+    inputs: salvage_paths.Inputs, target: Path, mode: Mode, rebuild: str, etcd_dir: Path | None, *, disable_auth: bool
+) -> Salvage:
     size = max((db.stat().st_size for db in inputs.dbs if db.exists()), default=0)
     try:
         with (
@@ -105,19 +120,26 @@ def _write(inputs: salvage_paths.Inputs, target: Path, mode: Mode, rebuild: str,
             activity.transferring("salvage", size) as advance,
         ):
             built = directory / "snapshot.db"
-            combined = combine.combine(
+            write = functools.partial(
+                combine.combine,
                 [*inputs.dbs],
                 [*inputs.wal_dirs],
-                built,
-                progress=advance,
                 with_tail=True,
-                tail_mode=mode,
                 compact_gaps=True,
                 disable_auth=disable_auth,
             )
+            combined, notes = write(built, progress=advance, tail_mode=mode), list[str]()
+            if settling.can_settle(combined):
+                try:
+                    binaries = _binaries_for(combined.etcd_version, etcd_dir)
+                    again = functools.partial(write, tail_mode=Mode.PREFER_ETCD)
+                    combined = settling.settle(combined, again, built, binaries) or combined
+                except RequorumError as err:
+                    notes.append(f"etcd could not check the last WAL entries: {err.message}")
             with built.open("rb") as file, ThreadPoolExecutor(1) as thread:  # overlap the sync with the report
                 synced = thread.submit(os.fsync, file.fileno())
                 report = salvage_summary.summarize(combined, inputs, target, rebuild)
+                report = replace(report, notes=(*report.notes, *notes))
                 synced.result()
             output_files.require_new_file(target)
             built.replace(target)

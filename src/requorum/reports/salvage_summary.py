@@ -146,9 +146,16 @@ def _tail_warnings(combined: Combined, rebuild_command: str) -> Iterator[Reason]
         if findings.applied.undecided:
             text += "; to include writes that etcd may have rejected, salvage again with `--apply-uncertain`"
         if combined.left_for_etcd:
-            text += f"; to have etcd replay {combined.left_for_etcd} of the entries, run `{rebuild_command}`"
+            text += f"; to have etcd replay {len(combined.left_for_etcd)} of the entries, run `{rebuild_command}`"
             text += "" if combined.result.lossless else " and choose the salvaged db"
         yield Reason(code="salvage-entries-omitted", text=text)
+    if index := findings.applied.contradicted_by:
+        text = (
+            f"the last writes may differ from those that clients saw: WAL entry {index} expects a revision that the "
+            "replay did not write"
+        )
+        advice = "compare with another member" if findings.applied.replayed_by else f"to check, run `{rebuild_command}`"
+        yield Reason(code="salvage-replay-uncertain", text=f"{text}; {advice}")
     if guessed := findings.applied.guessed_keys:
         text = f"{format_count(len(guessed), 'key')} may have a write that etcd rejected, or gave another revision"
         yield Reason(code="salvage-values-unverified", subject="wal", text=text)
@@ -231,6 +238,8 @@ def _notes(combined: Combined, inputs: Inputs) -> Iterator[str]:
     for wal_dir in filter(None, map(own_wal, inputs.dbs)):
         if wal_dir not in inputs.wal_dirs and glob.glob("*.wal", root_dir=wal_dir):
             yield f"a WAL was not read; add {wal_dir} to fill gaps and to include the newest writes"
+    if version := combined.findings.applied.replayed_by:
+        yield f"etcd {version} replayed the WAL entries after the db, because their outcome could not be predicted"
     if revision := combined.findings.marked_compacted:
         yield f"the snapshot is marked as compacted at revision {revision}, because the history up to it may have gaps"
     if combined.result.auth_enabled:

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from requorum.etcdfiles import messages
+from requorum.etcdfiles.messages import Entry
 from requorum.salvage.model import NothingToSalvage, SalvageResult
 from requorum.salvage.read.examine import examine
 from requorum.salvage.read.remains import DbRemains
@@ -55,8 +56,10 @@ class Combined:
     wal_dirs: tuple[Path, ...]
     """The WALs of the snapshot's timeline."""
     wal_end_lost: bool
-    left_for_etcd: int
-    """The number of entries after the snapshot that etcd can replay on it."""
+    left_for_etcd: Sequence[Entry]
+    """The entries after the snapshot that etcd can replay on it."""
+    etcd_version: str
+    """The cluster's minor version, such as ``3.5``, or an empty string if the db does not record it."""
     base_proven: bool
     """False if the base has all that survives of the damaged db, but may continue on another timeline."""
     cut_short: tuple[Path, ...]
@@ -134,10 +137,12 @@ def combine(
     if not result.auth_enabled and any(at in findings.omitted_entries for at in log.events if log.may_enable_auth(at)):
         result = replace(result, auth_enabled=None)
     rolled_back = not proven or bool(cut_short) or (result.rolled_back and (log.end_lost or not caught_up))
+    later = [*log.between(result.consistent_index, log.last)]
     return Combined(
         result=replace(result, rolled_back=rolled_back),
         base=base,
-        left_for_etcd=tail.count_for_etcd(result, log.between(result.consistent_index, log.last)),
+        left_for_etcd=later[: tail.count_for_etcd(result, later)],
+        etcd_version=db.buckets["cluster"].get(b"clusterVersion", b"").decode().rpartition(".")[0],
         base_proven=proven,
         cut_short=tuple(cut_short),
         findings=findings,

@@ -68,14 +68,14 @@ class Recipe:
 
     - ``db``: the path of the base db, or an empty string to start from an empty store.
     - ``parts``: the entries to replay, in order.
-    - ``revision``: the expected revision. It is an upper bound unless ``exact`` is set.
+    - ``revision``: the expected revision. It is an upper bound unless ``exact`` is set. None skips the check.
     - ``keeps``: a revision that no replayed compaction may remove, or 0.
     - ``bump``: the amount to add to the revision before the replay, or 0.
     """
 
     db: str
     parts: tuple[WalPart, ...]
-    revision: int
+    revision: int | None
     exact: bool
     saved_snapshot: bool
     keeps: int = 0
@@ -448,15 +448,23 @@ def digests(db: str, key: str, marks: tuple[int, ...]) -> Digests:
         raise RequorumError(str(err)) from err
 
 
+def describe_mismatch(recipe: Recipe, revision: int) -> str:
+    """Return how a built db's revision contradicts the recipe's prediction, or an empty string."""
+    if recipe.revision is None or revision == recipe.revision or (revision < recipe.revision and not recipe.exact):
+        return ""
+    return (
+        f"the temporary etcd reached revision {revision} from the recovery source, but the predicted "
+        f"revision was {'' if recipe.exact else 'at most '}{recipe.revision}"
+    )
+
+
 def check_revision(recipe: Recipe, revision: int) -> None:
     """Check a built db's revision. Raises RequorumError if it does not match the recipe's prediction."""
-    if revision != recipe.revision and (recipe.exact or revision > recipe.revision):
-        qualifier = "" if recipe.exact else "at most "
+    if mismatch := describe_mismatch(recipe, revision):
         raise RequorumError(
-            f"the temporary etcd reached revision {revision} from the recovery source, but the predicted "
-            f"revision was {qualifier}{recipe.revision}",
-            hint="the cause of the revision mismatch is unknown, so keep the recovery source's files; use "
-            "`--source ID` to try another source",
+            mismatch,
+            hint="keep the recovery source's files; use `--source ID` to try another source, or build a snapshot of "
+            "etcd's result with `requorum rebuild DIR -o FILE` and restore that",
         )
 
 

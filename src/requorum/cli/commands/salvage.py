@@ -62,8 +62,10 @@ def salvage(
     """Build a working snapshot from damaged dbs, and list what is missing.
 
     PATHS are data dirs, dbs, WAL directories and backups; they are not modified. Name the damaged one first. The others
-    fill its gaps where they provably have the same history. No etcd binary is needed. A path can be HOST:/PATH, `latest`
-    or a stored backup's ID.
+    fill its gaps where they provably have the same history. A path can be HOST:/PATH, `latest` or a stored backup's ID.
+
+    No etcd binary is needed. If the cluster's version is on PATH or in `--etcd-dir`, it replays the WAL entries
+    whose outcome cannot be predicted.
 
     Exits with 3 if anything may be missing, out of date or altered.
     """

@@ -12,7 +12,7 @@ An exact count needs the live keys that the entries touch. :func:`required_keys`
 """
 
 from dataclasses import dataclass, field
-from typing import Dict, Iterable, Iterator, List, NamedTuple, Optional, Sequence, Set, Tuple, TypeVar, Union
+from typing import Container, Dict, Iterable, Iterator, List, NamedTuple, Optional, Sequence, Set, Tuple, TypeVar, Union
 
 from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.mvcc.records import KeyFilter
@@ -37,6 +37,9 @@ AUTH_DOUBT = "the result is an upper bound: etcd's permission checks may have de
 READ_DOUBT = (
     "the result is an upper bound: a transaction in the WAL reads at an invalid revision, and whether it still writes "
     "depends on the member and on etcd's release"
+)
+CONDITION_DOUBT = (
+    "the result is an upper bound: a transaction in the WAL expects a revision that the predicted replay did not write"
 )
 MAX_LEASE_TTL = 9_000_000_000
 """The longest lease TTL that etcd accepts, in seconds (lease/lessor.go)."""
@@ -131,6 +134,26 @@ def has_only_plain_puts(entries: Sequence[Entry]) -> bool:
     return True
 
 
+def first_contradicting(entries: Iterable[Entry], start: int, written: Container[Tuple[bytes, int]]) -> int:
+    """Return the first entry whose condition puts a predicted replay in doubt, or 0.
+
+    ``written`` has the key and the revision of each put that was predicted after revision ``start``. A client normally
+    compares a revision that it has read. So if an earlier entry could have given the key that revision, and the
+    prediction says that none did, either the client or the prediction is wrong.
+    """
+    highest = start
+    put_keys: Set[bytes] = set()
+    for entry in entries:
+        request = requests.request_or_undecodable(entry)
+        for compare in request.compares if isinstance(request, Txn) else ():
+            expected = requests.expected_revision(compare) or 0
+            if compare.key in put_keys and start < expected <= highest and (compare.key, expected) not in written:
+                return entry.index
+        highest += requests.may_write(request)
+        put_keys.update(put.key for put in requests.puts_of(request))
+    return 0
+
+
 @dataclass
 class Store:
     """A simulated MVCC store with a revision, leases, and only the live keys that the replay needs.
@@ -160,6 +183,21 @@ class Store:
             if self.revision > before:
                 writes.append(entry.index)
         return Outcome(self.revision, tuple(writes), tuple(self.doubts))
+
+    def predict(self, entries: Sequence[Entry]) -> Outcome:
+        """Like :meth:`apply`, but return only an upper bound if a later condition contradicts the result."""
+        start, outcome = self.revision, self.apply(entries)
+        revisions = {index: revision for revision, index in enumerate(outcome.writes, start + 1)}
+        written = {
+            (put.key, revisions[entry.index])
+            for entry in entries
+            if entry.index in revisions
+            for put in requests.puts_of(requests.request_or_undecodable(entry))
+        }
+        if outcome.doubts or not first_contradicting(entries, start, written):
+            return outcome
+        writes = possible_writes(entries)
+        return Outcome(start + len(writes), writes, (CONDITION_DOUBT,))
 
     def apply_entry(self, entry: Entry) -> List[Written]:
         """Apply an entry, and return its records unless they are in doubt. Raises WireError."""

@@ -55,6 +55,10 @@ class Tail:
     """The last revision that may lack records."""
     undecided: bool = False
     """Whether an entry was left out because of lost records or leases."""
+    contradicted_by: int = 0
+    """An entry whose condition shows that ``written`` may be wrong although nothing is lost, or 0."""
+    replayed_by: str = ""
+    """The version of the etcd that applied the entries, if they were not predicted."""
 
 
 class _Contradiction(Exception):
@@ -103,7 +107,10 @@ def compute(
         replayed = replaying.replay(db, start, last, log, db)
         revision, reached = replayed.certain
         if not guess or reached == last:
-            return Tail(reached, [record for record in replayed.written if main_of(record.key) <= revision])
+            written = [record for record in replayed.written if main_of(record.key) <= revision]
+            puts = {(name_of(record), main_of(record.key)) for record in written if is_put(record)}
+            objection = simulate.first_contradicting(log.between(start.entry, reached), start.revision, puts)
+            return Tail(reached, written, contradicted_by=objection)
     entries, last = _permitted(db, log, last)
     store = _load(db, log, entries, named)
     store.find_record = functools.partial(_find_record, peers)

@@ -479,7 +479,7 @@ def replay(
             return Unknown(code="changed", unknown="the WALs changed during the survey")
         last = ordered[-1]
         if not db:
-            outcome = simulate.Store(1, 0, {}, set()).apply(ordered)
+            outcome = simulate.Store(1, 0, {}, set()).predict(ordered)
             return ReplayResult(
                 from_index=after,
                 to_index=last.index,
@@ -506,7 +506,7 @@ def _replay_entries(
         writes = simulate.possible_writes(entries)
         revision = facts.revision + len(writes)
     elif verified is not None and verified.sound:
-        outcome = applied_index.store_of(facts, verified).apply(entries)
+        outcome = applied_index.store_of(facts, verified).predict(entries)
         revision, writes, doubts = outcome.revision, outcome.writes, outcome.doubts
     else:
         writes = simulate.possible_writes(entries)
