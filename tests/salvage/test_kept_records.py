@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from requorum.etcdfiles.mvcc import dbfile
 from tests.backup import recovery_site
 from tests.damage.cases import fill_wal_file
 from tests.fixtures import kubernetes
@@ -96,3 +97,40 @@ def test_a_value_in_the_wal_is_kept_although_its_version_is_unknown(sites, damag
     target, report = salvage(site, site.cluster.data, (0, 3))
     expected = "recounted" if damage == "page" else "corrected"
     assert (new in target.read_bytes(), ("/web", expected) in problems(report)) == (True, True)
+
+
+@pytest.mark.parametrize("command", ["salvage", "rebuild"])
+def test_the_disk_counts_as_newer_data_if_the_salvage_lost_records(sites, command):
+    site = sites()
+    for number in range(30):
+        site.cluster.call("/v3/kv/put", key=b64(b"/%d" % number), value=b64(b"value-%02d" % number * 120))
+    site.cluster.call("/v3/kv/compaction", revision=site.cluster.revision(), physical=True)
+    site.write()
+    site.cluster.call("/v3/maintenance/defragment")
+    site.cluster.save_snapshot()
+    site.cut()
+    raw, target = bytearray(site.cluster.saved.read_bytes()[:-32]), site.requorum.state / "out.db"
+    start = raw.index(b"value-15") // 4096 * 4096
+    raw[start : start + 4096] = bytes(4096)
+    (damaged := site.requorum.state / "damaged.db").write_bytes(raw)
+    if command == "salvage":
+        salvage(site, damaged, 3)
+    else:
+        words = (
+            "--snapshot",
+            damaged,
+            "--source",
+            f"snapshot {damaged}: salvaged db",
+            "--etcd-dir",
+            site.cluster.etcd_dir,
+        )
+        site.requorum("rebuild", *words, "-o", target, code=3)
+    assert (
+        "discards an unknown number of writes"
+        in site.requorum("restore", target, *site.hosts, "--dry-run", code=(0, 3)).out
+    )
+    site.requorum("restore", target, *site.hosts, *site.yes, code=(0, 3))
+    (run,) = site.json("status")["runs"]
+    site.fails("newer-data", "cleanup", run["run"], *site.yes)
+    site.cluster.save_snapshot()
+    assert not dbfile.read_facts(str(site.cluster.saved)).lacks_records

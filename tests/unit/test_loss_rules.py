@@ -28,6 +28,7 @@ def candidate(number=1, *, at=90, lost=2, unproven=""):
 
 
 OWN, UNPROVEN, OUTSIDE = candidate(), candidate(unproven="too few WALs"), frozenset({"m1"})
+LOSSY = replace(OWN, base=replace(OWN.base, db=replace(OWN.base.db, lacks_records=True)))
 SERVED = LossFacts(revision_ahead=DOUBT, served_revision=95, shortfall=20, lacking=30)
 AHEAD = LossFacts(snapshot_ahead=DOUBT, disk_revision=80, top_revision=97, lacking=17, leftover_writes=5)
 CASES = [
@@ -44,6 +45,8 @@ CASES = [
     ("other_incarnation", OWN, LossFacts(other_incarnations={"m2": "another term"}), None),
     ("no_bound", OWN, LossFacts(no_bound=DOUBT), UNKNOWN),
     ("missed_backup", OWN, LossFacts(missed_backup=DOUBT), UNKNOWN),
+    ("salvaged_with_losses", LOSSY, LossFacts(), UNKNOWN),
+    ("salvaged_with_losses", OWN, LossFacts(), None),
     ("ambiguous", OWN, LossFacts(ambiguous=DOUBT), UNKNOWN),
     ("salvage_ahead", UNPROVEN, LossFacts(salvages=[candidate(2, at=93)]), UNKNOWN),
     ("salvage_ahead", UNPROVEN, LossFacts(salvages=[candidate(2, at=92)]), None),

@@ -167,6 +167,7 @@ class DbEvidence:
     - ``restored_revision``: a lower bound on the restored snapshot's revision before any bump, or 0 if unknown.
     - ``initial_revision``: the revision right after that restore, including any bump, or 0 if unknown. It is a lower
       bound unless ``initial_revision_exact`` is true.
+    - ``lacks_records``: whether `salvage` or `rebuild` wrote the file from a db of which some records were lost.
     """
 
     path: str
@@ -196,6 +197,7 @@ class DbEvidence:
     initial_revision: int = 0
     initial_revision_exact: bool = False
     reapplied: Reapplied | None = None
+    lacks_records: bool = False
 
     @property
     def status(self) -> DbStatus | None:

@@ -11,6 +11,7 @@ from requorum.datafiles.files import DataFiles
 from requorum.distributions import copies
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.etcd.binaries import Binaries
+from requorum.etcdfiles.mvcc import dbfile
 from requorum.evidence.model import Survey
 from requorum.hosts.connection import LocalConnection
 from requorum.operations import rebuild_for
@@ -114,9 +115,10 @@ def _build(
         directory = cleanup.enter_context(private_dirs.create(".requorum-", target.parent))
         recipe = recipe_of(chosen, _wal_parts(files, chosen, survey, directory))
         if chosen.salvage:
-            recipe = replace(recipe, db=files.salvaged(chosen.salvage.sha256))
+            recipe = replace(recipe, db=files.salvaged(chosen.salvage.sha256), lacks_records=bool(chosen.salvage.gaps))
         elif chosen.from_snapshot:
             recipe = replace(recipe, db=str(files.local_path(files.host(chosen.host), chosen.db)))
+            recipe = replace(recipe, lacks_records=dbfile.read_facts(recipe.db).lacks_records)
         unchecked = replace(recipe, revision=None) if recipe.parts else recipe  # etcd's replay outranks a prediction
         built = build.build(unchecked, directory / "snapshot.db", directory / "bench", binaries)
         mismatch = build.describe_mismatch(recipe, built.revision)

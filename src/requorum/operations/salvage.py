@@ -126,6 +126,7 @@ def _write(
                 [*inputs.wal_dirs],
                 with_tail=True,
                 compact_gaps=True,
+                mark_losses=True,
                 disable_auth=disable_auth,
             )
             combined, notes = write(built, progress=advance, tail_mode=mode), list[str]()

@@ -21,6 +21,7 @@ from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import describe_source
 from requorum.verdict.model import Loss, Verdict
 from requorum.verdict.recovery.candidates import FALLBACK_BUMP, to_source
+from requorum.verdict.recovery.loss_rules import SALVAGED_WITH_LOSSES
 from requorum.verdict.recovery.snapshots import candidate_of
 
 UNCHANGED = "nothing was changed"
@@ -145,6 +146,8 @@ def make_plan(
     loss = discarded.count(survey, verdict, counted, lineage, rewound=bool(route))
     if served and not (loss.known and loss.exact):
         loss = discarded.recount(survey, counted, lineage, served) or loss
+    if db and db.lacks_records:
+        loss = loss.unbounded(SALVAGED_WITH_LOSSES)
     plan = recover.plan_from_source(
         # A restore discards served revisions on purpose, so they need no warning.
         replace(survey, seen_revision=0),

@@ -228,8 +228,10 @@ def _unused(combined: Combined, inputs: Inputs) -> Iterator[tuple[str, str]]:
 def _notes(combined: Combined, inputs: Inputs) -> Iterator[str]:
     if combined.base != (first := next(iter(inputs.dbs))):
         yield f"{inputs.dbs[combined.base]} is the base, not {inputs.dbs[first]}: newer, more complete member dbs come first"
-    if not combined.result.damage and not combined.result.gaps and not combined.wal_dirs:
-        yield "no damaged page was found; if the input came from an earlier salvage, it still lacks what that one lost"
+    if combined.result.lacked_records:
+        yield "the input came from an earlier salvage, and still lacks the records that it lost"
+    elif not combined.result.damage and not combined.result.gaps and not combined.wal_dirs:
+        yield "no damaged page was found"
     for path, revision in combined.revisions.items():
         if not (shared := combined.findings.shared[str(path)]):
             yield f"{inputs.dbs[path]} was not used, because nothing proves that it has the same history"

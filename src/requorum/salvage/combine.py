@@ -77,11 +77,13 @@ def combine(
     tail_mode: tail.Mode = tail.Mode.CERTAIN,
     compact_gaps: bool = False,
     disable_auth: bool = False,
+    mark_losses: bool = False,
 ) -> Combined:
     """Write what survives of ``primary``, or of the best db, to ``target``, with its gaps filled from the other inputs.
 
     ``with_tail`` also applies the entries after the db's consistent index that ``tail_mode`` selects.
     ``compact_gaps`` marks any lost revisions as compacted. Without that, a restore rejects the snapshot as damaged.
+    ``mark_losses`` records in the file that it lacks records, if it does.
     ``progress`` receives byte counts that add up to the db's size. Raises NothingToSalvage or OSError.
     """
     wals = raft_log.read_wals(wal_dirs)
@@ -129,7 +131,9 @@ def combine(
             repair.compact_gaps()
         if disable_auth:
             repair.disable_auth()
-        result, findings = write_snapshot(db, target, meter.advance), repair.findings
+        findings = repair.findings
+        lacks_records = bool(db.gaps or findings.applied.incomplete_up_to) or db.file.has_loss_mark
+        result = write_snapshot(db, target, meter.advance, lacks_records=mark_losses and lacks_records)
         meter.reach(meter.total)
     caught_up = 0 < log.last == result.consistent_index and result.revision >= result.newest_revision_seen
     if caught_up and result.term > 1 and not log.end_lost and result.auth_enabled is None and result.auth.exact:

@@ -136,6 +136,8 @@ class SalvageResult:
     """
     checksum_unconfirmed: bool = False
     """Whether the input is a snapshot with damaged pages, and no guess at their contents makes its SHA-256 match."""
+    lacked_records: bool = False
+    """Whether the input is itself the output of a salvage that lost records."""
 
     @property
     def leases(self) -> BucketState:

@@ -71,6 +71,7 @@ class Recipe:
     - ``revision``: the expected revision. It is an upper bound unless ``exact`` is set. None skips the check.
     - ``keeps``: a revision that no replayed compaction may remove, or 0.
     - ``bump``: the amount to add to the revision before the replay, or 0.
+    - ``lacks_records``: whether to mark the result as a salvage that lost records.
     """
 
     db: str
@@ -80,6 +81,7 @@ class Recipe:
     saved_snapshot: bool
     keeps: int = 0
     bump: int = 0
+    lacks_records: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -473,6 +475,9 @@ def finish(recipe: Recipe, partial_file: Path, target: Path, *, in_full: bool) -
     sha256, digest, total_keys = "", "", 0
     try:
         _truncate(partial_file)
+        if recipe.lacks_records:
+            with partial_file.open("r+b") as file:
+                os.pwrite(file.fileno(), dbfile.LOSS_MARK, dbfile.LOSS_MARK_OFFSET)
         if in_full:
             with in_background(lambda: _append_checksum(partial_file)) as checksum:
                 digest, total_keys = verify_snapshot(partial_file)

@@ -38,7 +38,14 @@ def settle(
         return None
     part = build.write_entries(target.with_name("entries"), tuple(map(messages.encode_entry, entries)))
     highest = start + len(simulate.possible_writes(entries))
-    recipe = build.Recipe(db=str(before), parts=(part,), revision=highest, exact=False, saved_snapshot=True)
+    recipe = build.Recipe(
+        db=str(before),
+        parts=(part,),
+        revision=highest,
+        exact=False,
+        saved_snapshot=True,
+        lacks_records=base.result.lacked_records,
+    )
     build.build(recipe, replayed, target.with_name("workbench"), binaries)
     before.unlink()
     facts = dbfile.read_facts(str(replayed))
@@ -48,7 +55,7 @@ def settle(
     if predicted.findings.omitted_entries and facts.compact_revision <= start:
         puts = {(written.record.key, written.revision) for written in added if not written.deleted}
         objection = simulate.first_contradicting(entries, start, puts)
-    final = combine([replayed], [], target).result
+    final = combine([replayed], [], target, mark_losses=True).result
     result = replace(
         final,
         consistent_index=entries[-1].index,

@@ -51,6 +51,7 @@ class DbFacts:
     - ``last_revision``: the revision of the last record, which ``snapshot status`` prints.
     - ``bumped``: the amount that ``--bump-revision`` added, if nothing has been written since.
     - ``consistent_index``, ``term``: 0 if not stored. A new db has neither, and etcd before 3.5 stores no term.
+    - ``lacks_records``: whether requorum salvaged the file from a db that had more records.
     """
 
     path: str
@@ -73,7 +74,11 @@ class DbFacts:
     auth_enabled: bool
     has_trailer: bool
     damage: Tuple[Damage, ...]
+    lacks_records: bool = False
 
+
+LOSS_MARK, LOSS_MARK_OFFSET = b"requorum: salvaged with losses", 256
+"""The text in the unused part of the first meta page of such a file. bbolt clears it with its first commit."""
 
 BUCKETS = frozenset(
     (
@@ -202,7 +207,15 @@ def _read_facts_once(bolt: Bolt) -> DbFacts:
         auth_enabled=values.auth_enabled,
         has_trailer=has_trailer(bolt.file_size) and not has_displaced_trailer(bolt),
         damage=tuple(damage),
+        lacks_records=_has_loss_mark(bolt),
     )
+
+
+def _has_loss_mark(bolt: Bolt) -> bool:
+    try:
+        return bolt.read(LOSS_MARK_OFFSET, len(LOSS_MARK)) == LOSS_MARK
+    except EtcdFileError:
+        return False
 
 
 @dataclass

@@ -58,6 +58,11 @@ class PageFile:
         self._window, self._window_at = b"", 0
         self._head = self.read(0, 2 * self.page_size)
 
+    @property
+    def has_loss_mark(self) -> bool:
+        """Whether an earlier salvage wrote the file, and lost records."""
+        return self._head.startswith(dbfile.LOSS_MARK, dbfile.LOSS_MARK_OFFSET)
+
     def has_changed(self) -> bool:
         """Return whether a transaction was committed since the file was opened."""
         return self.read(0, len(self._head)) != self._head

@@ -15,17 +15,18 @@ from requorum.salvage.write.ledger import Ledger
 
 
 def write_snapshot(
-    remains: DbRemains, target: Path, advance: Callable[[int], object] = lambda _: None
+    remains: DbRemains, target: Path, advance: Callable[[int], object] = lambda _: None, *, lacks_records: bool = False
 ) -> SalvageResult:
     """Write ``remains`` to ``target``, with mode 0600 and a SHA-256 trailer. The caller must sync it to keep it.
 
-    ``advance`` receives the number of bytes read. Raises OSError if ``target`` cannot be written, or if the db has
-    changed or has too many bad sectors. ``target`` is unchanged then.
+    ``advance`` receives the number of bytes read. ``lacks_records`` marks the file, so that a restore keeps the disks
+    that it replaces. Raises OSError if ``target`` cannot be written, or if the db has changed or has too many bad
+    sectors. ``target`` is unchanged then.
     """
     fd, partial = tempfile.mkstemp(dir=target.parent, prefix=f".{target.name}.", suffix=".part")
     try:
         with open(fd, "wb") as output:
-            result = _write(remains, output, advance)
+            result = _write(remains, output, advance, lacks_records=lacks_records)
         if remains.file.has_changed():
             raise OSError(errno.EBUSY, "the db changed during the salvage")
         Path(partial).replace(target)
@@ -34,7 +35,9 @@ def write_snapshot(
     return result
 
 
-def _write(remains: DbRemains, output: BinaryIO, advance: Callable[[int], object]) -> SalvageResult:
+def _write(
+    remains: DbRemains, output: BinaryIO, advance: Callable[[int], object], *, lacks_records: bool
+) -> SalvageResult:
     ledger = Ledger(remains.tree, remains.gaps)
     counts: Counter[str] = Counter()
 
@@ -49,7 +52,14 @@ def _write(remains: DbRemains, output: BinaryIO, advance: Callable[[int], object
     meta = dict(remains.buckets["meta"])
     if not remains.consistent_index and any(meta.get(b"consistent_index", b"")):
         del meta[b"consistent_index"]  # the records may be ahead of it
-    sha256 = writer.write(output, remains.file.page_size, remains.tree.pieces, load, {**remains.buckets, "meta": meta})
+    sha256 = writer.write(
+        output,
+        remains.file.page_size,
+        remains.tree.pieces,
+        load,
+        {**remains.buckets, "meta": meta},
+        lacks_records=lacks_records,
+    )
     missing, stale, resurrected = ledger.doubts()
     leases = {int.from_bytes(key, "big", signed=True) for key in remains.buckets["lease"]}
     compact = max(main_of(meta.get(key, b"")) for key in (b"finishedCompactRev", b"scheduledCompactRev"))
@@ -78,6 +88,7 @@ def _write(remains: DbRemains, output: BinaryIO, advance: Callable[[int], object
         newest_revision_seen=max(remains.newest_seen, revision),
         checksum_mismatch=remains.checksum_mismatch,
         checksum_unconfirmed=remains.checksum_unconfirmed,
+        lacked_records=remains.file.has_loss_mark,
     )
 
 

@@ -14,6 +14,7 @@ from requorum.etcdfiles import faults
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import ELEMENT_SIZE, HEADER_SIZE
 from requorum.etcdfiles.bolt.layout import FIRST_PAGE, Layout, encode_leaf, encode_page, fill
+from requorum.etcdfiles.mvcc.dbfile import LOSS_MARK, LOSS_MARK_OFFSET
 from requorum.salvage.read.pieces import Piece, Pieces
 
 _BATCH_BYTES = 4 << 20
@@ -26,6 +27,8 @@ def write(
     pieces: Pieces,
     load: Callable[[Piece], bytes],
     buckets: Mapping[str, Mapping[bytes, bytes]],
+    *,
+    lacks_records: bool,
 ) -> str:
     """Write a snapshot, and return its trailer in hexadecimal. ``load`` is called once for each piece, in order."""
     layout = Layout(page_size)
@@ -33,6 +36,8 @@ def write(
     for name in sorted(buckets):
         headers[name.encode("latin-1")] = layout.small_bucket(sorted(buckets[name].items()))
     head = layout.finish(headers)
+    if lacks_records:
+        head = head[:LOSS_MARK_OFFSET] + LOSS_MARK + head[LOSS_MARK_OFFSET + len(LOSS_MARK) :]
 
     def content() -> Iterator[bytes]:
         yield head

@@ -405,6 +405,7 @@ def db_evidence(
         alarms=tuple(f"{alarm.kind} of member {alarm.member_id:x}" for alarm in facts.alarms),
         auth_enabled=facts.auth_enabled,
         saved_snapshot=facts.has_trailer,
+        lacks_records=facts.lacks_records,
         checked=checked,
         faults=tuple(wal_reader.to_fault(fault) for fault in damage),
         footing=_alignment_evidence(aligned),

@@ -10,6 +10,10 @@ from dataclasses import dataclass, field, replace
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.recovery.candidates import Adjustment, Candidate
 
+SALVAGED_WITH_LOSSES: Doubt = Reason(
+    "db-salvaged", "the snapshot comes from a salvage that lost records, whose values may still be on the disks"
+)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LossFacts:
@@ -123,6 +127,12 @@ def missed_backup(_candidate: Candidate, facts: LossFacts) -> Adjustment | None:
     return Adjustment(effect="unbound", doubt=facts.missed_backup) if facts.missed_backup else None
 
 
+def salvaged_with_losses(candidate: Candidate, _facts: LossFacts) -> Adjustment | None:
+    """Withdraw the bound if the base is the output of a salvage that lost records below its revision."""
+    lacks_records = candidate.base is not None and candidate.base.db.lacks_records
+    return Adjustment(effect="unbound", doubt=SALVAGED_WITH_LOSSES) if lacks_records else None
+
+
 def ambiguous(_candidate: Candidate, facts: LossFacts) -> Adjustment | None:
     """Drop the count if it is unknown which of several clusters or timelines is the right one to count against."""
     return Adjustment(effect="forget", doubt=facts.ambiguous) if facts.ambiguous else None
@@ -166,5 +176,5 @@ BEFORE_RANKING: tuple[Rule, ...] = (
     other_incarnation,
 )
 """The rules whose result can differ between the candidates of a timeline, and so decides their order."""
-AFTER_RANKING: tuple[Rule, ...] = (no_bound, missed_backup)
-"""The rules that withdraw every bound on a timeline. They come after the ranking, for which the counts still serve."""
+AFTER_RANKING: tuple[Rule, ...] = (no_bound, missed_backup, salvaged_with_losses)
+"""The rules that only withdraw bounds. They come after the ranking, for which the counts still serve."""
