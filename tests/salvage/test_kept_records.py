@@ -3,12 +3,14 @@
 import base64
 import gzip
 import json
+from itertools import pairwise
 from random import Random
 
 import pytest
 
 from requorum.etcdfiles.mvcc import dbfile
 from tests.backup import recovery_site
+from tests.damage import rawdisk
 from tests.damage.cases import fill_wal_file
 from tests.fixtures import kubernetes
 from tests.salvage.campaign import contents
@@ -44,7 +46,7 @@ def test_an_undamaged_file_keeps_values_that_look_like_damage(sites):
 
     target, report = salvage(site, site.cluster.saved, 0)
     assert (contents.buckets(target)["key"], report["damage"]) == (original, [])
-    assert any("no checksums" in note for note in report["notes"])
+    assert not any("no checksums" in note for note in report["notes"])
 
     (bare := site.requorum.state / "bare.db").write_bytes(site.cluster.saved.read_bytes()[:-32])
     target, report = salvage(site, bare, 3)
@@ -130,7 +132,65 @@ def test_the_disk_counts_as_newer_data_if_the_salvage_lost_records(sites, comman
         in site.requorum("restore", target, *site.hosts, "--dry-run", code=(0, 3)).out
     )
     site.requorum("restore", target, *site.hosts, *site.yes, code=(0, 3))
-    (run,) = site.json("status")["runs"]
-    site.fails("newer-data", "cleanup", run["run"], *site.yes)
+    (run,) = {item["run"] for item in site.json("status")["items"]}
+    site.fails("newer-data", "cleanup", run, *site.yes)
     site.cluster.save_snapshot()
     assert not dbfile.read_facts(str(site.cluster.saved)).lacks_records
+
+
+@pytest.fixture
+def commits(sites):
+    """A site, and its db before and after one more commit."""
+    site = sites(start=False)
+    site.cluster.set(site.cluster.first, backend_batch_interval=str(10**12), backend_batch_limit="20")
+    site.cluster.start()
+    copies = []
+    while len(copies) < 8:
+        site.cluster.call("/v3/kv/put", key=b64(b"/%d" % site.cluster.revision()), value=b64(b"v" * 700))
+        if (raw := site.cluster.db.read_bytes())[:8192] not in [copy[:8192] for copy in copies]:
+            copies.append(raw)
+    site.cut()
+    return site, [*pairwise(copies[2:])]
+
+
+def test_an_unfinished_commit_is_one_note(commits):
+    site, pairs = commits
+    for before, after in pairs:
+        (db := site.requorum.state / "db").write_bytes(after)
+        records = contents.buckets(db)["key"]
+        db.write_bytes(before[:8192] + after[8192:])
+        target, report = salvage(site, db, 0)
+        assert (contents.buckets(target)["key"], report["keys"]) == (records, [])
+        assert sum("did not finish" in note for note in report["notes"]) == 1
+
+
+def test_a_half_written_commit_is_one_warning(commits):
+    site, pairs = commits
+    for before, after in pairs:
+        (db := site.requorum.state / "db").write_bytes(after)
+        records, roles = contents.buckets(db)["key"], contents.layout(rawdisk.open_db(db))
+        raw, old = bytearray(after), before.ljust(len(after), b"\0")
+        for page in (0, 1, *roles["root"], *roles["last leaf"]):
+            raw[page * 4096 : (page + 1) * 4096] = old[page * 4096 : (page + 1) * 4096]
+        db.write_bytes(raw)
+        target, report = salvage(site, db, 3)
+        assert contents.buckets(target)["key"] == {key: kv for key, kv in records.items() if key + kv in raw}
+        assert (report["keys"], ["unfinished" in text for text in report["warnings"]]) == ([], [True])
+
+
+def test_keys_that_a_lost_record_names_are_listed_apart_from_older_ones(sites):
+    site = sites()
+    site.write()
+    for value in (b"old", b"new" * 3000):
+        site.cluster.call("/v3/kv/put", key=b64(b"/web"), value=b64(value))
+    site.cluster.call("/v3/kv/put", key=b64(b"/last"), value=b64(b"v"))
+    site.cluster.call("/v3/maintenance/defragment")
+    site.cluster.save_snapshot()
+    raw = site.cluster.saved.read_bytes()[:-32]
+    start = raw.index(b"newnew") // 4096 * 4096 + 4096
+    (db := site.requorum.state / "db").write_bytes(raw[:start] + bytes(8192) + raw[start + 8192 :])
+    keys = salvage(site, db, 3)[1]["keys"]
+    assert [key["key"] for key in keys if key["named"]] == ["/web"]
+    text = site.requorum("salvage", db, "-o", db.with_name("again.db"), code=3).out
+    assert ("/web" in text, f"not known to be affected ({len(keys) - 1} keys)" in text) == (True, True)
+    assert not any(key["key"] in text for key in keys if not key["named"])

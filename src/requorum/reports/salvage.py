@@ -25,12 +25,14 @@ class AffectedKey:
     """A key that the damage affects. ``title`` names its Kubernetes object, if it has one.
 
     A ``resurrected`` key may also be stale. ``found_in`` is an input with an old version of a ``possibly-missing`` key.
+    ``named`` is false if no record or entry names the key, which is in doubt only because it is older than a lost write.
     """
 
     key: str
     title: str
     problem: KeyProblem
     found_in: str = ""
+    named: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -31,8 +31,14 @@ def summarize(combined: Combined, inputs: Inputs, target: Path, rebuild_command:
     for gap in result.gaps:
         adjacent = gaps and gap.first <= (gaps[-1].last or 0) + 1
         gaps.append(LostRevisions(first=gaps.pop().first if adjacent else gap.first, last=gap.last))
+    if result.committed_revision and [gap.last for gap in gaps] == [None]:
+        # The gap is only the rest of the unfinished commit, about which there is a warning of its own.
+        combined = replace(combined, result=replace(result, stale_keys=(), resurrected_keys=()))
+        lost = list[LostRevisions]()
+    else:
+        lost = gaps
     warnings = [
-        *_record_warnings(result, gaps),
+        *_record_warnings(combined.result, lost),
         *_tail_warnings(combined, rebuild_command),
         *_end_warnings(combined, inputs),
         *_bucket_warnings(result, auth_disabled=combined.findings.auth_disabled),
@@ -60,7 +66,7 @@ def summarize(combined: Combined, inputs: Inputs, target: Path, rebuild_command:
         notes=tuple(_notes(combined, inputs)),
         next_command=f"requorum restore {quote(str(target))}",
     )
-    if not warnings:
+    if not warnings and not result.has_valid_checksum:
         report = replace(report, notes=(*report.notes, _UNCHECKED))
     return with_warnings(report, warnings)
 
@@ -79,6 +85,7 @@ def _affected_keys(combined: Combined, names: dict[str, str]) -> Iterator[Affect
         "corrected": findings.corrected,
     }
     prefixes: dict[bytes, str] = {}
+    named = result.named_keys | findings.named_in_gaps
     for problem, group in groups.items():
         for key in sorted(group):
             holder = findings.withheld.get(key, "")
@@ -87,6 +94,7 @@ def _affected_keys(combined: Combined, names: dict[str, str]) -> Iterator[Affect
                 title=_title(key, prefixes),
                 problem=problem,
                 found_in=names.get(holder, holder),
+                named=problem != "resurrected" or key in named,
             )
 
 
@@ -175,11 +183,14 @@ def _end_warnings(combined: Combined, inputs: Inputs) -> Iterator[Reason]:
         )
     elif combined.wal_end_lost or combined.result.rolled_back:
         cause = "the db's last commit is unknown"
+        if combined.result.committed_revision:
+            cause = "the db's last commit seems to be unfinished"
         if combined.wal_end_lost:
             cause = "the end of the WAL is damaged or missing"
         elif combined.cut_short:
             cause = f"the newest records of {', '.join(inputs.dbs[path] for path in combined.cut_short)} are unknown"
         text = f"{cause}, so writes after revision {combined.result.revision} may be lost"
+        text += "; add the member's WAL to include them" if combined.result.committed_revision else ""
         yield Reason(code="salvage-end-unknown", text=text)
 
 
@@ -228,7 +239,12 @@ def _unused(combined: Combined, inputs: Inputs) -> Iterator[tuple[str, str]]:
 def _notes(combined: Combined, inputs: Inputs) -> Iterator[str]:
     if combined.base != (first := next(iter(inputs.dbs))):
         yield f"{inputs.dbs[combined.base]} is the base, not {inputs.dbs[first]}: newer, more complete member dbs come first"
-    if combined.result.lacked_records:
+    if (committed := combined.result.committed_revision) and not combined.result.gaps:
+        yield (
+            f"the db's last commit did not finish, as after a power cut; its writes after revision {committed} are "
+            "complete, and the snapshot includes them"
+        )
+    elif combined.result.lacked_records:
         yield "the input came from an earlier salvage, and still lacks the records that it lost"
     elif not combined.result.damage and not combined.result.gaps and not combined.wal_dirs:
         yield "no damaged page was found"

@@ -113,6 +113,8 @@ class SalvageResult:
     """Live keys that a lost record may have changed."""
     resurrected_keys: tuple[bytes, ...] = ()
     """Live keys that a lost record may have deleted."""
+    named_keys: frozenset[bytes] = frozenset()
+    """The keys that a lost record is known to have written."""
     unverified_keys: tuple[bytes, ...] = ()
     """Keys with a current or past record that is well formed, but looks like damage or disagrees with another record."""
     withheld_records: int = 0
@@ -136,6 +138,10 @@ class SalvageResult:
     """
     checksum_unconfirmed: bool = False
     """Whether the input is a snapshot with damaged pages, and no guess at their contents makes its SHA-256 match."""
+    has_valid_checksum: bool = False
+    """Whether the input is a snapshot with a correct SHA-256."""
+    committed_revision: int = 0
+    """If the snapshot includes records of a commit that did not finish, the revision of the last one that did."""
     lacked_records: bool = False
     """Whether the input is itself the output of a salvage that lost records."""
 

@@ -98,7 +98,8 @@ def _lines(report: Salvage) -> Iterator[str]:
     yield from _section("damage", report.damage, len(report.damage))
     groups: dict[str, list[AffectedKey]] = {problem: [] for problem in _HEADINGS}
     for key in report.keys:
-        groups[key.problem].append(key)
+        if key.named:
+            groups[key.problem].append(key)
     for problem, group in groups.items():
         group.sort(key=lambda key: key.title.startswith(("Event ", "Lease ")))
         names = [
@@ -106,6 +107,10 @@ def _lines(report: Salvage) -> Iterator[str]:
             for key in group[:_MAX_LISTED]
         ]
         yield from _section(f"{_HEADINGS[problem]} ({format_count(len(group), 'key')})", names, len(group))
+    if others := sum(not key.named for key in report.keys):
+        yield ""
+        yield f"not known to be affected ({format_count(others, 'key')}):"
+        yield "  a lost write may have changed or deleted a few of these older keys; `--format json` lists them"
     yield ""
     yield from (f"note: {note}" for note in report.notes)
     yield from (f"warning: {warning}" for warning in report.warnings)

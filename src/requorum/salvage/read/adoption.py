@@ -43,6 +43,9 @@ class Adoption:
     def _committed_limit(self) -> bytes:
         """Return the key from which orphaned records may belong to a later transaction than the root."""
         root, older, scan, tree = self.root, self.basis.older, self.scan, self.tree
+        if self.basis.committed_revision:
+            self.index_known = False  # the records are ahead of the root
+            return END
         if self.basis.root_untrusted or tree.gaps[-1].high != END:
             return END
         newest = main_of(scan.newest)

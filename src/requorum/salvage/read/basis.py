@@ -25,6 +25,8 @@ class Basis:
     """The buckets that differ in another root, which may be newer."""
     remnant: Root | None = None
     """The damaged root of the last transaction, whose intact buckets are current."""
+    committed_revision: int = 0
+    """If the result includes records of a commit that did not finish, the revision of the last one that did."""
 
     def lacks_change(self, last: bytes | None) -> bool:
         """Return whether the last transaction rewrote the tree with no compaction and no new ``last`` key."""

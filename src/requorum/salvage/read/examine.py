@@ -59,7 +59,11 @@ def examine_file(
     if stale_root:
         basis = replace(basis, rolled_back=True, root_untrusted=True)
         damage[basis.root.pgid] = "the root page is older than its tree"
-    return _examine(_Reading(file, basis, damage, advance), spool, keep_newest=keep_newest)
+    reading = _Reading(file, basis, damage, advance)
+    _note_damage(reading)
+    if keep_newest and _has_unfinished_commit(reading):
+        return _with_later_root(reading, spool) or _with_later_records(reading, spool)
+    return _examine(reading, spool, keep_newest=keep_newest)
 
 
 class _Reading:
@@ -88,7 +92,6 @@ class _Reading:
 
 def _examine(reading: _Reading, spool: Spool, *, keep_newest: bool) -> DbRemains:
     file, root = reading.file, reading.root
-    _note_damage(reading)
     checksum = _check_checksum(reading)
     if reading.basis.rolled_back:
         reading.orphans.search_fragments()
@@ -96,7 +99,7 @@ def _examine(reading: _Reading, spool: Spool, *, keep_newest: bool) -> DbRemains
             reading.basis = replace(reading.basis, root_untrusted=True)
     if checksum:
         reading.tree.unverified.clear()
-    else:
+    elif not reading.basis.committed_revision:
         _open_gaps_at_stale_pages(reading)
     tree, orphans, basis = reading.tree, reading.orphans, reading.basis
     lost = tree.gaps = ranges.subtract(tree.gaps, ())
@@ -110,7 +113,7 @@ def _examine(reading: _Reading, spool: Spool, *, keep_newest: bool) -> DbRemains
     auth_seen = not checksum and _has_later_auth(reading)
     rolled_back_keys = _later_records(reading) if basis.rolled_back else set()
     recovered = {name: _recover_bucket(reading, name) for name in reading.contents}
-    revision, index = max(main_of(tree.pieces.last), root.compact, 1), root.index if adoption.index_known else 0
+    revision, index = _revision_of(reading), root.index if adoption.index_known else 0
     return DbRemains(
         file=file,
         basis=basis,
@@ -129,6 +132,51 @@ def _examine(reading: _Reading, spool: Spool, *, keep_newest: bool) -> DbRemains
         auth_seen=auth_seen,
         rolled_back_keys=rolled_back_keys,
     )
+
+
+def _has_unfinished_commit(reading: _Reading) -> bool:
+    """Return whether a db is sound, except that other pages have later records than its last commit.
+
+    bbolt writes a commit's pages first, and its meta page last. A power cut or a copy in between leaves this state. The
+    records are real, because etcd stores only writes that it has applied.
+    """
+    file, basis, tree = reading.file, reading.basis, reading.tree
+    is_last_commit = len(file.metas) == 2 and file.metas[0].root == basis.root.pgid and basis.root.whole
+    is_sound = not (reading.damage or tree.damage or tree.gaps or basis.root_untrusted or file.is_snapshot)
+    if not (is_last_commit and is_sound and reading.has_newer_records):
+        return False
+    review = staleness.Review(tree, basis, reading.orphans)
+    starts_late = any(gap.high != END for gap in review.gaps())
+    return not (review.damage or review.top_is_stale or review.basis.root_untrusted or starts_late)
+
+
+def _with_later_root(reading: _Reading, spool: Spool) -> DbRemains | None:
+    """Return the unfinished commit itself, if only its meta page is missing."""
+    file, newest = reading.file, reading.orphans.newest
+    later = [root for root in reading.orphans.roots if root.index > reading.root.index]
+    if len(later) != 1 or later[0].last != newest:
+        return None
+    suspects = set(file.suspects)
+    finished = _Reading(file, Basis(later[0]), {}, None)
+    _note_damage(finished)
+    remains = _examine(finished, spool, keep_newest=False)
+    in_doubt = remains.gaps or remains.basis.rolled_back or not remains.consistent_index
+    if remains.damage or in_doubt or remains.unverified - reading.tree.unverified:
+        file.suspects = suspects
+        return None
+    return replace(remains, basis=replace(remains.basis, committed_revision=_revision_of(reading)))
+
+
+def _with_later_records(reading: _Reading, spool: Spool) -> DbRemains:
+    """Return the last finished commit, with the records that were written of the next one. Its end is unknown."""
+    low = max(ranges.after(reading.tree.pieces.last), revision_key(reading.root.compact + 1))
+    reading.tree.gaps = [Gap(low, END)]
+    reading.basis = Basis(reading.root, rolled_back=True, committed_revision=_revision_of(reading))
+    return _examine(reading, spool, keep_newest=False)
+
+
+def _revision_of(reading: _Reading) -> int:
+    return max(main_of(reading.tree.pieces.last), reading.root.compact, 1)
 
 
 def _note_damage(reading: _Reading) -> None:

@@ -38,6 +38,8 @@ class Findings:
     """The other dbs that have writes from another timeline, or that are damaged and share no record."""
     withheld: dict[bytes, str] = field(default_factory=dict)
     """The keys that the db may have lost or deleted, each with an input that has an old version."""
+    named_in_gaps: set[bytes] = field(default_factory=set)
+    """The keys that another input shows a write to in a gap, after the key's last surviving record."""
     omitted_entries: Sequence[int] = ()
     """The entries after the db that were not applied."""
     unreadable_entries: Sequence[int] = ()
@@ -425,14 +427,23 @@ class Repair:
         """Name the keys that an input shows in a remaining gap, and that the db has neither kept nor deleted since."""
         db, log = self.db, self.log
         names = dict(named for key, named in self._withheld.items() if ranges.contains(db.gaps, key))
+        last_write = {name: key for key, (name, _) in sorted(self._withheld.items()) if ranges.contains(db.gaps, key)}
         anchors = log.anchors(db) if db.gaps else []
         for gap in db.gaps:
             low, high = (bisect_left(anchors, (main,)) for main in (gap.first, (gap.last or db.revision) + 1))
             if low and high < len(anchors):
                 for entry in log.between(anchors[low - 1].entry, anchors[high].entry):
-                    names |= {put.key: WAL for put in requests.puts_of(requests.request_or_undecodable(entry))}
+                    request = requests.request_or_undecodable(entry)
+                    names |= {put.key: WAL for put in requests.puts_of(request)}
+                    last_write |= {
+                        write.key: revision_key(anchors[low - 1].revision + 1) for write in requests.writes_of(request)
+                    }
         versions = {name: key for key, (name, _) in sorted(self._withheld.items())}
-        newest = {name: record.key for record in (db.records() if names else ()) if (name := name_of(record)) in names}
+        wanted = names.keys() | last_write.keys()
+        newest = {
+            name: record.key for record in (db.records() if wanted else ()) if (name := name_of(record)) in wanted
+        }
+        self.findings.named_in_gaps = {name for name, key in last_write.items() if newest.get(name, b"") < key}
         self.findings.withheld = {
             name: holder
             for name, holder in names.items()

@@ -68,6 +68,10 @@ class Ledger:
         elif len(candidates) == 1:
             self._explained[self.gaps[candidates[0]]] += puts
 
+    def named_keys(self) -> frozenset[bytes]:
+        """Return the keys whose last put is among the lost records."""
+        return frozenset(self._lost_puts)
+
     def doubts(self) -> tuple[tuple[bytes, ...], tuple[bytes, ...], tuple[bytes, ...]]:
         """Return the keys that are missing, that may be stale, and that may be resurrected."""
         horizon = 0

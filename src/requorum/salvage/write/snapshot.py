@@ -88,6 +88,9 @@ def _write(
         newest_revision_seen=max(remains.newest_seen, revision),
         checksum_mismatch=remains.checksum_mismatch,
         checksum_unconfirmed=remains.checksum_unconfirmed,
+        has_valid_checksum=remains.has_valid_checksum,
+        committed_revision=remains.basis.committed_revision,
+        named_keys=ledger.named_keys(),
         lacked_records=remains.file.has_loss_mark,
     )
 
