@@ -172,7 +172,7 @@ class Members:
 
     def __init__(self, made, rng):
         self.connections = [http.client.HTTPConnection(urlsplit(m.client_url).netloc, timeout=60) for m in made.members]
-        self.rng, self.tokens = rng, {}
+        self.rng, self.tokens, self.logs = rng, {}, [*made.root.glob("m*/*.log")]
 
     def close(self):
         for connection in self.connections:
@@ -181,8 +181,12 @@ class Members:
     def call(self, path, body, user="root", member=0):
         """Return a member's reply, or None if it reports an error."""
         headers = {"Authorization": self.tokens[user]} if user in self.tokens else {}
-        self.connections[member].request("POST", path, json.dumps(body), headers)
-        response = self.connections[member].getresponse()
+        try:
+            self.connections[member].request("POST", path, json.dumps(body), headers)
+            response = self.connections[member].getresponse()
+        except ConnectionError as err:
+            logs = "\n".join(path.read_text()[-3000:] for path in self.logs)
+            raise AssertionError(f"member {member} is gone, at {path} {body}\n{logs}") from err
         reply = json.loads(response.read())
         return reply if response.status == 200 else None
 
@@ -325,6 +329,7 @@ def main(version, count, seed):
         with tempfile.TemporaryDirectory(prefix="requorum-differential-") as root:
             size = min(REQUESTS_PER_CLUSTER, count - done)
             tally += run(Path(root, "cluster"), etcds.directory_for(version), size, seed + number)
+        click.echo(f"seed {seed + number} passed", err=True)
     print(f"etcd {version}: no difference; {dict(tally)}")
 
 
