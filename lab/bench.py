@@ -25,6 +25,7 @@ from lab import (
     files_benchmark,
     filler,
     fleet_benchmark,
+    history_benchmark,
     inventory_benchmark,
     manual_procedure,
     memory_benchmark,
@@ -98,6 +99,7 @@ bench.add_command(fleet_benchmark.command)
 bench.add_command(inventory_benchmark.command)
 bench.add_command(unpack_benchmark.command)
 bench.add_command(salvage_benchmark.command)
+bench.add_command(history_benchmark.command)
 
 
 @bench.command("memory")

@@ -1,17 +1,19 @@
 """Generate and cache snapshots of a given size, using a real etcd on loopback."""
 
 import base64
+import contextlib
 import os
 import random
 import shutil
 import subprocess
 import tempfile
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from lab.programs import LabError, run
 from lab.rootfs import cache
 from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway
+from requorum.rehearsal.gateway import Gateway, b64
 
 VALUE_BYTES = 4096
 PUTS_PER_TXN = 100
@@ -19,7 +21,12 @@ PUTS_PER_TXN = 100
 
 def snapshot(megabytes: int, etcd_dir: Path) -> Path:
     """Return the path of a cached snapshot of about ``megabytes`` MB, generating it if needed."""
-    cached = cache() / "bench" / f"{megabytes}MB.db"
+    return cached_snapshot(f"{megabytes}MB", etcd_dir, lambda gateway: _fill(gateway, megabytes * 1_000_000))
+
+
+def cached_snapshot(name: str, etcd_dir: Path, fill: Callable[[Gateway], None]) -> Path:
+    """Return the path of a cached snapshot. If it does not exist yet, ``fill`` writes its keys to a new etcd."""
+    cached = cache() / "bench" / f"{name}.db"
     if cached.is_file():
         return cached
     cached.parent.mkdir(parents=True, exist_ok=True)
@@ -30,7 +37,8 @@ def snapshot(megabytes: int, etcd_dir: Path) -> Path:
             config.write("unsafe-no-fsync: true\nquota-backend-bytes: 8589934592\n")
         running = cluster.start([member], etcd_dir)
         try:
-            _fill(Gateway(member.client_url, timeout=60), megabytes * 1_000_000)
+            with contextlib.closing(Gateway(member.client_url, timeout=60)) as gateway:
+                fill(gateway)
             partial = cached.with_name(f".{cached.name}.{os.getpid()}.part")
             run(
                 [etcd_dir / "etcdctl", f"--endpoints={member.client_url}", "snapshot", "save", partial],
@@ -50,22 +58,15 @@ def _fill(gateway: Gateway, size: int) -> None:
     """Write about ``size`` bytes of random values under Kubernetes-style keys, in batched transactions."""
     rng = random.Random(size)  # noqa: S311 - data to fill a db with, not a secret
     for number in range(size // (VALUE_BYTES + 200) // PUTS_PER_TXN):
-        puts = []
-        for n in range(PUTS_PER_TXN):
-            key = f"/registry/configmaps/ns-{number % 97}/object-{number}-{n}"
-            value = rng.randbytes(VALUE_BYTES)
-            puts.append(
-                {
-                    "request_put": {
-                        "key": base64.b64encode(key.encode()).decode(),
-                        "value": base64.b64encode(value).decode(),
-                    }
-                }
-            )
-        response = gateway.call("/v3/kv/txn", {"success": puts})
-        if not response.get("succeeded", True):
-            raise LabError("etcd rejected a write")
-    gateway.close()
+        keys = (f"/registry/configmaps/ns-{number % 97}/object-{number}-{n}" for n in range(PUTS_PER_TXN))
+        put_all(gateway, ((key, rng.randbytes(VALUE_BYTES)) for key in keys))
+
+
+def put_all(gateway: Gateway, items: Iterable[tuple[str, bytes]]) -> None:
+    """Write keys in one transaction."""
+    puts = [{"request_put": {"key": b64(key), "value": base64.b64encode(value).decode()}} for key, value in items]
+    if not gateway.call("/v3/kv/txn", {"success": puts}).get("succeeded", True):
+        raise LabError("etcd rejected a write")
 
 
 def restore_on(root: Path, etcdutl: Path, snapshot_file: Path, args: list[str]) -> None:

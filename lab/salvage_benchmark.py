@@ -30,8 +30,8 @@ def command(mb: int, output: str) -> None:
         shutil.copyfile(intact, damaged)
         _damage(damaged)
         for _ in range(ROUNDS):
-            verified.append(_measure(0, "inspect", "--verify", intact))
-            salvaged.append(_measure(_LOSSY, "salvage", damaged, "-o", target))
+            verified.append(measure(0, "inspect", "--verify", intact))
+            salvaged.append(measure(_LOSSY, "salvage", damaged, "-o", target))
             target.unlink()
     verify_seconds, salvage_seconds = min(verified)[0], min(salvaged)[0]
     result = {
@@ -60,7 +60,7 @@ def _damage(db: Path) -> None:
         os.fsync(file.fileno())
 
 
-def _measure(expected: int, *args: str | Path) -> tuple[float, int]:
+def measure(expected: int, *args: str | Path) -> tuple[float, int]:
     """Run a requorum command, and return its duration in seconds and its peak resident memory in MB."""
     started = time.perf_counter()
     with tempfile.TemporaryFile() as log:
