@@ -11,7 +11,8 @@ from lab import etcds
 from requorum.etcdfiles.bolt.bbolt import Bolt
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import HardState
-from requorum.etcdfiles.mvcc import dbfile
+from requorum.etcdfiles.mvcc import dbfile, verify
+from requorum.etcdfiles.replay import changes
 from requorum.etcdfiles.replay.past.evidence import StepEvidence
 from requorum.etcdfiles.replay.past.steps import Hole, Step
 from requorum.etcdfiles.replay.past.stored import Stored
@@ -63,6 +64,28 @@ def test_a_purged_wal_gives_deleted_values_and_names_the_rest(shop, tmp_path):
     assert history.state_at(old.revision - 1).missing == (OLD,)
     assert history.nearest_complete(100) == (old.revision,)
     assert 0 < history.undecided < 20
+
+
+@pytest.mark.parametrize("parallel_from", [0, verify.MIN_PARALLEL_BYTES])
+@pytest.mark.parametrize("entries", [15, 5, 0])
+def test_setting_keys_aside_changes_no_result(shop, mixed, tmp_path, monkeypatch, entries, parallel_from):
+    monkeypatch.setattr(verify, "MIN_PARALLEL_BYTES", parallel_from)
+    set_aside = 0
+    for number, recording in enumerate((shop, mixed)):
+        (work := tmp_path / str(number)).mkdir()
+        db = str(recording.root / "defragmented" / DB)
+        wal = str(purged(recording, work, dbfile.read_facts(db).consistent_index - entries)) if entries else None
+        for backups in ([], [str(recording.root / "middle" / DB)]):
+            whole, settled = (changes.reconstruct(db, wal, backups, settle=settle) for settle in (False, True))
+            found = [
+                {key: [(*item[:-2], item.value) for item in versions] for key, versions in result.items()}
+                for result in (whole.versions, {**settled.versions, **settled.settled})
+            ]
+            assert found[0] == found[1]
+            for name in ("revision", "known", "indexes", "undecided", "notes", "backups"):
+                assert getattr(whole, name) == getattr(settled, name), name
+            set_aside += len(settled.settled)
+    assert set_aside
 
 
 @pytest.mark.parametrize(("lease", "blind"), [(1, [2]), (0x694D77AA9E38260F, [])])
@@ -133,7 +156,7 @@ def test_the_wal_corrects_a_silently_damaged_value(mixed, tmp_path):
 
 def test_a_value_is_not_read_from_a_changed_file(shop, tmp_path):
     db = shutil.copy(shop.root / "full" / DB, tmp_path / "db")
-    version = reading.read(db).versions[OLD][0]
+    version = reading.read(db).versions_of(OLD)[0]
     db.write_bytes(bytes(db.stat().st_size))
     with pytest.raises(EtcdFileError):
         version.record()

@@ -1,10 +1,14 @@
 """The surviving versions and deletions of every key, and how far back they reach."""
 
+import heapq
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from itertools import chain
 from operator import attrgetter
 
+from requorum.etcdfiles.replay.past.settling import Settled
 from requorum.etcdfiles.replay.past.spans import Span, covers, span_at
 from requorum.etcdfiles.replay.past.versions import INFERRED, Change
 from requorum.evidence.revision_bumps import may_include_bump
@@ -52,7 +56,9 @@ class State:
 class History:
     """What a db, its WAL and older backups show of the past. The files must remain in place while values are read.
 
-    - ``versions``: each key's puts and deletions, oldest first.
+    - ``versions``: each key's puts and deletions, oldest first, unless it is ``settled``.
+    - ``settled``: the keys that have nothing but one put. Each is read from the db when it is needed.
+    - ``backups``: the revision of each backup that was used, by path.
     - ``revision``: the newest known revision.
     - ``complete``: the revisions at which every key and value is known.
     - ``known``: the revisions of which every change is known.
@@ -75,6 +81,18 @@ class History:
     uncommitted: int
     notes: tuple[str, ...]
     bump: int = 0
+    settled: Settled = field(default_factory=Settled)
+    backups: Mapping[str, int] = field(default_factory=dict)
+
+    def __contains__(self, key: bytes) -> bool:
+        return key in self.versions or key in self.settled
+
+    def __iter__(self) -> Iterator[bytes]:
+        return chain(self.versions, self.settled)
+
+    def versions_of(self, key: bytes) -> Sequence[Version]:
+        """Return a key's puts and deletions, oldest first. Raises KeyError."""
+        return self.versions.get(key) or self.settled[key]
 
     @property
     def complete_from(self) -> int | None:
@@ -102,20 +120,35 @@ class History:
         if revision >= self.bump:
             return None
         written = {self.bump, 1, *(version.revision for versions in self.versions.values() for version in versions)}
+        written.update(at for at, _ in self.settled.between(0, self.bump))
         before, after = max(at for at in written if at <= revision), min(at for at in written if at > revision)
         return before if before < revision and (after == self.bump or may_include_bump(after - before)) else None
 
-    def changes(self, after: int = 0) -> list[Version]:
-        """Return the puts and deletions after a revision, oldest first."""
-        found = (version for versions in self.versions.values() for version in versions if version.revision > after)
+    def changes(self, after: int = 0, keys: Collection[bytes] | None = None) -> list[Version]:
+        """Return the puts and deletions of ``keys``, or of all keys, after a revision, oldest first."""
+        found = (version for _, versions in self._of(keys) for version in versions if version.revision > after)
         return sorted(found, key=lambda version: (version.revision, version.sub or 0))
 
-    def state_at(self, revision: int | None = None) -> State:
-        """Return the keys at ``revision``, which defaults to the newest."""
+    def puts_between(self, after: int, before: int) -> Iterator[tuple[int, bytes]]:
+        """Yield the revision and the key of each put between two revisions, oldest first."""
+        puts = self._unsettled_puts
+        within = range(bisect_left(puts, (after + 1,)), bisect_left(puts, (before,)))
+        return heapq.merge(map(puts.__getitem__, within), self.settled.between(after, before))
+
+    @cached_property
+    def _unsettled_puts(self) -> list[tuple[int, bytes]]:
+        return sorted((put.revision, key) for key, found in self.versions.items() for put in found if not put.deleted)
+
+    def _of(self, keys: Collection[bytes] | None) -> Iterator[tuple[bytes, Sequence[Version]]]:
+        yield from (item for item in self.versions.items() if keys is None or item[0] in keys)
+        yield from ((put.key, [put]) for put in self.settled.load(self.settled if keys is None else keys))
+
+    def state_at(self, revision: int | None = None, keys: Collection[bytes] | None = None) -> State:
+        """Return the state of ``keys``, or of all keys, at ``revision``, which defaults to the newest."""
         revision = self.revision if revision is None else revision
         complete = self.is_complete_at(revision)
         certain, stale, missing = {}, {}, []
-        for key, versions in self.versions.items():
+        for key, versions in self._of(keys):
             position = bisect_right(versions, revision, key=_REVISION)
             following = versions[position] if position < len(versions) else None
             if position and not (version := versions[position - 1]).deleted:

@@ -1,10 +1,12 @@
 """Build a History from a db, its WAL and older backups."""
 
+import functools
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Sequence
 from operator import attrgetter
 from pathlib import Path
 
+from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.replay import changes
 from requorum.etcdfiles.replay.past.spans import Span, merged, span_at
 from requorum.etcdfiles.replay.past.stored import Stored
@@ -28,14 +30,20 @@ def read(
     ``backups`` are unpacked older snapshots. WAL entries up to index ``committed`` count as committed. Without ``past``,
     nothing that compaction removed is looked for, which is faster.
     """
-    found = changes.reconstruct(
+    reconstruct = functools.partial(
+        changes.reconstruct,
         str(db) if db else None,
         str(wal_dir) if wal_dir else None,
         [str(path) for path in backups],
         committed=committed,
         past=past,
-        progress=progress,
     )
+    try:
+        found = reconstruct(progress=progress, settle=True)
+    except EtcdFileError as err:
+        if err.cause != "changed":
+            raise
+        found = reconstruct()  # a running etcd reuses pages, so every record must be decoded at once
     states = sorted(found.states, key=_REVISION)
     for versions in found.versions.values():
         _infer_deletions(versions, states, found.known)
@@ -51,6 +59,8 @@ def read(
         uncommitted=found.uncommitted,
         notes=tuple(found.notes),
         bump=found.bump,
+        settled=found.settled,
+        backups=found.backups,
     )
 
 

@@ -10,12 +10,13 @@ from dataclasses import dataclass, field, replace
 from typing import Callable, Dict, Iterable, List, Optional, Sequence, Set
 
 from requorum.etcdfiles.faults import EtcdFileError
+from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.replay import alignment
-from requorum.etcdfiles.replay.past import bases, solving, spans, steps
+from requorum.etcdfiles.replay.past import bases, settling, solving, spans, steps
 from requorum.etcdfiles.replay.past.evidence import Contradiction, StepEvidence
 from requorum.etcdfiles.replay.past.stored import Reader, Stored
 from requorum.etcdfiles.replay.past.sweep import Sweep
-from requorum.etcdfiles.replay.past.versions import BACKUP, DB, Change
+from requorum.etcdfiles.replay.past.versions import BACKUP, DB, Change, changed_error
 from requorum.etcdfiles.replay.permissions import Policy
 from requorum.etcdfiles.replay.requests import Revoke
 from requorum.etcdfiles.wal import waldir
@@ -30,7 +31,8 @@ Progress = Callable[[int, int], None]
 class Reconstruction:
     """The changes that etcd is known to have applied.
 
-    - ``versions``: each key's changes, oldest first.
+    - ``versions``: each key's changes, oldest first, unless it is ``settled``.
+    - ``backups``: the revision of each backup that was used, by path.
     - ``known``: the revisions of which ``versions`` has every change.
     - ``states``: the intact dbs, each of which shows every key at its revision.
     - ``indexes``: the WAL entry that wrote each revision, where known.
@@ -51,6 +53,8 @@ class Reconstruction:
     uncommitted: int = 0
     notes: List[str] = field(default_factory=list)
     bump: int = 0
+    settled: settling.Settled = field(default_factory=settling.Settled)
+    backups: Dict[str, int] = field(default_factory=dict)
 
 
 def reconstruct(
@@ -61,15 +65,17 @@ def reconstruct(
     committed: int = 0,
     past: bool = True,
     progress: Optional[Progress] = None,
+    settle: bool = False,
 ) -> Reconstruction:
     """Read one member's db and WAL, and older backups. Raises EtcdFileError if neither the db nor the WAL is readable.
 
     Entries up to index ``committed`` count as committed. Without ``past``, an intact db is only brought up to date.
+    With ``settle``, the keys that have nothing but one put are not decoded, and a db that changes is an error.
     """
     job = _Job(Reader(_counter([db or "", *backups], wal_dir, progress)), committed)
     errors, log = [], None
     try:
-        job.db = job.reader.read(db, DB, freed=past) if db else Stored()
+        job.db = job.reader.read(db, DB, freed=past, decode=not settle) if db else Stored()
         if db and not job.db.intact:
             job.notes.append("the db is damaged, so keys and versions may be missing, and values may be altered")
         elif job.db.facts and job.db.facts.damage and not wal_dir:
@@ -85,8 +91,11 @@ def reconstruct(
     if errors and len(errors) == bool(db) + bool(wal_dir):
         raise errors[0]
     job.notes += [f"cannot read {error}" for error in errors]
-    for path in backups:
-        job.add_backup(path)
+    unchecked = job.read_backups(backups, decode=not settle)
+    if settle:
+        job.settle([*unchecked.values()])
+    for path, backup in unchecked.items():
+        job.add_backup(path, backup)
     return job.result(job.replay(log) if log and job.wal.steps else None)
 
 
@@ -115,6 +124,7 @@ class _Job:
         self.db, self.wal = Stored(), steps.Steps()
         self.backups: Dict[str, Stored] = {}
         self.notes: List[str] = []
+        self.settled = settling.Settled()
 
     def read_wal(self, log: waldir.Log, after: int) -> None:
         self.wal = steps.read(log, self.db, self.reader, after=after, committed=self.committed)
@@ -129,15 +139,29 @@ class _Job:
         elif log.damage:
             self.notes.append("the WAL is damaged, so writes may be missing")
 
-    def add_backup(self, path: str) -> None:
-        try:
-            backup = self.reader.read(path, BACKUP, freed=False)
-            why = bases.objection(backup, self.db, in_wal=bases.place(backup, self.wal) is not None)
-            pairs = (sorted((backup, other), key=lambda db: db.revision) for other in self.backups.values())
-            if not why and any(bases.objection(older, newer, in_wal=True) for older, newer in pairs):
-                why = "it contradicts another backup"
-        except EtcdFileError as err:
-            why = err.why
+    def read_backups(self, paths: Sequence[str], *, decode: bool) -> Dict[str, Stored]:
+        backups = {}
+        for path in paths:
+            try:
+                backups[path] = self.reader.read(path, BACKUP, freed=False, decode=decode)
+            except EtcdFileError as err:
+                self.notes.append(f"backup {path} is not used: {err.why}")
+        return backups
+
+    def settle(self, backups: Sequence[Stored]) -> None:
+        intact = [backup for backup in backups if backup.intact]  # the others are not used
+        if self.db.intact:
+            self.settled = settling.find(self.db, intact, self.wal.steps)
+        for db in (self.db, *intact):
+            db.decode_all_but(self.settled)
+        if self.db.facts and dbfile.read_facts(self.db.facts.path).txid != self.db.facts.txid:
+            raise changed_error(self.db.facts.path)
+
+    def add_backup(self, path: str, backup: Stored) -> None:
+        why = bases.objection(backup, self.db, in_wal=bases.place(backup, self.wal) is not None)
+        pairs = (sorted((backup, other), key=lambda db: db.revision) for other in self.backups.values())
+        if not why and any(bases.objection(older, newer, in_wal=True) for older, newer in pairs):
+            why = "it contradicts another backup"
         if why:
             self.notes.append(f"backup {path} is not used: {why}")
         else:
@@ -221,6 +245,7 @@ class _Job:
     def result(self, sweep: Optional[Sweep]) -> Reconstruction:
         dbs = [self.db, *self.backups.values()]
         result = Reconstruction(compact_revision=self.db.compact_revision, notes=self.notes, bump=self.db.bump)
+        result.settled, result.backups = self.settled, {path: db.revision for path, db in self.backups.items()}
         whole = ((revision, revision) for revision in sweep.whole) if sweep else ()
         result.known = spans.merged(itertools.chain(whole, *(db.known for db in dbs)))
         result.versions = _by_key(sweep.changes if sweep else (), *(db.records for db in dbs), self.db.freed)

@@ -1,6 +1,6 @@
 """Group deletions into bursts, and find the revision just before each."""
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -65,7 +65,7 @@ def find(catalog: Catalog, deletions: Sequence[Deletion] | None = None) -> list[
 
 def marked_at(catalog: Catalog, key: bytes, revision: int) -> int:
     """Return the revision at which an object that was deleted at ``revision`` got its deletionTimestamp, if earlier."""
-    versions = catalog.history.versions[key]
+    versions = catalog.history.versions_of(key)
     for position in reversed(range(bisect_left(versions, revision, key=lambda version: version.revision))):
         if not _is_terminating(catalog.plaintext(versions[position])):
             break
@@ -97,11 +97,10 @@ def _namespace_deletions(catalog: Catalog) -> dict[str, list[tuple[int, int]]]:
     """Return the ranges of revisions in which each namespace was terminating, even if it still is."""
     result: dict[str, list[tuple[int, int]]] = {}
     history = catalog.history
-    for key, name in catalog.names.items():
-        if name and (name.group, name.resource) == NAMESPACES:
-            for end in (*(deletion.revision for deletion in history.deletions_of(key)), history.revision + 1):
-                if (start := marked_at(catalog, key, end)) < end:
-                    result.setdefault(name.name, []).append((start, end))
+    for key, name in catalog.objects_of(NAMESPACES).items():
+        for end in (*(deletion.revision for deletion in history.deletions_of(key)), history.revision + 1):
+            if (start := marked_at(catalog, key, end)) < end:
+                result.setdefault(name.name, []).append((start, end))
     return result
 
 
@@ -109,7 +108,6 @@ class _Pauses:
     """The writes that show time passing between two deletions."""
 
     def __init__(self, catalog: Catalog) -> None:
-        self.puts = [version for version in catalog.history.changes() if not version.deleted]
         self.catalog, self.known = catalog, catalog.history.known
 
     def separates(self, after: int, before: int) -> bool:
@@ -119,15 +117,12 @@ class _Pauses:
         known = sum(max(min(last, before - 1) - max(first, after + 1) + 1, 0) for first, last in self.known)
         others: set[int] = set()
         renewals: dict[bytes, int] = {}
-        for position in range(bisect_right(self.puts, after, key=lambda put: put.revision), len(self.puts)):
-            put = self.puts[position]
-            if put.revision >= before:
-                break
-            if is_routine(self.catalog, put.key):
-                renewals[put.key] = renewals.get(put.key, 0) + 1
+        for revision, key in self.catalog.history.puts_between(after, before):
+            if is_routine(self.catalog, key):
+                renewals[key] = renewals.get(key, 0) + 1
             else:
-                others.add(put.revision)
-            if len(others) >= MAX_OTHER_WRITES or renewals.get(put.key, 0) >= MAX_RENEWALS:
+                others.add(revision)
+            if len(others) >= MAX_OTHER_WRITES or renewals.get(key, 0) >= MAX_RENEWALS:
                 return True
         return before - after - 1 - known >= MAX_OTHER_WRITES
 

@@ -3,8 +3,9 @@
 import base64
 import contextlib
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import cached_property
 
 from requorum.abridge import abridged
 from requorum.history.model import History, Version
@@ -51,18 +52,30 @@ class Warnings:
         )
 
 
+class _Names(dict[bytes, keys.ObjectName | None]):
+    """The names that have been asked for. Naming every key of a large db would take longer than reading it."""
+
+    def __init__(self, name_of: Callable[[bytes], keys.ObjectName | None]) -> None:
+        self._name_of = name_of
+
+    def __missing__(self, key: bytes) -> keys.ObjectName | None:
+        name = self[key] = self._name_of(key)
+        return name
+
+
 class Catalog:
-    """A history, with the name of the object at each key. A plain key has None."""
+    """A history, with the name of the object at each key. ``names[key]`` is None for a plain key."""
 
     def __init__(self, history: History, keyring: encryption.Keyring | None = None) -> None:
         self.history, self._keyring = history, keyring
-        self.names = {key: self._name(key) for key in history.versions}
-        # Under a custom --etcd-prefix, only its neighbors identify an object whose value is gone or damaged.
-        homes = (
-            (key, name) for key, name in self.names.items() if name and (name.group, name.kind) == ("", "Namespace")
-        )
-        prefixes = sorted({keys.prefix_of(key, name) for key, name in homes})
-        self.names |= {key: keys.parse_under(key, prefixes) for key, name in self.names.items() if not name}
+        self.names = _Names(lambda key: self._name(key) or keys.parse_under(key, self._prefixes))
+
+    @cached_property
+    def _prefixes(self) -> list[bytes]:
+        """Each ``--etcd-prefix``. Under a custom one, only this identifies an object whose value is gone or damaged."""
+        names = ((key, self._name(key)) for key in self.history if key.find(b"/namespaces/") >= 0)
+        homes = ((key, name) for key, name in names if name and (name.group, name.kind) == ("", "Namespace"))
+        return sorted({keys.prefix_of(key, name) for key, name in homes})
 
     def _name(self, key: bytes) -> keys.ObjectName | None:
         name = keys.parse(key)
@@ -72,15 +85,21 @@ class Catalog:
 
     def newest_put(self, key: bytes) -> Version | None:
         """Return the last value of a key that survives."""
-        return next((version for version in reversed(self.history.versions[key]) if not version.deleted), None)
+        return next((version for version in reversed(self.history.versions_of(key)) if not version.deleted), None)
 
     def exists(self, key: bytes) -> bool:
         """Return whether a key's last known change is a put."""
-        return not self.history.versions[key][-1].deleted
+        return key in self.history.settled or not self.history.versions[key][-1].deleted
+
+    def objects_of(self, resource: tuple[str, str]) -> dict[bytes, keys.ObjectName]:
+        """Return the objects of a group and resource whose plural is part of their keys, by key."""
+        path = f"/{resource[1]}/".encode()
+        names = ((key, self.names[key]) for key in self.history if key.find(path) >= 0)
+        return {key: name for key, name in names if name and (name.group, name.resource) == resource}
 
     def of_type(self, resource: tuple[str, str]) -> dict[str, bytes]:
         """Return the keys of a cluster-scoped group and resource, by name."""
-        return {name.name: key for key, name in self.names.items() if name and (name.group, name.resource) == resource}
+        return {name.name: key for key, name in self.objects_of(resource).items()}
 
     def identity(self, key: bytes) -> Identity:
         """Describe a key for a report."""

@@ -23,7 +23,8 @@ class Chooser:
     def __init__(self, catalog: Catalog, selected: Selected, warnings: Warnings) -> None:
         self._catalog, self._history, self._selected, self._warnings = catalog, catalog.history, selected, warnings
         self._has_objects = any(catalog.names[key] for key in selected.keys)
-        self._deletions = [item for key in sorted(selected.keys) for item in self._history.deletions_of(key)]
+        changed = sorted(selected.keys & self._history.versions.keys())
+        self._deletions = [item for key in changed for item in self._history.deletions_of(key)]
         self.notes: list[str] = []
 
     def existing(self, revision: int) -> list[Version]:
@@ -99,7 +100,7 @@ class Chooser:
             self._warnings.add(code, text, identity.title)
 
     def _at(self, revision: int, keys: Collection[bytes]) -> list[Version]:
-        state = self._history.state_at(revision)
+        state = self._history.state_at(revision, keys)
         if before := self._history.skipped_after(revision):
             text = (
                 f"a restore may have discarded revision {revision}, so nothing after revision {before} is shown; for the "
@@ -110,9 +111,9 @@ class Chooser:
             nearest = " and ".join(map(str, self._history.nearest_complete(revision))) or "none"
             text = f"revision {revision} is only partly known, so objects may be missing (nearest complete: {nearest})"
             self._warnings.add("history-incomplete", text)
-        for key in filter(keys.__contains__, state.missing):
+        for key in state.missing:
             self._warn("object-unreadable", _GONE, key)
-        for key in filter(keys.__contains__, state.stale):
+        for key in state.stale:
             self._warn("object-uncertain", f"may have been changed or deleted before revision {revision}", key)
         return [version for key in sorted(keys) if (version := state.versions.get(key) or state.stale.get(key))]
 
@@ -173,5 +174,5 @@ class Chooser:
         if deletion.stale:
             self._warn("object-uncertain", _STALE, deletion.key)
         marked = bursts.marked_at(self._catalog, deletion.key, deletion.revision)
-        versions = self._history.versions[deletion.key]
+        versions = self._history.versions_of(deletion.key)
         return next((item for item in versions if item.revision == marked < deletion.revision), deletion.last)

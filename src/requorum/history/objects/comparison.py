@@ -27,7 +27,7 @@ def compare(
 ) -> Iterator[Difference]:
     """Yield what changes from ``a`` to ``b``. Values are compared, because revisions differ between timelines."""
     for key in sorted(keys):
-        old, new = (side.newest_put(key) if key in side.names and side.exists(key) else None for side in (a, b))
+        old, new = (side.newest_put(key) if key in side.history and side.exists(key) else None for side in (a, b))
         if not (old or new) or (old and new and (old.digest == new.digest or a.plaintext(old) == b.plaintext(new))):
             continue
         identity, text = (b if new else a).identity(key), ""

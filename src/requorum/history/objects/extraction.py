@@ -72,9 +72,11 @@ def _owners(catalog: Catalog, objects: Sequence[Object]) -> list[Object]:
     """Return the possible owners of ``objects`` that exist and are not being deleted."""
     wanted = {text(owner, "name") for obj in objects for owner in entries(obj, "metadata", "ownerReferences")}
     wanted |= {text(obj, "metadata", "annotations", "kubernetes.io/service-account.name") for obj in objects}
+    ends = {name.encode() for name in wanted if name}
+    named = {key for key in catalog.history if key.rpartition(b"/")[2] in ends} if ends else set()
     owners = (
         catalog.document(version)
-        for key, version in catalog.history.state_at().versions.items()
+        for key, version in catalog.history.state_at(keys=named).versions.items()
         if (name := catalog.names[key]) and name.name in wanted
     )
     return [obj for obj in owners if obj and not text(obj, "metadata", "deletionTimestamp")]

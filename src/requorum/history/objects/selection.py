@@ -1,5 +1,6 @@
 """Find the keys that the operator names, and explain a name that matches nothing."""
 
+import contextlib
 import difflib
 import os
 from collections.abc import Iterable, Sequence
@@ -66,7 +67,9 @@ def select(selector: Selector, *catalogs: Catalog) -> Selected:
 
 def _has_labels(key: bytes, requirements: Sequence[label_selectors.Requirement], catalogs: Sequence[Catalog]) -> bool:
     for catalog in catalogs:
-        for version in reversed(catalog.history.versions[key]) if catalog.names.get(key) else ():
+        for version in (
+            reversed(catalog.history.versions_of(key)) if key in catalog.history and catalog.names[key] else ()
+        ):
             document = None if version.deleted else catalog.document(version)
             if document and all(rule.matches(mapping(document, "metadata", "labels")) for rule in requirements):
                 return True
@@ -74,21 +77,30 @@ def _has_labels(key: bytes, requirements: Sequence[label_selectors.Requirement],
 
 
 def _select_one(selector: Selector, catalogs: Sequence[Catalog]) -> Selected:
-    names: dict[bytes, ObjectName | None] = {}
-    for catalog in catalogs:
-        names |= {key: name or names.get(key) for key, name in catalog.names.items()}
-    objects = {key: name for key, name in names.items() if name}
+    """Try the keys that contain the wanted name first. Explaining a failure takes the names of all keys."""
+    keys = set[bytes]().union(*(catalog.history for catalog in catalogs))
+    if part := os.fsencode(selector.target.partition("/")[2] or selector.namespace):
+        with contextlib.suppress(UsageError):
+            return _select_among({key for key in keys if key.find(part) >= 0}, selector, catalogs)
+    return _select_among(keys, selector, catalogs)
+
+
+def _select_among(keys: set[bytes], selector: Selector, catalogs: Sequence[Catalog]) -> Selected:
+    objects: dict[bytes, ObjectName] = {}
+    needs_names = selector.namespace or (selector.target and os.fsencode(selector.target) not in keys)
+    for catalog in catalogs if needs_names else ():
+        objects |= {key: name for key in keys if key in catalog.history and (name := catalog.names[key])}
     target, prefix = (key_text(os.fsencode(text)) for text in (selector.target, selector.prefix))
     namespace = selector.namespace
-    found, named = set(names), False
-    if os.fsencode(selector.target) in names:
+    found, named = keys, False
+    if os.fsencode(selector.target) in keys:
         found, named = {os.fsencode(selector.target)}, True
-    elif "\\x" in target and (escaped := {key for key in names if key_text(key) == target}):
+    elif "\\x" in target and (escaped := {key for key in keys if key_text(key) == target}):
         found, named = escaped, True
     elif target.startswith("/") or (target and not objects):
-        if any(key_text(key).startswith(target) for key in names):
+        if any(key_text(key).startswith(target) for key in keys):
             raise UsageError(f"found no key {target!r}", hint="to select the keys that start with it, use `--prefix`")
-        raise _not_found("key", target, map(key_text, names))
+        raise _not_found("key", target, map(key_text, keys))
     elif target:
         found, named = _by_kind(target, objects, catalogs), "/" in target
     if namespace:
@@ -101,7 +113,7 @@ def _select_one(selector: Selector, catalogs: Sequence[Catalog]) -> Selected:
         if not found:
             raise UsageError(f"found no {target} in namespace {namespace}", hint=f"it is in {abridged(elsewhere)}")
     if prefix and not (found := {key for key in found if key_text(key).startswith(prefix)}):
-        starts = (text[: text.find("/", len(prefix) - 1) + 1 or None] for text in map(key_text, names))
+        starts = (text[: text.find("/", len(prefix) - 1) + 1 or None] for text in map(key_text, keys))
         raise _not_found("matching key with the prefix", prefix, starts)
     return Selected(frozenset(found), named)
 

@@ -13,7 +13,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache
-from itertools import accumulate
+from itertools import accumulate, chain
 from typing import NamedTuple, TypeVar
 
 from requorum.errors import UsageError
@@ -154,7 +154,7 @@ def describe_bounds(earliest: str, latest: str) -> str:
 
 def _renewals(catalog: Catalog) -> Iterator[tuple[str, int, float]]:
     """Yield the node, the revision and the time of a sample of Lease renewals."""
-    keys = [key for key, name in catalog.names.items() if name and (name.group, name.resource) == _LEASES]
+    keys = catalog.objects_of(_LEASES).keys() & catalog.history.versions.keys()  # a settled one was not renewed
     for key in sorted(keys, key=lambda key: (-len(catalog.history.versions[key]), key))[:_MAX_LEASES]:
         previous = None
         for version in _sample([item for item in catalog.history.versions[key] if not item.deleted]):
@@ -169,8 +169,9 @@ def _renewals(catalog: Catalog) -> Iterator[tuple[str, int, float]]:
 
 def _creations(catalog: Catalog) -> Iterator[tuple[int, float]]:
     """Yield the revision and the creationTimestamp of a sample of new objects, including Events."""
-    histories = (versions for key, versions in catalog.history.versions.items() if catalog.names[key])
-    created: list[Version] = [item for versions in histories for item in versions if item.version == 1]
+    history = catalog.history
+    puts = chain(*history.versions.values(), history.settled.load(_sample([*history.settled])))
+    created: list[Version] = [item for item in puts if item.version == 1 and catalog.names[item.key]]
     for version in _sample(sorted(created, key=lambda item: item.revision)):
         if (time := _parse(text(catalog.document(version) or {}, "metadata", "creationTimestamp"))) is not None:
             yield version.revision, time

@@ -13,6 +13,7 @@ from pathlib import Path
 from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError, UsageError
 from requorum.etcdfiles.faults import EtcdFileError
+from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.replay.past import versions
 from requorum.grammar import format_count
 from requorum.history import reading, sources
@@ -128,7 +129,8 @@ class Opener:
             return "", ()
         past, inventory = opened.history, self._names.require_cluster(LIVE).inventory
         values = [item.last for item in deletions if item.last and item.last.origin == versions.DB]
-        covered = kept.newest_revision(inventory)  # compaction only removes, so an earlier snapshot has these too
+        # Compaction only removes, so an earlier snapshot of the same timeline has these too.
+        covered = max((past.backups.get(str(path), 0) for path in kept.snapshots(inventory)), default=0)
         at_risk = {value.key for value in values if value.revision not in past.indexes and value.revision > covered}
         if not at_risk:
             return "", ()
@@ -137,8 +139,7 @@ class Opener:
             "it every 5 minutes, which removes them 5 to 10 minutes after the deletion"
         )
         try:
-            stored = (item.revision for items in past.versions.values() for item in items if item.origin == versions.DB)
-            path = kept.keep(inventory, opened.db, max(stored))
+            path = kept.keep(inventory, opened.db, dbfile.read_facts(str(opened.db)).revision)
         except OSError as err:
             text = f"{danger}. No snapshot could be kept ({err.strerror}), so run `requorum backup create` now"
             self.warnings.append(Reason(code="history-incomplete", subject=LIVE, text=text))

@@ -51,9 +51,11 @@ def history(
         keys, clock = select(selector, catalog).keys, times.Clock(catalog, opened.read_at)
         first = 0 if since is None else clock.first_since(since)
         found = bursts.find(catalog, [item for item in past.deletions() if item.key in keys]) if deleted else []
+        # Names and versions are read from the files, so the lists must be made before those are closed.
+        versions = () if deleted else tuple(_version(catalog, clock, item) for item in past.changes(first - 1, keys))
+        listed = tuple(_burst(catalog, clock, burst) for burst in found if burst.last >= first)
     if not clock.has_times:
         notes += ("no times are shown, because the data has no Kubernetes timestamps",)
-    changes = () if deleted else past.changes(first - 1)
     report = reports.ObjectHistory(
         source=_describe(opened),
         compact_revision=past.compact_revision,
@@ -61,8 +63,8 @@ def history(
         partial_from=past.partial_from,
         undecided_entries=past.undecided,
         wal_read=opened.has_wal,
-        versions=tuple(_version(catalog, clock, item) for item in changes if item.key in keys),
-        bursts=tuple(_burst(catalog, clock, burst) for burst in found if burst.last >= first),
+        versions=versions,
+        bursts=listed,
         notes=notes,
         kept_snapshot=snapshot,
     )
@@ -108,10 +110,12 @@ def extract(
         result = extraction.documents(
             catalog, versions, warnings, named=selected.named, live=opened.live, show_secrets=show_secrets
         )
-    notes += [*chooser.notes, *result.notes]
-    if selected.named and not selected.keys.isdisjoint(catalog.of_type(NAMESPACES).values()):
+        notes += [*chooser.notes, *result.notes]
+        names = filter(None, map(catalog.names.__getitem__, selected.keys)) if selected.named else ()
+        types = {(name.group, name.resource) for name in names}
+    if NAMESPACES in types:
         notes.append("this is only the Namespace; for its contents too, select it with `-n` instead")
-    if selected.named and not selected.keys.isdisjoint(catalog.of_type(DEFINITIONS).values()):
+    if DEFINITIONS in types:
         notes.append("this is only the CRD; for its custom resources, name their kind instead")
     if deleted and result.items and not opened.live:
         notes.append(f"this source ends at revision {newest}; anything created again since would be overwritten")

@@ -142,7 +142,7 @@ def read(log: waldir.Log, db: Stored, reader: Reader, *, after: int, committed: 
             result.steps.append(step)
     if db.index > last:
         result.steps.append(Step(db.index, Hole(db.index - last)))
-    elif not db.index and (db.records or db.freed):
+    elif not db.index and (db.table.keys or db.freed):
         result.steps.append(Step(ENDLESS, Hole(ENDLESS)))
     return result
 

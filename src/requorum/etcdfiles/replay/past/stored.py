@@ -1,19 +1,20 @@
 """Index the records of a db, which may be damaged, without keeping their values."""
 
 import contextlib
+import functools
 from dataclasses import dataclass, field
-from functools import cached_property
-from typing import Callable, Dict, Iterator, List, Optional, Set, Tuple, Union
+from typing import Callable, Container, Dict, Iterable, List, Optional, Set, Tuple, Union
 
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.bolt.tree import Tree
+from requorum.etcdfiles.checksum import crc32c
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import dbfile, remnants, verify
+from requorum.etcdfiles.mvcc import dbfile, remnants
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import permissions
 from requorum.etcdfiles.replay.past import spans
-from requorum.etcdfiles.replay.past.versions import FREED, Change, Values
+from requorum.etcdfiles.replay.past.table import RecordTable, scan
+from requorum.etcdfiles.replay.past.versions import FREED, Change, Values, changed_error, read_spans
 
 
 @dataclass
@@ -21,9 +22,10 @@ class Stored:
     """The contents of a db. The defaults describe a db of which nothing is known.
 
     - ``facts``: None unless all metadata is readable.
-    - ``intact``: whether ``records`` has everything that etcd would serve.
+    - ``intact``: whether ``table`` has everything that etcd would serve.
+    - ``records``: the records of ``table``, decoded, except those of settled keys.
     - ``freed``: further records, from pages outside the tree.
-    - ``known``: the revisions of which ``records`` has every change.
+    - ``known``: the revisions of which ``table`` has every change.
     - ``bump``: the revision that the last ``--bump-revision`` skipped to, or 0.
     """
 
@@ -38,8 +40,15 @@ class Stored:
     leases: Optional[Set[int]] = None
     policy: Optional[permissions.Policy] = None
     bump: int = 0
+    table: RecordTable = field(default_factory=RecordTable)
+    load: Callable[[Iterable[int]], List[Change]] = field(default_factory=lambda: lambda _: [])
+    """A function that decodes the records at some positions of ``table``. It raises EtcdFileError."""
 
-    @cached_property
+    def decode_all_but(self, settled: Container[bytes]) -> None:
+        """Set ``records``. Raises EtcdFileError."""
+        self.records = self.load([at for at, key in enumerate(self.table.keys) if key and key not in settled])
+
+    @functools.cached_property
     def latest(self) -> Dict[bytes, Change]:
         """Each key's last record, unless damage may hide a later one."""
         span = spans.span_at(self.known, self.revision) if self.facts else None
@@ -54,10 +63,13 @@ class Reader:
         self.values, self.advance = Values(), advance
         self.keys: Dict[bytes, bytes] = {}
 
-    def read(self, path: str, origin: str, *, freed: bool) -> Stored:
-        """Read a db, and its freed pages if asked to or if it is damaged. Raises EtcdFileError if nothing is usable."""
+    def read(self, path: str, origin: str, *, freed: bool, decode: bool) -> Stored:
+        """Read a db, and its freed pages if asked to or if it is damaged. Raises EtcdFileError if nothing is usable.
+
+        Without ``decode``, the caller must call :meth:`Stored.decode_all_but`.
+        """
         try:
-            stored, visited = self._read_stable(path, origin)
+            stored, visited = self._read_stable(path, origin, decode=decode)
         except EtcdFileError as err:
             stored = Stored()
             if err.cause == "invalid":
@@ -69,7 +81,7 @@ class Reader:
             self._read_freed(path, stored, visited)
         return stored
 
-    def _read_stable(self, path: str, origin: str) -> Tuple[Stored, bytes]:
+    def _read_stable(self, path: str, origin: str, *, decode: bool) -> Tuple[Stored, bytes]:
         for _ in range(dbfile.MAX_LIVE_READS):
             facts = dbfile.read_facts(path)
             readable = all(damage.kind == "meta page" for damage in facts.damage)
@@ -78,50 +90,51 @@ class Reader:
             with bbolt.Bolt(path) as bolt:
                 if bolt.meta.txid != facts.txid:
                     continue
-                tree = Tree(bolt)
                 with contextlib.suppress(bbolt.BadPage):
                     bucket = bolt.bucket(b"lease")
                     items = bolt.items(bucket) if bucket else ()
                     stored.leases = {int.from_bytes(item.key, "big", signed=True) for item in items}
-                _collect(stored, self._walk(tree, origin))
-                stored.intact = stored.intact and not _fails_checksum(bolt)
+                stored.table, visited, fails_checksum = scan(bolt, self.advance)
+                stored.load = functools.partial(self._load, stored.table, stored.table.inline or path, origin)
+                _find_known(stored)
+                stored.intact = stored.intact and not fails_checksum
+                try:
+                    if decode:
+                        stored.decode_all_but(())
+                except EtcdFileError as err:
+                    if err.cause != "changed":
+                        raise
+                    continue
                 bolt.reload()
                 if bolt.meta.txid < facts.txid + (2 if stored.intact else 1):
-                    return stored, bytes(tree.visited)
+                    return stored, visited
         raise EtcdFileError(path, "a running etcd is changing the db faster than it can be read", "changed")
 
-    def _walk(self, tree: Tree, origin: str) -> Iterator[Optional[Change]]:
-        """Yield the records in order, and None wherever some are unreadable."""
-        try:
-            bucket = tree.bolt.bucket(b"key")
-        except bbolt.BadPage:
-            bucket = None
-        if bucket is None:
-            yield None
-            return
-        size = tree.bolt.meta.page_size
-        for leaves in tree.leaves(bucket):
-            if tree.damage:
-                tree.damage.clear()
-                yield None
-            self.advance(len(leaves.data))
-            source = leaves.data if bucket.inline else tree.bolt.path
-            start = leaves.spans[0][0] * size if leaves.spans and not bucket.inline else 0
-            for name, begin, end in leaves.items:
-                yield self._decode(name, leaves.data[begin:end], source, start + begin, origin)
-        if tree.damage:
-            yield None
+    def _load(
+        self, table: RecordTable, source: Union[str, bytes], origin: str, positions: Iterable[int]
+    ) -> List[Change]:
+        records, positions = [], list(positions)
+        places = ((table.offsets[at], table.sizes[at]) for at in positions)
+        for at, data in zip(positions, read_spans(source, places)):
+            name = table.revisions[at], table.subs[at], bool(table.deleted[at])
+            is_unchanged = crc32c(data) == table.checksums[at]
+            record = self._decode(name, data, source, table.offsets[at], origin) if is_unchanged else None
+            if record is None:
+                raise changed_error(str(source))
+            records.append(record)
+        return records
 
     def _decode(
-        self, name: bytes, data: bytes, source: Union[str, bytes], offset: int, origin: str
+        self, name: Tuple[int, int, bool], data: bytes, source: Union[str, bytes], offset: int, origin: str
     ) -> Optional[Change]:
+        """Return a record, or None if it is malformed. ``name`` is its parsed revision key."""
+        main, sub, deleted = name
         try:
-            main, sub, deleted = dbfile.parse_revision(name)
             kv = messages.decode_key_value(data)
         except WireError:
             return None
         key = self.keys.setdefault(kv.key, kv.key)
-        if not data or (deleted and key):
+        if deleted and key:
             return Change(key, main, sub, deleted, origin)
         if not key or kv.mod_revision != main or (origin == FREED and remnants.ZEROED in kv.value):
             return None
@@ -140,42 +153,37 @@ class Reader:
                 continue
             with contextlib.suppress(bbolt.BadPage):
                 for item in bbolt.leaf_items(leaf):
+                    try:
+                        name = dbfile.parse_revision(item.key)
+                    except WireError:
+                        continue
+                    if name[0] > last or stored.table.has(*name[:2]):
+                        continue
                     data = bytes(item.value)
-                    record = self._decode(bytes(item.key), data, path, start + leaf.data.find(data), FREED)
-                    if record and record.key and record.revision <= last:
+                    record = self._decode(name, data, path, start + leaf.data.find(data), FREED)
+                    if record:
                         other = found.setdefault((record.revision, record.sub), record)
                         if other and (other.key, other.digest) != (record.key, record.digest):
                             found[record.revision, record.sub] = None  # one of the copies is damaged
-        for record in stored.records if found else ():
-            found.pop((record.revision, record.sub), None)
         stored.freed = [record for record in found.values() if record]
 
 
-def _fails_checksum(bolt: bbolt.Bolt) -> bool:
-    """Return whether a snapshot's checksum is wrong. Nothing else in a db reveals an altered value."""
-    walk = verify.Walk(bolt, verify.NO_KEYS, trailer=True, processes=1)
-    walk.verify_trailer()
-    return bool(walk.tree.damage)
-
-
-def _collect(stored: Stored, records: Iterator[Optional[Change]]) -> None:
-    """Store the records, and find the revisions that neither compaction nor damage has touched."""
+def _find_known(stored: Stored) -> None:
+    """Find the revisions that neither compaction nor damage has touched."""
     floor = max(stored.compact_revision, 1) + 1 if stored.index or stored.facts else spans.ENDLESS
-    known, damaged = [], False
-    first, main, sub = floor, 0, 0
-    for record in records:
-        if record is None:
+    table, known = stored.table, []
+    first, main, sub, done = floor, 0, 0, 0
+    for stop in [*table.breaks, None]:
+        for revision, next_sub in zip(table.revisions[done:stop], table.subs[done:stop]):
+            follows = next_sub == sub + 1 if revision == main else revision == main + 1 and not next_sub
+            if not follows and revision >= floor:
+                known.append((first, min(main, revision - 1)))
+                first = revision + bool(next_sub)
+            main, sub = revision, next_sub
+        if stop is not None:
             known.append((first, main - 1))
-            first, damaged = max(floor, main + 1), True
-            continue
-        if (record.revision, record.sub) not in ((main, sub + 1), (main + 1, 0)) and record.revision >= floor:
-            known.append((first, min(main, record.revision - 1)))
-            first = record.revision + bool(record.sub)
-        main, sub = record.revision, record.sub or 0
-        if record.key:
-            stored.records.append(record)
-        else:
-            stored.bump = main
+            first, done = max(floor, main + 1), stop
+    stored.bump = max((revision for revision, key in zip(table.revisions, table.keys) if not key), default=0)
     stored.revision = max(stored.revision, main)
     stored.known = spans.merged([*known, (first, main)])
-    stored.intact = bool(stored.facts) and not damaged and spans.covers(stored.known, floor, stored.revision)
+    stored.intact = bool(stored.facts) and not table.breaks and spans.covers(stored.known, floor, stored.revision)

@@ -1,7 +1,7 @@
 """One version of a key, with a value that stays on disk until it is needed."""
 
 import os
-from typing import List, NamedTuple, Optional, Union
+from typing import Dict, Iterable, Iterator, List, NamedTuple, Optional, Tuple, Union
 
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.faults import EtcdFileError, open_regular
@@ -26,26 +26,39 @@ class Values:
 
     def __init__(self) -> None:
         self._sources: List[Union[str, bytes]] = []
+        self._numbers: Dict[Union[str, bytes], int] = {}
 
     def refer(self, source: Union[str, bytes], offset: int, value: bytes) -> int:
         """Return a reference to ``value``, which is at ``offset`` in a file or buffer."""
-        if not self._sources or self._sources[-1] is not source:
+        number = self._numbers.setdefault(source, len(self._sources) + 1)
+        if number > len(self._sources):
             self._sources.append(source)
-        return digest_of(value) << 120 | len(self._sources) << 80 | offset << 40 | len(value)
+        return digest_of(value) << 120 | number << 80 | offset << 40 | len(value)
 
     def read(self, ref: int) -> bytes:
         """Read a value. Raises EtcdFileError if its file has changed or is gone."""
         source, offset, size = self._sources[(ref >> 80) % _FIELD - 1], (ref >> 40) % _FIELD, ref % _FIELD
-        if isinstance(source, bytes):
-            return source[offset : offset + size]
-        try:
-            with open(source, "rb", buffering=0, opener=open_regular) as file:
-                value = os.pread(file.fileno(), size, offset)
-        except OSError as err:
-            raise EtcdFileError(source, err.strerror or str(err)) from err
+        (value,) = read_spans(source, [(offset, size)])
         if digest_of(value) != digest_in(ref):
-            raise EtcdFileError(source, "the file changed while it was being read; use a copy of it", "changed")
+            raise changed_error(str(source))
         return value
+
+
+def read_spans(source: Union[str, bytes], spans: Iterable[Tuple[int, int]]) -> Iterator[bytes]:
+    """Yield the bytes at each offset and size in a file or buffer. Raises EtcdFileError."""
+    if isinstance(source, bytes):
+        yield from (source[offset : offset + size] for offset, size in spans)
+        return
+    try:
+        with open(source, "rb", buffering=0, opener=open_regular) as file:
+            yield from (os.pread(file.fileno(), size, offset) for offset, size in spans)
+    except OSError as err:
+        raise EtcdFileError(source, err.strerror or str(err)) from err
+
+
+def changed_error(path: str) -> EtcdFileError:
+    """Return the error for a record that is no longer where it was."""
+    return EtcdFileError(path, "the file changed while it was being read; use a copy of it", "changed")
 
 
 class Change(NamedTuple):
