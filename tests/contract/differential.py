@@ -142,10 +142,16 @@ class Client:
 
 
 def _may_crash_etcd(txn):
-    """etcd panics if a put keeps the value or lease of a key that its own transaction has deleted."""
-    operations = [*requests.operations_in(txn)]
-    kept = [op.key for op in operations if isinstance(op, requests.Put) and (op.ignore_value or op.ignore_lease)]
-    return any(op.covers(key) for op in operations if isinstance(op, requests.DeleteRange) for key in kept)
+    """Return whether a transaction deletes a key and then puts it, which etcd fails to reject for some ranges.
+
+    etcd panics if that put keeps the value or lease. Otherwise, a compaction at that revision removes the put's record,
+    and the next read of the key is fatal ("range failed to find revision pair").
+    """
+    writes = requests.writes_of(txn)
+    return any(
+        isinstance(first, requests.DeleteRange) and isinstance(later, requests.Put) and first.covers(later.key)
+        for first, later in itertools.combinations(writes, 2)
+    )
 
 
 @dataclass
