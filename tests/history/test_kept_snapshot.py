@@ -44,3 +44,20 @@ def test_values_that_are_older_than_the_wal_outlive_a_compaction(sites):
     assert (item["kind"], item["paths"]) == ("kept-snapshot", [str(kept)])
     subprocess.run(shlex.split(item["command"]), check=True)
     assert site.json("status")["items"] == []
+
+
+def test_a_snapshot_of_another_timeline_does_not_count_as_kept(sites):
+    site, kept = sites(start=False), []
+    for timeline in ("first", "second"):
+        site.cluster.start()
+        site.cluster.call("/v3/kv/put", key=b64("/old"), value=b64(timeline))
+        fill_wal_file(site.cluster.first)
+        site.write(30)
+        min(site.cluster.data.glob("member/wal/*.wal")).unlink()
+        delete(site, ["/old"])
+        kept.append(Path(site.json("history", "live", "--deleted")["kept_snapshot"]))
+        assert timeline.encode() in kept[-1].read_bytes()
+        site.cluster.kill()
+        site.wipe()
+    assert kept[0] != kept[1]
+    assert kept[0].exists()

@@ -27,6 +27,8 @@ def keep(inventory: Inventory, db: Path, revision: int) -> Path:
     directory = _directory(inventory)
     files.make_dir(directory)
     target, part = directory / f"revision-{revision}.db", directory / f".{os.getpid()}.part"
+    while target.exists():  # a restore has reused the revision
+        target = target.with_stem(f"{target.stem}-again")
     try:
         with db.open("rb") as source, open(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as copy:
             shutil.copyfileobj(source, copy)
