@@ -86,3 +86,20 @@ def test_times_as_people_type_them(text, expected):
     assert 0 <= time.time() - typed.parse_time("3:14") < 25 * 3600
     with pytest.raises(ValueError, match="invalid time"):
         typed.parse_time("Tuesday")
+
+
+def test_backups_date_data_without_timestamps(sites, tmp_path):
+    site, hour_ago = sites(), int(time.time()) - 3600
+    site.configure(stores=[tmp_path / "store"])
+    revisions = []
+    for taken in (hour_ago, hour_ago + 1200):
+        manifest = tmp_path / "store" / site.back_up()[0] / "manifest.json"
+        fields = json.loads(manifest.read_text())
+        manifest.write_text(json.dumps(fields | {"time": times.format_time(taken)}))
+        revisions.append(fields["revision"])
+    site.write()
+    listed = site.json("history", "live")["versions"]
+    periods = {item["revision"]: (item["earliest"], item["latest"]) for item in listed}
+    assert periods[revisions[0]] == ("", times.format_time(hour_ago + 30))
+    assert periods[revisions[1]] == (times.format_time(hour_ago), times.format_time(hour_ago + 1230))
+    assert site.json("restore", "--at", "50m", "--dry-run")["restore"]["at"]["revision"] == revisions[0]

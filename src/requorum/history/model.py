@@ -58,6 +58,7 @@ class History:
 
     - ``versions``: each key's puts and deletions, oldest first, unless it is ``settled``.
     - ``settled``: the keys that have nothing but one put. Each is read from the db when it is needed.
+    - ``cluster_id``: the cluster that wrote the WAL, or 0.
     - ``backups``: the revision of each backup that was used, by path.
     - ``revision``: the newest known revision.
     - ``complete``: the revisions at which every key and value is known.
@@ -83,6 +84,7 @@ class History:
     bump: int = 0
     settled: Settled = field(default_factory=Settled)
     backups: Mapping[str, int] = field(default_factory=dict)
+    cluster_id: int = 0
 
     def __contains__(self, key: bytes) -> bool:
         return key in self.versions or key in self.settled

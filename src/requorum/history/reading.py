@@ -61,6 +61,7 @@ def read(
         bump=found.bump,
         settled=found.settled,
         backups=found.backups,
+        cluster_id=found.cluster_id,
     )
 
 

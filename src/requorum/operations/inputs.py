@@ -81,7 +81,7 @@ class NamedInputs:
         self.where, self.files, self._cleanup = where, files, cleanup
         self.caveats: list[Reason] = []
         self.latest_from: StoreSearch | None = None
-        self.used_stores = self._used_hosts = self._copied = False
+        self.used_stores = self.used_hosts = self._copied = False
 
     @cached_property
     def cluster(self) -> ClusterAccess | None:
@@ -90,7 +90,7 @@ class NamedInputs:
             return None
         access = self._cleanup.enter_context(hosts.open_cluster(self.where))
         self.files.attach(access.connections)
-        self._used_hosts = True
+        self.used_hosts = True
         return access
 
     def require_cluster(self, name: str, alternative: str = "") -> ClusterAccess:
@@ -176,7 +176,7 @@ class NamedInputs:
         where = self.where
         if where.stores and not self.used_stores:
             where.tell("note: --store is not used, because no input is `latest` or the ID of a stored backup")
-        if (where.hosts or (where.inventory_path and where.typed)) and not self._used_hosts:
+        if (where.hosts or (where.inventory_path and where.typed)) and not self.used_hosts:
             option = "--hosts" if where.hosts else "--inventory"
             where.tell(f"note: {option} is not used, because every input is on this machine")
 

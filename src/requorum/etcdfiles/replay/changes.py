@@ -32,6 +32,7 @@ class Reconstruction:
     """The changes that etcd is known to have applied.
 
     - ``versions``: each key's changes, oldest first, unless it is ``settled``.
+    - ``cluster_id``: the cluster that wrote the WAL, or 0.
     - ``backups``: the revision of each backup that was used, by path.
     - ``known``: the revisions of which ``versions`` has every change.
     - ``states``: the intact dbs, each of which shows every key at its revision.
@@ -55,6 +56,7 @@ class Reconstruction:
     bump: int = 0
     settled: settling.Settled = field(default_factory=settling.Settled)
     backups: Dict[str, int] = field(default_factory=dict)
+    cluster_id: int = 0
 
 
 def reconstruct(
@@ -96,7 +98,9 @@ def reconstruct(
         job.settle([*unchecked.values()])
     for path, backup in unchecked.items():
         job.add_backup(path, backup)
-    return job.result(job.replay(log) if log and job.wal.steps else None)
+    result = job.result(job.replay(log) if log and job.wal.steps else None)
+    result.cluster_id = log.cluster_id if log else 0
+    return result
 
 
 def _counter(paths: List[str], wal_dir: Optional[str], progress: Optional[Progress]) -> Callable[[int], None]:

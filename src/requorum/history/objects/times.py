@@ -1,4 +1,4 @@
-"""Date revisions from the timestamps that Kubernetes writes into its objects. etcd itself records only an order.
+"""Date revisions from the timestamps that Kubernetes writes into its objects, and from the times of backups.
 
 A write cannot be older than a timestamp that it sets, and reaches etcd within ``LATENCY_SECONDS`` of it. Each such
 write therefore bounds the times of all revisions before and after it.
@@ -10,7 +10,7 @@ widens a period, but does not falsify it.
 import datetime
 import math
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache
 from itertools import accumulate, chain
@@ -24,6 +24,8 @@ from requorum.kubernetes.storage.fields import text
 
 LATENCY_SECONDS = 3.0
 """This includes the second that a creationTimestamp is rounded down by."""
+BACKUP_LATENCY_SECONDS = 30.0
+"""The longest time from the start of a backup to its snapshot."""
 MAX_LEASE_PERIOD_SECONDS = 120.0
 """If the Leases leave a longer period open, the creation times of objects narrow it."""
 _LEASES = ("coordination.k8s.io", "leases")
@@ -49,43 +51,62 @@ class Moment:
 class _Witness:
     """The bounds that one clock gives. ``samples`` has revisions, each with the timestamp that its write set."""
 
-    def __init__(self, samples: Iterable[tuple[int, float]]) -> None:
-        ordered = sorted(samples)
+    def __init__(self, samples: Iterable[tuple[int, float]], latency: float = LATENCY_SECONDS) -> None:
+        ordered, self._latency = sorted(samples), latency
         self.revisions, self._times = [revision for revision, _ in ordered], [time for _, time in ordered]
 
     def period(self, revision: int) -> Period:
         before, after = bisect_right(self.revisions, revision), bisect_left(self.revisions, revision)
         return Period(
             self._times[before - 1] if before else -math.inf,
-            self._times[after] + LATENCY_SECONDS if after < len(self._times) else math.inf,
+            self._times[after] + self._latency if after < len(self._times) else math.inf,
         )
 
 
-class Clock:
-    """The times of a history's revisions. ``read_at`` is a time by which the newest one had been written."""
+class _Backups(_Witness):
+    """The bounds that backups give. A backup's own revision can be much older than the backup."""
 
-    def __init__(self, catalog: Catalog, read_at: float = math.inf) -> None:
+    def period(self, revision: int) -> Period:
+        return Period(super().period(revision - 1).earliest, super().period(revision).latest)
+
+
+class Clock:
+    """The times of a history's revisions. ``read_at`` is a time by which the newest one had been written.
+
+    ``list_backups`` returns the revision and the start time of the backups of this timeline. It is called only if no
+    Lease is renewed, because those give much closer bounds.
+    """
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        read_at: float = math.inf,
+        list_backups: Callable[[], Iterable[tuple[int, float]]] = tuple,
+    ) -> None:
         self._newest, self._read_at = catalog.history.revision, read_at
         renewals: dict[str, list[tuple[int, float]]] = {}
         for node, revision, time in _renewals(catalog):
             renewals.setdefault(node, []).append((revision, time))
         self._nodes = [_Witness(samples) for samples in renewals.values()]
         self._api_server = _Witness(_in_order([*_creations(catalog)]))
+        backups = [] if self._nodes else _in_order(sorted(list_backups()))
+        self._backups = _Backups(backups, BACKUP_LATENCY_SECONDS)
         self.period = cache(self._period)
 
     @property
     def has_times(self) -> bool:
         """Whether the data has any usable timestamp."""
-        return bool(self._nodes or self._api_server.revisions)
+        return bool(self._nodes or self._api_server.revisions or self._backups.revisions)
 
     def _period(self, revision: int) -> Period:
         periods = [node.period(revision) for node in self._nodes] or [Period()]
         rank = min(len(periods) - 1, 1)  # the best bound could be the wrong clock's
         earliest = sorted((period.earliest for period in periods), reverse=True)[rank]
         latest = sorted(period.latest for period in periods)[rank]
-        created = self._api_server.period(revision)
-        if latest - earliest > MAX_LEASE_PERIOD_SECONDS and created.earliest <= latest and earliest <= created.latest:
-            earliest, latest = max(earliest, created.earliest), min(latest, created.latest)
+        for witness in (self._api_server, self._backups):
+            other = witness.period(revision)
+            if latest - earliest > MAX_LEASE_PERIOD_SECONDS and other.earliest <= latest and earliest <= other.latest:
+                earliest, latest = max(earliest, other.earliest), min(latest, other.latest)
         latest = min(latest, self._read_at)
         return Period(earliest, latest) if earliest <= latest else Period(latest=self._read_at)
 
@@ -110,13 +131,15 @@ class Clock:
 
     def _dated(self) -> list[int]:
         """Return the revisions at which a bound changes."""
-        witnesses = (*self._nodes, self._api_server)
-        return sorted({self._newest, *(revision for witness in witnesses for revision in witness.revisions)})
+        witnesses = (*self._nodes, self._api_server, self._backups)
+        dated = {revision for witness in witnesses for revision in witness.revisions}
+        dated.update(revision + 1 for revision in self._backups.revisions if revision < self._newest)
+        return sorted({self._newest, *dated})
 
     def _last_by(self, time: float) -> int:
         if not self.has_times:
             raise UsageError(
-                "the data has no Kubernetes timestamps, and etcd records no times",
+                "the data has no Kubernetes timestamps, no stored backup dates it, and etcd records no times",
                 hint="use a revision; `requorum history live --deleted` lists the one before each deletion",
             )
         chosen = 0

@@ -147,6 +147,14 @@ class Opener:
         advice = "It holds every Secret, so delete it when you are done"
         return str(path), (f"{danger}. A snapshot is kept in {path}, and is read with `live` from now on. {advice}",)
 
+    def backup_times(self, opened: Opened) -> list[tuple[int, float]]:
+        """Return the revision and the time of each stored backup of a source's timeline, if there is an inventory."""
+        cluster = self._names.cluster if opened.history.cluster_id and self._names.used_hosts else None
+        if not (cluster and opened.db and opened.history.complete_from):
+            return []
+        facts = dbfile.read_facts(str(opened.db))
+        return stored_sources.times_of(opened.history.cluster_id, facts, self._inputs.where, cluster, self._files)
+
     def _report_unused(self) -> None:
         """Name the options that no source needed."""
         self._names.report_unused_options()

@@ -48,14 +48,14 @@ def history(
         opened = sources.open(source)
         past, catalog = opened.history, Catalog(opened.history, keyring)
         snapshot, notes = _preserve(sources, opened, catalog)
-        keys, clock = select(selector, catalog).keys, times.Clock(catalog, opened.read_at)
+        keys, clock = select(selector, catalog).keys, _clock(sources, opened, catalog)
         first = 0 if since is None else clock.first_since(since)
         found = bursts.find(catalog, [item for item in past.deletions() if item.key in keys]) if deleted else []
         # Names and versions are read from the files, so the lists must be made before those are closed.
         versions = () if deleted else tuple(_version(catalog, clock, item) for item in past.changes(first - 1, keys))
         listed = tuple(_burst(catalog, clock, burst) for burst in found if burst.last >= first)
     if not clock.has_times:
-        notes += ("no times are shown, because the data has no Kubernetes timestamps",)
+        notes += ("no times are shown, because the data has no Kubernetes timestamps, and no stored backup dates it",)
     report = reports.ObjectHistory(
         source=_describe(opened),
         compact_revision=past.compact_revision,
@@ -93,7 +93,7 @@ def extract(
         catalog, newest = Catalog(opened.history, keyring), opened.history.revision
         notes = [*_preserve(sources, opened, catalog)[1]]
         if at_time is not None:
-            moment = times.Clock(catalog, opened.read_at).moment(at_time)
+            moment = _clock(sources, opened, catalog).moment(at_time)
             at, notes = moment.revision, [*notes, moment.note]
         if at and at > newest:
             raise UsageError(f"{opened.label} ends at revision {newest}, before {at}", hint="use a newer source")
@@ -139,7 +139,7 @@ def moment(candidates: Sequence[str], inputs: Inputs, time: float) -> times.Mome
             except RequorumError as err:
                 failures.append(err)
                 continue
-            return times.Clock(Catalog(opened.history, _keyring(inputs)), opened.read_at).moment(time)
+            return _clock(sources, opened, Catalog(opened.history, _keyring(inputs))).moment(time)
     raise failures[-1]
 
 
@@ -148,6 +148,10 @@ def _preserve(sources: Opener, opened: Opened, catalog: Catalog) -> tuple[str, t
     deletions = opened.history.deletions() if opened.live else []
     wanted = (item for item in deletions if not (item.expired or bursts.is_routine(catalog, item.key)))
     return sources.preserve(opened, wanted)
+
+
+def _clock(sources: Opener, opened: Opened, catalog: Catalog) -> times.Clock:
+    return times.Clock(catalog, opened.read_at, lambda: sources.backup_times(opened))
 
 
 def _keyring(inputs: Inputs) -> encryption.Keyring | None:
