@@ -492,3 +492,16 @@ def test_a_request_can_have_written_only_what_one_branch_states() -> None:
     assert fits(TXN, body, {b"k": b"v", b"l": b"v"}) == fits(TXN, body, {b"k": b"v", b"l": b"v", b"d": None}) == "named"
     assert [fits(TXN, body, {b"k": b"v"}, whole=whole) for whole in (True, False)] == ["no", "named"]
     assert fits(TXN, body, {b"k": b"v", b"l": b"v", b"o": b"v"}) == "no"
+
+
+def test_only_unanswered_conditions_put_a_prediction_in_doubt() -> None:
+    def is_exact(*expected: tuple[bytes, int]) -> bool:
+        """Put the keys 2 to 19 at those revisions, and then compare."""
+        puts = [(PUT, put(b"%d" % revision)) for revision in range(2, 20)]
+        reads = [(TXN, txn([condition("mod", EQUAL, revision, key)], [])) for key, revision in expected]
+        return Store(1, 0, {}, set()).predict(log(*puts, *reads)).exact
+
+    earlier = [(b"%d" % revision, revision - 1) for revision in range(10, 16)]
+    assert [is_exact((b"5", 5)), is_exact((b"5", 6)), is_exact((b"5", 6), (b"7", 7))] == [True, False, True]
+    assert [is_exact(*earlier[:5]), is_exact(*earlier), is_exact(*earlier, (b"16", 16))] == [True, False, True]
+    assert is_exact((b"5", 1000), (b"other", 6))

@@ -7,7 +7,7 @@ from pathlib import Path
 from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.replay import auth_bypass, matching, simulate
+from requorum.etcdfiles.replay import auth_bypass, matching, requests, simulate
 from requorum.salvage.combine import Combined, combine
 from requorum.salvage.repair import tail
 from requorum.salvage.repair.passes import WAL_TAIL
@@ -52,9 +52,10 @@ def settle(
     added = [written for written in matching.records_newest_first(facts) if written.revision > start]
     objection = 0
     # etcd's answer settles a wrong prediction. It does not show what the member that answered a client did.
-    if predicted.findings.omitted_entries and facts.compact_revision <= start:
+    if predicted.left_for_etcd and facts.compact_revision <= start:
+        depends_on_member = isinstance(requests.request_or_undecodable(predicted.left_for_etcd[0]), requests.Txn)
         puts = {(written.record.key, written.revision) for written in added if not written.deleted}
-        objection = simulate.first_contradicting(entries, start, puts)
+        objection = simulate.first_contradicting(entries, start, puts, strict=depends_on_member)
     final = combine([replayed], [], target, mark_losses=True).result
     result = replace(
         final,

@@ -12,7 +12,7 @@ An exact count needs the live keys that the entries touch. :func:`required_keys`
 """
 
 from dataclasses import dataclass, field
-from typing import Container, Dict, Iterable, Iterator, List, NamedTuple, Optional, Sequence, Set, Tuple, TypeVar, Union
+from typing import Dict, Iterable, Iterator, List, NamedTuple, Optional, Sequence, Set, Tuple, TypeVar, Union
 
 from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.mvcc.records import KeyFilter
@@ -50,6 +50,7 @@ COMPARED_FIELDS = {
     requests.BY_LEASE: "lease",
 }
 """The field of a record that each numeric target of a condition reads."""
+_MIN_OBJECTIONS = 6
 _Operand = TypeVar("_Operand", int, bytes)
 
 
@@ -134,23 +135,39 @@ def has_only_plain_puts(entries: Sequence[Entry]) -> bool:
     return True
 
 
-def first_contradicting(entries: Iterable[Entry], start: int, written: Container[Tuple[bytes, int]]) -> int:
+def first_contradicting(
+    entries: Iterable[Entry], start: int, written: Iterable[Tuple[bytes, int]], *, strict: bool = False
+) -> int:
     """Return the first entry whose condition puts a predicted replay in doubt, or 0.
 
-    ``written`` has the key and the revision of each put that was predicted after revision ``start``. A client normally
-    compares a revision that it has read. So if an earlier entry could have given the key that revision, and the
-    prediction says that none did, either the client or the prediction is wrong.
+    ``written`` has the key and the revision of each put that was predicted after revision ``start``. A condition
+    objects if it expects a revision that an earlier entry could have given its key, but that the prediction did not.
+
+    A wrong prediction shifts every later revision, so a condition that holds at a later revision answers the objections
+    before it. Of the rest, one is enough if it expects a later revision than the key ever got. An earlier one may be a
+    client's own mistake, so it takes several. With ``strict``, every objection counts.
     """
-    highest = start
+    given: Dict[bytes, Set[int]] = {}
+    for key, revision in written:
+        given.setdefault(key, set()).add(revision)
+    highest = confirmed = start
     put_keys: Set[bytes] = set()
+    objections: List[Tuple[int, int, bool]] = []  # entry, expected revision, whether it is later than the key's last
     for entry in entries:
         request = requests.request_or_undecodable(entry)
         for compare in request.compares if isinstance(request, Txn) else ():
-            expected = requests.expected_revision(compare) or 0
-            if compare.key in put_keys and start < expected <= highest and (compare.key, expected) not in written:
-                return entry.index
+            expected, revisions = requests.expected_revision(compare) or 0, given.get(compare.key, {0})
+            if expected in revisions:
+                confirmed = max(confirmed, expected)
+            elif compare.key in put_keys and start < expected <= highest:
+                objections.append((entry.index, expected, expected > max(revisions)))
         highest += requests.may_write(request)
         put_keys.update(put.key for put in requests.puts_of(request))
+    if not strict:
+        objections = [objection for objection in objections if objection[1] > confirmed]
+    is_many = len({expected for _, expected, _ in objections}) >= _MIN_OBJECTIONS
+    if strict or is_many or any(is_later for _, _, is_later in objections):
+        return objections[0][0] if objections else 0
     return 0
 
 
