@@ -14,7 +14,10 @@ from requorum.kubernetes.storage.fields import mapping
 from requorum.kubernetes.storage.keys import ObjectName
 from requorum.kubernetes.storage.kinds import BUILT_IN
 
-OLDER = "if it was deleted before this history begins, use a source with a WAL, such as `live`, or an older backup"
+OLDER = (
+    "for older data, add a backup with `--snapshot`, or read a member, whose WAL reaches further back than a snapshot; "
+    "after a restore, read the data that it set aside"
+)
 _ALL = (
     *("pods.core", "replicationcontrollers.core", "services.core", "horizontalpodautoscalers.autoscaling"),
     *("daemonsets.apps", "deployments.apps", "replicasets.apps", "statefulsets.apps", "cronjobs.batch", "jobs.batch"),
