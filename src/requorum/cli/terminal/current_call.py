@@ -203,7 +203,7 @@ def _is_current(call: _Call) -> bool:
     ignored = _SAME_REQUEST | (repeated - current.flags)
     if "--confirm" in call.flags:
         ignored -= {"--confirm"}
-    asked, suggested = ({option for option in one.options if option[0] not in ignored} for one in (current, call))
+    asked, suggested = ({option for option in side.options if option[0] not in ignored} for side in (current, call))
     return asked == suggested and (call.name.startswith("fleet ") or current.operands == call.operands)
 
 
