@@ -68,7 +68,7 @@ def test_every_write_is_recovered_or_named_and_none_is_invented(recorded, tmp_pa
         named = {*findings.omitted_keys, *findings.applied.uncounted_keys, *result.stale_keys}
         if result.revision == max(main for main, _ in truth):
             assert {key for key, put in live(out).items() if final.get(key) != put} <= named
-        if with_peer and kind == ("mixed", False):
+        if kind == ("mixed", False):
             assert later & found
         if kind == ("kubernetes", False):
             assert len(later & found) > 0.7 * len(later)

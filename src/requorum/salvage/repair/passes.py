@@ -398,7 +398,10 @@ class Repair:
             return
         peers = [base for base in self._bases if base.consistent_index > after]
         named = {key: name for key, (name, _) in self._withheld.items()}
-        self.findings.applied = applied = tail.compute(db, log, peers, named, guess=guess)
+        applied = tail.compute(db, log, peers, named, {}, guess=guess)
+        if (applied.undecided or applied.guessed_keys) and (deduced := past.later_revisions(db, self.path, log)):
+            applied = tail.compute(db, log, peers, named, deduced, guess=guess)
+        self.findings.applied = applied
         if applied.written:
             db.add_records(WAL_TAIL, [Offer(Gap(revision_key(db.revision + 1), END), applied.written)])
         events = [

@@ -1,9 +1,10 @@
-"""Deduce the records in gaps that no replay reaches, because the state before them is compacted or lost."""
+"""Deduce the records and revisions that no replay reaches, because the state before them is compacted or lost."""
 
 from collections.abc import Sequence
 from itertools import takewhile
 from pathlib import Path
 
+from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.replay import changes
 from requorum.etcdfiles.replay.past import spans, versions
 from requorum.salvage import ranges
@@ -46,6 +47,15 @@ def deduce(db: Remains, path: Path, log: RaftLog) -> tuple[Replayed, list[Record
                     uncounted.append(_recounted(change, history))
     exact = Replayed(written=sorted(records), compact_revision=compact, gaps=ranges.union(unknown), buckets=db.buckets)
     return exact, uncounted
+
+
+def later_revisions(db: Remains, path: Path, log: RaftLog) -> dict[int, int]:
+    """Return the revisions that the entries after the db at ``path`` are deduced to have written, by entry index."""
+    try:
+        found = changes.reconstruct(str(path), str(log.dirs[0]), committed=db.consistent_index)
+    except EtcdFileError:
+        return {}
+    return {index: revision for revision, index in found.indexes.items() if index > db.consistent_index}
 
 
 def _was_not_deleted(put: versions.Change, index: int, readable: range, log: RaftLog) -> bool:

@@ -92,12 +92,18 @@ def count_for_etcd(result: SalvageResult, entries: Iterable[Entry]) -> int:
 
 
 def compute(
-    db: DbRemains, log: RaftLog, peers: Sequence[Remains], named: Mapping[bytes, bytes], *, guess: bool
+    db: DbRemains,
+    log: RaftLog,
+    peers: Sequence[Remains],
+    named: Mapping[bytes, bytes],
+    deduced: Mapping[int, int],
+    *,
+    guess: bool,
 ) -> Tail:
     """Return the effect of the entries after a db whose index and revision are known.
 
-    ``peers`` are later dbs of its timeline. ``named`` has the etcd keys of lost records, by revision key. ``guess``
-    gives undecidable entries their likely outcome.
+    ``peers`` are later dbs of its timeline. ``named`` has the etcd keys of lost records, by revision key. ``deduced``
+    has revisions that entries wrote, by index. ``guess`` gives undecidable entries their likely outcome.
     """
     start = Anchor(db.revision, db.consistent_index)
     # Only etcd can apply a change to the alarms, users or roles.
@@ -116,7 +122,8 @@ def compute(
     store.find_record = functools.partial(_find_record, peers)
     stored = {index: revision for peer in peers for revision, index in log.anchors(peer)}
     seen = witnessed({entry.index: requests.request_or_undecodable(entry) for entry in entries}, db.revision)
-    for revisions in (seen | stored, stored):
+    with_deduced = [{**deduced, **seen, **stored}, {**deduced, **stored}] if deduced else []
+    for revisions in [*with_deduced, seen | stored, stored]:  # after a contradiction, use less of the evidence
         try:
             return apply(store.fork(), entries, revisions, Tail(last), guess=guess)
         except _Contradiction:
@@ -190,6 +197,8 @@ def apply(
             continue
         if shown and not before < shown == store.revision:
             raise _Contradiction
+        if shown and not records:  # a lease ended, and all of its keys are lost
+            tail.incomplete_up_to = shown
         tail.written += replaying.encoded(records)
         position += 1
     tail.guessed_keys, tail.uncounted_keys = store.guessed, store.uncounted - store.guessed
