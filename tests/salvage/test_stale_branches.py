@@ -1,11 +1,14 @@
 """Salvage a db of three levels after a lost write left a well-formed page of another tree near its top."""
 
+from itertools import pairwise
+
 import pytest
 
 from lab import etcds
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.layout import encode_leaf, encode_page
 from requorum.salvage.combine import combine
+from requorum.salvage.model import main_of
 from tests.damage import rawdisk
 from tests.salvage.campaign import contents, stores
 from tests.salvage.campaign.judge import Judgment
@@ -63,3 +66,20 @@ def test_a_stale_branch_does_not_bring_back_a_record_that_another_leaf_shows_as_
     (tmp_path / "db").write_bytes(raw)
     combine([tmp_path / "db"], [], tmp_path / "salvaged.db")
     assert contents.buckets(tmp_path / "salvaged.db")["key"].keys() & {before, removed, after} == {before, after}
+
+
+def test_an_altered_branch_key_does_not_hide_the_first_record_of_a_lost_leaf(store, tmp_path):
+    original = store.members[0] / stores.DB
+    db = rawdisk.open_db(original)
+    with bbolt.Bolt(str(original)) as bolt:
+        (_, inner), *_ = bbolt.branch_items(bolt.page(bolt.bucket(b"key").root))
+        key, leaf = next(  # the last child of a revision, so that the altered keys stay in order
+            item for item, after in pairwise(bbolt.branch_items(bolt.page(inner))[1:]) if item[0][:8] != after[0][:8]
+        )
+        first, raw = bytes(key), bytearray(db.raw)
+    raw[raw.index(first, inner * db.size) + 14] ^= 0x20
+    raw[leaf * db.size : (leaf + 1) * db.size] = bytes(db.size)
+    (tmp_path / "db").write_bytes(raw)
+    result = combine([tmp_path / "db"], [], tmp_path / "salvaged.db").result
+    assert main_of(first) <= result.compact_revision, "no sequence of revisions confirms the key"
+    assert any(gap.low <= first < gap.high for gap in result.gaps)

@@ -220,10 +220,10 @@ class KeyTree:
             detail = "the page has no valid header" if slot.raw else "the page is outside the file"
         self.damage[slot.pgid] = detail
         self.lost_depths.add(slot.depth)
-        # If the page has a valid header, the fault may be in the parent's key instead.
+        # The parent's key may be damaged too, so it bounds the gap only if it directly continues the last record.
         first = slot.first
         if first and not has_header and leaves.KEY.fullmatch(first) and first[:17] > self._previous:
-            self._open_gap(first[:17] if ranges.follows(self._previous, first, self._compact) else None)
+            self._open_gap(first[:17] if ranges.follows(self._previous, first, 0) else None)
         else:
             self._open_gap()
 
