@@ -30,6 +30,7 @@ def test_values_that_are_older_than_the_wal_outlive_a_compaction(sites):
 
     delete(site, recent)
     assert site.json("history", "live", "--deleted")["kept_snapshot"] == ""
+    before_deletion = site.cluster.revision()
     delete(site, old)
     kept = Path(site.json("history", "live", "--deleted")["kept_snapshot"])
     assert (kept.stat().st_mode & 0o777, kept.parent.stat().st_mode & 0o777) == (0o600, 0o700)
@@ -40,7 +41,12 @@ def test_values_that_are_older_than_the_wal_outlive_a_compaction(sites):
     items = site.json("extract", "live", "--deleted", "--prefix", "/history/")["items"]
     assert old <= {item["value"] for item in items}
 
-    (item,) = site.json("status")["items"]
+    plan = site.json("restore", "--at", str(before_deletion), "--dry-run")
+    assert plan["restore"]["snapshot"] == str(kept)
+
+    another = site.cluster.inventory.with_name("another.yaml")
+    another.write_text(site.cluster.inventory.read_text())
+    (item,) = site.requorum.json("status", "-i", another, code=(0, 3))["items"]
     assert (item["kind"], item["paths"]) == ("kept-snapshot", [str(kept)])
     subprocess.run(shlex.split(item["command"]), check=True)
     assert site.json("status")["items"] == []

@@ -20,6 +20,7 @@ from requorum.hosts.system import files
 from requorum.operations import after_recovery, hosts, recover, recovery_stores, restore_backup
 from requorum.operations import plan as plans
 from requorum.operations.hosts import ClusterAccess
+from requorum.operations.objects import kept
 from requorum.operations.operator import Operator
 from requorum.procedures import restore as procedure
 from requorum.procedures.model import Plan
@@ -106,7 +107,7 @@ def plan_restore(
     """
     if at is not None and at < FIRST_WRITE:
         raise UsageError(f"invalid revision {at}; a cluster's first write has revision {FIRST_WRITE}")
-    places = [str(place) for place in world.inventory.snapshots]
+    places = [str(place) for place in (*world.inventory.snapshots, *kept.snapshots(world.inventory))]
     world = replace(world, inventory=replace(world.inventory, snapshots=()))
     if stored := restore_backup.choose(world, snapshot, powered_off):
         location = stored.path

@@ -13,7 +13,7 @@ __all__ = ["keep", "newest_revision", "snapshots"]
 
 def snapshots(inventory: Inventory) -> list[Path]:
     """Return a cluster's kept snapshots."""
-    return sorted(_directory(inventory).glob("*.db"))
+    return sorted(path for directory in _directories(inventory) for path in directory.glob("*.db"))
 
 
 def newest_revision(inventory: Inventory) -> int:
@@ -24,7 +24,7 @@ def newest_revision(inventory: Inventory) -> int:
 
 def keep(inventory: Inventory, db: Path, revision: int) -> Path:
     """Copy a snapshot to a private file, and return its path. Raises OSError, and leaves no partial copy."""
-    directory = _directory(inventory)
+    directory = _directories(inventory)[0]
     files.make_dir(directory)
     target, part = directory / f"revision-{revision}.db", directory / f".{os.getpid()}.part"
     while target.exists():  # a restore has reused the revision
@@ -40,8 +40,9 @@ def keep(inventory: Inventory, db: Path, revision: int) -> Path:
     return target
 
 
-def _directory(inventory: Inventory) -> Path:
+def _directories(inventory: Inventory) -> list[Path]:
+    """Return the directory that every inventory of these hosts shares, and the one that earlier releases used."""
+    members = sorted(f"{host.name} {host.address.host}" for host in inventory.hosts if "etcd" in host.roles)
     path = os.path.realpath(inventory.path) if inventory.path else ""
-    return (
-        state_directory() / "kept" / file_key(path, inventory.cluster, *sorted(host.name for host in inventory.hosts))
-    )
+    earlier = file_key(path, inventory.cluster, *sorted(host.name for host in inventory.hosts))
+    return [state_directory() / "kept" / key for key in (file_key(inventory.cluster_option, *members), earlier)]
