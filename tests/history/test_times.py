@@ -69,6 +69,15 @@ def test_history_extract_and_restore_take_times(sites):
     assert plan["next"][0]["argv"][-2:] == ["--at", str(revision)]
 
 
+def test_a_time_that_a_restore_discarded_is_not_counted_in_bumped_revisions(sites):
+    site = sites()
+    run_cluster(site, (0, 0, 0), 120)
+    site.json("restore", "--at", times.format_time(START + 60), *site.yes)
+    report = site.json("extract", "live", "cm", "clock", "-A", "--at", times.format_time(START + 100))
+    assert "a restore may have discarded later writes" in report["notes"][0]
+    assert "revisions may also be" not in report["notes"][0]
+
+
 def test_data_without_timestamps_has_no_times(sites):
     site = sites()
     site.write()

@@ -17,6 +17,7 @@ from itertools import accumulate, chain
 from typing import NamedTuple, TypeVar
 
 from requorum.errors import UsageError
+from requorum.evidence.revision_bumps import may_include_bump
 from requorum.grammar import format_count
 from requorum.history.model import Version
 from requorum.history.objects.catalog import Catalog
@@ -83,7 +84,7 @@ class Clock:
         read_at: float = math.inf,
         list_backups: Callable[[], Iterable[tuple[int, float]]] = tuple,
     ) -> None:
-        self._newest, self._read_at = catalog.history.revision, read_at
+        self._newest, self._bump, self._read_at = catalog.history.revision, catalog.history.bump, read_at
         renewals: dict[str, list[tuple[int, float]]] = {}
         for node, revision, time in _renewals(catalog):
             renewals.setdefault(node, []).append((revision, time))
@@ -125,7 +126,12 @@ class Clock:
             )
         last = next((at - 1 for at in self._dated() if at > revision and self.period(at).earliest > time), self._newest)
         note = f"{asked} is taken as revision {revision}, which was written {describe(self.period(revision))}"
-        if last > revision:
+        if revision < self._bump <= last + 1 and may_include_bump(self._bump - revision):
+            note += (
+                "; a restore may have discarded later writes from before that time, which are in the data that it set "
+                "aside"
+            )
+        elif last > revision:
             note += f"; the next {format_count(last - revision, 'revision')} may also be from before that time"
         return Moment(revision, note)
 
