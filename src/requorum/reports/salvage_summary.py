@@ -247,7 +247,7 @@ def _notes(combined: Combined, inputs: Inputs) -> Iterator[str]:
     elif combined.result.lacked_records:
         yield "the input came from an earlier salvage, and still lacks the records that it lost"
     elif not combined.result.damage and not combined.result.gaps and not combined.wal_dirs:
-        yield "no damaged page was found"
+        yield "no damaged page was found" + (f" in {inputs.dbs[combined.base]}" if len(inputs.dbs) > 1 else "")
     for path, revision in combined.revisions.items():
         if not (shared := combined.findings.shared[str(path)]):
             yield f"{inputs.dbs[path]} was not used, because nothing proves that it has the same history"

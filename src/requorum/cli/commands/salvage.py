@@ -116,7 +116,7 @@ def _lines(report: Salvage) -> Iterator[str]:
     yield from (f"warning: {warning}" for warning in report.warnings)
     if report.complete:
         yield f"no loss was found in these inputs up to revision {report.revision}"
-    yield f"to replace the cluster's data with this snapshot, run `{report.next_command}` with your host options"
+    yield f"to replace the cluster's data with this snapshot, run `{report.next_command}`"
 
 
 def _section(heading: str, items: Sequence[str], count: int) -> Iterator[str]:

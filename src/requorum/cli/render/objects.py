@@ -47,7 +47,8 @@ def history_rows(report: ObjectHistory, *, deleted: bool, wide: bool) -> Iterato
     else:
         versions = report.versions if wide else report.versions[-_MAX_VERSIONS:]
         width = max((len(item.latest) + 2 for item in versions if item.latest), default=0)
-        yield f"{'revision':>12}  {'written by' if width else '':{width}}change   found in    object"
+        heading = f"{'revision':>12}  {'written by' if width else '':{width}}change   found in    object"
+        yield heading if versions else "no versions were found"
         for item in versions:
             revision = f"{'<=' if item.origin == INFERRED else ''}{item.revision}"
             yield f"{revision:>12}  {item.latest:{width}}{item.change}  {item.origin:10}  {item.object.title}"

@@ -34,9 +34,10 @@ class Chooser:
         puts = [put.revision for key in self._selected.keys if (put := self._catalog.newest_put(key))]
         hints = ["add `--deleted` for what was deleted"] if self._deletions else []
         if len(self._selected.keys) > 1 and (found := bursts.find(self._catalog, self._deletions)):
-            hints.append(f"use `--at {found[-1].before}` for the state before the last deletions")
-        elif puts:
-            hints.append(f"use `--at {max(puts)}` for the newest version")
+            better, state = found[-1].before, "the state before the last deletions"
+        else:
+            better, state = max(puts, default=revision), "the newest version"
+        hints += [f"use `--at {better}` for {state}"] if better != revision else []
         complete = self._history.is_complete_at(revision)
         hints += [] if complete else ["add an older backup with `--snapshot`"]
         verb = "exists at" if complete else "survives from"

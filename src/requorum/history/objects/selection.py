@@ -16,7 +16,7 @@ from requorum.kubernetes.storage.kinds import BUILT_IN
 
 OLDER = (
     "for older data, add a backup with `--snapshot`, or read a member, whose WAL reaches further back than a snapshot; "
-    "after a restore, read the data that it set aside"
+    "after a restore, read the data that it set aside, in HOST:/DATA_DIR.requorum/RUN/old"
 )
 _ALL = (
     *("pods.core", "replicationcontrollers.core", "services.core", "horizontalpodautoscalers.autoscaling"),
