@@ -157,7 +157,7 @@ class _Job:
         if self.db.intact:
             self.settled = settling.find(self.db, intact, self.wal.steps)
         for db in (self.db, *intact):
-            db.decode_all_but(self.settled)
+            db.decode_all_but(self.settled.positions)
         if self.db.facts and dbfile.read_facts(self.db.facts.path).txid != self.db.facts.txid:
             raise changed_error(self.db.facts.path)
 

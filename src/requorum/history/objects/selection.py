@@ -81,11 +81,11 @@ def _has_labels(key: bytes, requirements: Sequence[label_selectors.Requirement],
 
 def _select_one(selector: Selector, catalogs: Sequence[Catalog]) -> Selected:
     """Try the keys that contain the wanted name first. Explaining a failure takes the names of all keys."""
-    keys = set[bytes]().union(*(catalog.history for catalog in catalogs))
     if part := os.fsencode(selector.target.partition("/")[2] or selector.namespace):
+        likely = {key for catalog in catalogs for key in catalog.history if key.find(part) >= 0}
         with contextlib.suppress(UsageError):
-            return _select_among({key for key in keys if key.find(part) >= 0}, selector, catalogs)
-    return _select_among(keys, selector, catalogs)
+            return _select_among(likely, selector, catalogs)
+    return _select_among({key for catalog in catalogs for key in catalog.history}, selector, catalogs)
 
 
 def _select_among(keys: set[bytes], selector: Selector, catalogs: Sequence[Catalog]) -> Selected:

@@ -6,6 +6,7 @@ if someone asks for it.
 """
 
 import itertools
+import operator
 from bisect import bisect_left, bisect_right
 from typing import Dict, Iterable, Iterator, List, Mapping, Optional, Sequence, Set, Tuple
 
@@ -21,29 +22,29 @@ class Settled(Mapping[bytes, List[Change]]):
     """The one version of each settled key. ``positions`` are those in the table of ``db``, in order."""
 
     def __init__(self, db: Optional[Stored] = None, positions: Optional[Dict[bytes, int]] = None) -> None:
-        self._db, self._positions = db or Stored(), positions or {}
+        self._db, self.positions = db or Stored(), positions or {}
 
     def __getitem__(self, key: bytes) -> List[Change]:
-        return self._db.load([self._positions[key]])
+        return self._db.load([self.positions[key]])
 
     def __contains__(self, key: object) -> bool:
-        return key in self._positions
+        return key in self.positions
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(self._positions)
+        return iter(self.positions)
 
     def __len__(self) -> int:
-        return len(self._positions)
+        return len(self.positions)
 
     def load(self, keys: Iterable[bytes]) -> List[Change]:
         """Return the versions of those ``keys`` that are settled, oldest first. Raises EtcdFileError."""
-        return self._db.load(sorted(self._positions[key] for key in keys if key in self._positions))
+        return self._db.load(sorted(self.positions[key] for key in keys if key in self.positions))
 
     def between(self, after: int, before: int) -> Iterator[Tuple[int, bytes]]:
         """Yield the revision and the key of each put between two revisions, oldest first."""
         table = self._db.table
         for position in range(bisect_right(table.revisions, after), bisect_left(table.revisions, before)):
-            if table.keys[position] in self._positions:
+            if table.keys[position] in self.positions:
                 yield table.revisions[position], table.keys[position]
 
 
@@ -77,7 +78,10 @@ def find(db: Stored, backups: Sequence[Stored], steps: Sequence[Step]) -> Settle
 def _single_puts(table: RecordTable) -> Dict[bytes, int]:
     """Return the position of each put that is the only record of its key."""
     positions = dict(zip(table.keys, itertools.count()))
-    repeated = [key for position, key in enumerate(table.keys) if positions[key] != position]
+    is_last = bytearray(len(table.keys))
+    for position in positions.values():  # this is faster than looking up each key again
+        is_last[position] = 1
+    repeated = itertools.compress(table.keys, map(operator.not_, is_last))
     for key in itertools.chain(repeated, itertools.compress(table.keys, table.deleted), [b""]):
         positions.pop(key, None)
     return positions
