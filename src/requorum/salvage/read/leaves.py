@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from requorum.etcdfiles.faults import BLOCK
+from requorum.kubernetes.storage import decoding
 from requorum.salvage.read import pages, values
 
 KEY = re.compile(rb"[\0-\x7f].{7}_\0{5}...t?", re.DOTALL)
@@ -102,6 +103,8 @@ def read(file: pages.PageFile, raw: bytes, pgid: int | None) -> list[Item]:
             verdict = values.assess(raw, fields[4], fields[5], file.page_size) if large else values.SOUND
             if large and verdict == values.SOUND and _holds_record(raw, fields[4], fields[5], file.page_size):
                 verdict = values.UNVERIFIED
+            if verdict == values.SOUND and not file.has_valid_checksum and _is_undecodable(raw, fields):
+                verdict = values.UNVERIFIED
             suspect = verdict == values.DAMAGED
         elif valid_key and middle == end and key[9:] == bytes(8):
             verdict = values.SOUND  # the empty record that --bump-revision writes
@@ -144,9 +147,14 @@ def carve(file: pages.PageFile, raw: bytes, pgid: int) -> Iterator[Item]:
         bounded = raw[end : end + 17] > key if KEY.match(raw, end) else _is_last(raw, item, file.page_size)
         if bounded and item.verdict != values.DAMAGED and not _is_unreadable(file, pgid, item):
             position = end
-            yield item
+            yield item._replace(verdict=values.UNVERIFIED) if _is_undecodable(raw, fields) else item
         else:
             file.suspects.add(key)
+
+
+def _is_undecodable(raw: bytes, fields: Fields) -> bool:
+    """Return whether a record holds a Kubernetes object that the API server could not decode."""
+    return decoding.is_malformed(fields[0], raw[fields[4] : fields[5]])
 
 
 def _holds_record(raw: bytes, start: int, end: int, page_size: int) -> bool:

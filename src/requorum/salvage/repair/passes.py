@@ -12,10 +12,8 @@ from pathlib import Path
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.replay.matching import Anchor
-from requorum.kubernetes.storage import decoding
 from requorum.salvage import ranges
 from requorum.salvage.model import END, BucketState, Gap, Record, Remains, main_of, revision_key
-from requorum.salvage.read import leaves
 from requorum.salvage.read.remains import DbRemains, Offer
 from requorum.salvage.repair import audit, bucket_states, ends, lost_pages, originals, past, raft_log, tail
 from requorum.salvage.repair.comparing import Agreement, compare, is_open_ended, is_same_state, name_of
@@ -75,7 +73,6 @@ class Repair:
         The passes go from exact evidence to estimates, so that an estimate only fills what nothing else could.
         """
         if not self.db.has_valid_checksum:
-            self._mark_undecodable()
             self._check_against_wal()
         self._take_from_other_dbs()
         self._fill_buckets()  # a replay needs the leases, alarms and users
@@ -116,13 +113,6 @@ class Repair:
             self.findings.auth_disabled = True
 
     # Checks
-
-    def _mark_undecodable(self) -> None:
-        """Mark the Kubernetes objects that the API server could not decode."""
-        for key, value in self.db.records():
-            fields = leaves.parse(value, key, 0)
-            if fields and decoding.is_malformed(fields[0], value[fields[4] : fields[5]]):
-                self.db.mark_unverified([key])
 
     def _check_against_wal(self) -> None:
         self._check_values()
