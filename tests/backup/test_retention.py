@@ -31,13 +31,15 @@ def cases(count=150):
     """Yield a generator, a policy, and the true ages of some backups, newest first."""
     for case in range(count):
         rng = random.Random(f"{SEED}-{case}")
-        rules = rng.sample(["last", "daily", "weekly", "monthly", "within"], rng.randint(1, 3))
+        rules = rng.sample(["last", "hourly", "daily", "weekly", "monthly", "yearly", "within"], rng.randint(1, 3))
         keep = Retention(**{rule: rng.randint(1, 6) * (10 * DAY if rule == "within" else 1) for rule in rules})
         yield rng, keep, list(itertools.accumulate(rng.choices([0.125, 0.5, 1, 9], k=rng.randint(1, 30))))
 
 
 def test_a_healthy_store_follows_the_documented_rules():
     periods = {
+        "hourly": lambda d: (d.date(), d.hour),
+        "yearly": lambda d: d.year,
         "daily": lambda d: d.date(),
         "weekly": lambda d: d.isocalendar()[:2],
         "monthly": lambda d: (d.year, d.month),

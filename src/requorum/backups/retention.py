@@ -12,9 +12,11 @@ from requorum.inventory.backups import Retention
 
 PruneReason = Literal[
     "last",
+    "hourly",
     "daily",
     "weekly",
     "monthly",
+    "yearly",
     "within",
     "oldest",
     "last-verified",
@@ -33,7 +35,13 @@ PruneReason = Literal[
 """Why a backup is kept or, for the last two, deleted."""
 
 KEY_LOSS_FACTOR = 10
-_PERIODS: dict[PruneReason, str] = {"daily": "%Y-%m-%d", "weekly": "%G-%V", "monthly": "%Y-%m"}
+_PERIODS: dict[PruneReason, str] = {
+    "hourly": "%Y-%m-%dT%H",
+    "daily": "%Y-%m-%d",
+    "weekly": "%G-%V",
+    "monthly": "%Y-%m",
+    "yearly": "%Y",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -22,7 +22,7 @@ UNUSABLE = "\0"
 """A stand-in that no setting accepts. Removing a value would select its default, such as AWS for ``endpoint``."""
 _KEYS = ("name", "stores", "every", "keep", "recipients", "include_secrets", "heartbeat")
 _S3_KEYS = ("endpoint", "region", "ca_file", "path_style", "sse", "sse_kms_key_id", "profile")
-_COUNTS = ("last", "daily", "weekly", "monthly")
+_COUNTS = ("last", "hourly", "daily", "weekly", "monthly", "yearly")
 _CREDENTIAL_KEY = re.compile(r"access.?key|secret.?key|^secret$|password|token|credential|identity", re.IGNORECASE)
 _PRIVATE_KEY = re.compile(r"AGE-SECRET-KEY-|AGE-PLUGIN-[A-Z0-9]+-1|PRIVATE KEY-", re.IGNORECASE)
 _RECIPIENT = re.compile(r"age1[02-9ac-hj-np-z]{58}|ssh-(?:ed25519|rsa) [A-Za-z0-9+/]+=*(?: .*)?")

@@ -18,6 +18,19 @@ _SSH = re.compile(r"((?:\w[\w.@-]*@)?(?:\w[\w.-]*|\[[0-9A-Fa-f:.]+\])):(/.*)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Retention:
+    """The backups to keep. ``within`` is in seconds, and the other fields are counts. Zero turns a rule off."""
+
+    last: int = 0
+    hourly: int = 0
+    daily: int = 0
+    weekly: int = 0
+    monthly: int = 0
+    yearly: int = 0
+    within: float = 0.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class StoreSettings:
     """A store's location and options. Credentials are never part of them.
 
@@ -36,17 +49,6 @@ class StoreSettings:
     sse: str = ""
     sse_kms_key_id: str = ""
     profile: str = ""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Retention:
-    """The backups to keep. ``within`` is in seconds, and the other fields are counts. Zero turns a rule off."""
-
-    last: int = 0
-    daily: int = 0
-    weekly: int = 0
-    monthly: int = 0
-    within: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

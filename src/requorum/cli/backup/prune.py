@@ -35,9 +35,11 @@ def _period(_ctx: click.Context, _param: click.Parameter, value: str | None) -> 
 
 @click.command()
 @_count("last", "Keep the N newest backups.")
+@_count("hourly", "Keep the newest backup of each of the last N hours that have one.")
 @_count("daily", "Keep the newest backup of each of the last N days that have one.")
 @_count("weekly", "Keep the newest backup of each of the last N weeks that have one.")
 @_count("monthly", "Keep the newest backup of each of the last N months that have one.")
+@_count("yearly", "Keep the newest backup of each of the last N years that have one.")
 @click.option(
     "--keep-within",
     callback=_period,
@@ -68,7 +70,7 @@ def prune(
 ) -> int:
     """Permanently delete the backups that no --keep option keeps. Does not ask for confirmation.
 
-    The options replace the inventory's policy. Days, weeks and months are in UTC. The last verified backup and other
+    The options replace the inventory's policy. All periods are in UTC. The last verified backup and other
     clusters' backups are always kept. Nothing is deleted without a policy, or after a failed upload.
 
     Exits with 3 if there are warnings or only part of the work was done, 4 if a safety check refused, and 1 if the
