@@ -12,8 +12,11 @@ from requorum.backups import catalog
 from requorum.backups.stores.base import partial_key
 from requorum.backups.stores.opening import open_stores
 from requorum.hosts.parallel import parallel_map
+from requorum.inventory import backup_section
 from requorum.inventory.backups import Retention
+from requorum.inventory.fields import Field
 from requorum.operations.backup.prune import prune_store
+from requorum.operations.hosts import HostSelection
 from tests.backup.stored import SNAPSHOT, check, directory_store, ids, loaded, manifest, upload, write
 from tests.cli.process import Requorum, argv
 
@@ -173,3 +176,22 @@ def test_a_change_during_the_prune_stops_a_deletion(minio, proxy, event):
         proxy.rule = interfere
         assert prune_store(proxied, "demo", ONE).backups[1].reasons == ("changed",)
         assert loaded(store)[1].verified
+
+
+def test_each_store_can_have_its_own_policy(tmp_path):
+    stores = [directory_store(tmp_path / name) for name in ("default", "own", "all")]
+    for store in stores:
+        newest, *_ = (write(store, age).name for age in range(4))
+    inventory, requorum = tmp_path / "inventory.yaml", Requorum(tmp_path, in_process=True)
+    inventory.write_text(
+        "schema: requorum/Inventory/v1\ncluster: demo\nhosts: {m1: {etcd: {deployment: process, config: etcd.yaml}}}\n"
+        "backups: {keep: {last: 1}, stores: [default, {url: own, keep: {daily: 3}}, {url: all, keep: all}]}\n"
+    )
+    command = "backup", "prune", "-i", inventory, "--cluster-of", newest
+    assert "has its own retention policy" in requorum(*command, "--keep-last", 1, code=2).err
+    requorum(*command, code=0)
+    assert [len(ids(store)) for store in stores] == [1, 3, 4]
+    requorum(*command, "--keep-last", 2, "--store", stores[2].url, code=0)
+    assert [len(ids(store)) for store in stores] == [1, 3, 2]
+    settings = HostSelection(inventory_path=inventory).inventory().backups
+    assert backup_section.parse(Field(backup_section.to_entry(settings), ("backups",)), tmp_path) == (settings, [])

@@ -23,6 +23,7 @@ UNUSABLE = "\0"
 _KEYS = ("name", "stores", "every", "keep", "recipients", "include_secrets", "heartbeat")
 _S3_KEYS = ("endpoint", "region", "ca_file", "path_style", "sse", "sse_kms_key_id", "profile")
 _COUNTS = ("last", "hourly", "daily", "weekly", "monthly", "yearly")
+_KEEP_ALL = "all"
 _CREDENTIAL_KEY = re.compile(r"access.?key|secret.?key|^secret$|password|token|credential|identity", re.IGNORECASE)
 _PRIVATE_KEY = re.compile(r"AGE-SECRET-KEY-|AGE-PLUGIN-[A-Z0-9]+-1|PRIVATE KEY-", re.IGNORECASE)
 _RECIPIENT = re.compile(r"age1[02-9ac-hj-np-z]{58}|ssh-(?:ed25519|rsa) [A-Za-z0-9+/]+=*(?: .*)?")
@@ -49,6 +50,7 @@ def parse(section: Field, directory: Path) -> tuple[BackupSettings, list[Invalid
     for entry in read(Field.entries, section["stores"]) or ():
         if store := read(lambda field: _store(field, directory), entry):
             sse, key_id = read(_server_side_encryption, entry) or ("", "")  # only writers need these
+            store = replace(store, keep=read(_store_keep, entry))
             if (store.url, store.endpoint) in stores:
                 errors.append(entry.invalid("the store is listed twice"))
             stores.setdefault((store.url, store.endpoint), replace(store, sse=sse, sse_kms_key_id=key_id))
@@ -78,22 +80,31 @@ def notes(settings: BackupSettings) -> tuple[str, ...]:
 
 def to_entry(settings: BackupSettings) -> dict[str, object]:
     """Convert settings back to a section that :func:`parse` accepts."""
-    keep = {key: value for key, value in asdict(settings.keep or Retention()).items() if value}
-    if within := keep.get("within"):
-        keep["within"] = f"{within:.12g}s" if within % 3600 else backups.format_period(within)
-    stores = [
-        {key: value for key, value in asdict(store).items() if value not in ("", None)} for store in settings.stores
-    ]
+    stores = [_store_entry(store) for store in settings.stores]
     entry = {
         "name": settings.name,
         "stores": [store if len(store) > 1 else store["url"] for store in stores],
         "every": settings.every and backups.format_period(settings.every),
-        "keep": keep,
+        "keep": _keep_entry(settings.keep or Retention()),
         "recipients": [*settings.recipients],
         "include_secrets": settings.include_secrets,
         "heartbeat": [*settings.heartbeat],
     }
     return {key: value for key, value in entry.items() if value}
+
+
+def _keep_entry(keep: Retention) -> dict[str, object]:
+    entry = {key: value for key, value in asdict(keep).items() if value}
+    if within := keep.within:
+        entry["within"] = f"{within:.12g}s" if within % 3600 else backups.format_period(within)
+    return entry
+
+
+def _store_entry(store: StoreSettings) -> dict[str, object]:
+    entry = {key: value for key, value in asdict(store).items() if value not in ("", None)}
+    if store.keep:
+        entry["keep"] = _keep_entry(store.keep) or _KEEP_ALL
+    return entry
 
 
 def _without_secrets(field: Field, errors: list[Invalid]) -> object:
@@ -132,7 +143,7 @@ def _secret_error(field: Field) -> Invalid:
 def _store(entry: Field, directory: Path) -> StoreSettings:
     if not isinstance(entry.value, dict):
         return backups.parse_store(entry.name(), directory)
-    entry.allow("url", *_S3_KEYS)
+    entry.allow("url", "keep", *_S3_KEYS)
     if entry["url"].unset:
         raise entry.invalid("a store must have a `url`")
     store = replace(
@@ -161,6 +172,17 @@ def _server_side_encryption(entry: Field) -> tuple[str, str]:
     if key_id and sse == "AES256":
         raise entry["sse_kms_key_id"].invalid("a KMS key needs `sse: aws:kms`")
     return sse, key_id
+
+
+def _store_keep(entry: Field) -> Retention | None:
+    if not isinstance(entry.value, dict) or entry["keep"].unset:
+        return None
+    field = entry["keep"]
+    if field.value == _KEEP_ALL:
+        return Retention()
+    if not (isinstance(field.value, dict) and field.value):  # it could mean either `all` or the cluster's policy
+        raise field.invalid("expected a retention policy", f"use rules such as `{{yearly: 5}}`, or `{_KEEP_ALL}`")
+    return _keep(field)
 
 
 def _name(field: Field) -> str:

@@ -34,7 +34,8 @@ class Retention:
 class StoreSettings:
     """A store's location and options. Credentials are never part of them.
 
-    ``url`` is an absolute directory, ``[USER@]HOST:/PATH`` or ``s3://BUCKET/PREFIX``. The other fields apply to S3:
+    ``url`` is an absolute directory, ``[USER@]HOST:/PATH`` or ``s3://BUCKET/PREFIX``. ``keep`` replaces the cluster's
+    retention policy in this store; one without rules keeps everything. The other fields apply to S3:
 
     - ``path_style``: None selects path-style addressing if there is a custom endpoint.
     - ``sse``: the server-side encryption to request: "AES256", "aws:kms" or "aws:kms:dsse".
@@ -49,6 +50,7 @@ class StoreSettings:
     sse: str = ""
     sse_kms_key_id: str = ""
     profile: str = ""
+    keep: Retention | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,6 +73,16 @@ class BackupSettings:
     include_secrets: bool = False
     heartbeat: tuple[str, ...] = ()
     problem: str = ""
+
+    def keep_in(self, store: StoreSettings) -> Retention | None:
+        """Return the policy for a store, or None if nothing is deleted from it."""
+        keep = store.keep or self.keep
+        return None if keep == Retention() else keep
+
+    @property
+    def prunes(self) -> bool:
+        """Whether any store has a retention policy."""
+        return any(map(self.keep_in, self.stores)) if self.stores else bool(self.keep)
 
 
 def parse_store(text: str, directory: Path) -> StoreSettings:

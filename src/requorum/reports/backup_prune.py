@@ -24,13 +24,14 @@ class PrunedBackup:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PrunedStore:
-    """The result of pruning one store. Unless ``state`` is "done", ``problem`` says why, and ``hint`` what to do.
+    """The result of pruning one store. If it was refused or failed, ``problem`` says why, and ``hint`` what to do.
 
+    A "skipped" store has no retention policy.
     ``hidden_versions`` is set if the store is known to keep deleted data.
     """
 
     store: str
-    state: Literal["done", "refused", "failed"] = "done"
+    state: Literal["done", "refused", "failed", "skipped"] = "done"
     backups: tuple[PrunedBackup, ...] = ()
     problem: str = ""
     hint: str = ""

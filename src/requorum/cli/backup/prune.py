@@ -124,8 +124,9 @@ def _conclude(results: Sequence[PrunedStore]) -> int:
     """Print the notes and warnings, and return the exit code. Raises an error if no store was pruned."""
     from requorum.cli.terminal import console
 
-    stopped = [store for store in results if store.state != "done"]
-    fatal = stopped.pop() if len(stopped) == len(results) and not any(store.removed for store in results) else None
+    stopped = [store for store in results if store.state in ("refused", "failed")]
+    none_done = stopped and all(store.state != "done" for store in results)
+    fatal = stopped.pop() if none_done and not any(store.removed for store in results) else None
     warnings = [warning for store in results for warning in store.warnings]
     warnings += ["; ".join(filter(None, (store.problem, store.hint))) for store in stopped]
     screen = console.console(err=True)

@@ -29,7 +29,7 @@ def run(
     with open_cluster(replace(where, for_backups=True)) as access:
         inventory = file_names.for_writing(access.inventory, default_store().url, task.cluster.root)
         options = task.backup
-        if inventory.backups.keep and not options.stores:
+        if inventory.backups.prunes and not options.stores:
             options = replace(options, prune=True)
         with contextlib.nullcontext() if _has_backup(task, records) else _exclusive_name(inventory, options.stores):
             report = create(replace(access, inventory=inventory), options)

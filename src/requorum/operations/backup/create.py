@@ -18,7 +18,7 @@ from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.grammar import join_names
 from requorum.hosts import activity
 from requorum.hosts.parallel import Task, parallel_map
-from requorum.inventory.backups import BackupSettings
+from requorum.inventory.backups import BackupSettings, Retention
 from requorum.operations import hosts
 from requorum.operations.backup import admission, agreement, describe, members, publish, targets
 from requorum.operations.backup.agreement import Agreement
@@ -66,8 +66,8 @@ def create(access: ClusterAccess, options: CreateOptions) -> BackupCreate:
             raise Refused(err.message, code=err.code, hint=err.hint) from err
         if report.manifest and not options.recipients:
             report = _warn_unencrypted(report, stores, default=not (options.stores or inventory.backups.stores))
-        if options.prune and report.manifest and inventory.backups.keep:
-            report = _prune(report, stores, inventory.backups)
+        if options.prune and report.manifest and any(policies := [*map(inventory.backups.keep_in, settings)]):
+            report = _prune(report, stores, policies)
     if report.manifest and inventory.backups.heartbeat:
         from requorum.operations.backup import heartbeat
 
@@ -83,7 +83,9 @@ def _with_settings(options: CreateOptions, settings: BackupSettings) -> CreateOp
     recipients = tuple(dict.fromkeys(text.strip() for text in options.recipients or settings.recipients))
     secrets = options.include_secrets or settings.include_secrets
     packing.require_encryptable(recipients, secrets=secrets)
-    if options.prune and not settings.keep and not options.if_due:  # removing `keep` must not stop a schedule
+    if (
+        options.prune and not (settings.keep or settings.prunes) and not options.if_due
+    ):  # removing `keep` must not stop a schedule
         raise UsageError("--prune needs a retention policy", hint="set `backups.keep` in the inventory")
     if options.if_due and not settings.every:
         raise UsageError("--if-due needs a period", hint="set `backups.every` in the inventory")
@@ -311,7 +313,7 @@ def _warn_unencrypted(report: BackupCreate, stores: Sequence[Store], *, default:
     return replace(report, notes=(*report.notes, reason)) if default else add_warnings(report, reason)
 
 
-def _prune(report: BackupCreate, stores: Sequence[Store], settings: BackupSettings) -> BackupCreate:
+def _prune(report: BackupCreate, stores: Sequence[Store], policies: Sequence[Retention | None]) -> BackupCreate:
     from requorum.operations.backup.prune import prune_store
 
     doubtful = any(reason.code == "members-differ" for reason in report.warning_reasons)
@@ -322,8 +324,9 @@ def _prune(report: BackupCreate, stores: Sequence[Store], settings: BackupSettin
     ):
         if blocked:
             return add_warnings(report, Reason(code="backups-not-pruned", text=f"nothing was pruned, because {cause}"))
-    stores = [store for store, upload in zip(stores, report.stores, strict=True) if not upload.skipped]
-    pruned = parallel_map(lambda store: prune_store(store, report.cluster, settings.keep, ours=report.manifest), stores)
+    triples = zip(stores, policies, report.stores, strict=True)
+    due = [(store, keep) for store, keep, upload in triples if keep and not upload.skipped]
+    pruned = parallel_map(lambda pair: prune_store(pair[0], report.cluster, pair[1], ours=report.manifest), due)
     warnings = [
         Reason(code="backups-not-pruned", subject=result.store, text=text)
         for result in pruned

@@ -54,18 +54,14 @@ def prune(
     ``cluster_of`` names a backup of the cluster to prune. Without it, the inventory's hosts identify the cluster.
     Before anything is deleted, raises UsageError if there is no policy, or Unreachable if the hosts cannot be read.
     """
-    requests = [
-        Request(
-            cluster=target.cluster,
-            keep=_policy(target, keep),
-            is_ours=_identify(target, cluster_of),
-            failed_store=next((s.url for s in target.stores if failed_uploads.is_outstanding(s, target.cluster)), ""),
-            ignore_failed_upload=ignore_failed_upload,
+    requests = [_requests(target, keep, cluster_of, ignore_failed_upload) for target in targets]
+    for target, by_store in zip(targets, requests, strict=True):
+        stores = tuple(  # in turn, so that Ctrl-C stops it
+            _prune(store, request, dry_run)
+            if request
+            else PrunedStore(store=store.url, state="skipped", notes=(f"{store.url} keeps every backup",))
+            for store, request in zip(target.stores, by_store, strict=True)
         )
-        for target in targets
-    ]
-    for target, request in zip(targets, requests, strict=True):
-        stores = tuple(_prune(store, request, dry_run) for store in target.stores)  # in turn, so that Ctrl-C stops it
         yield BackupPrune(cluster=target.cluster, dry_run=dry_run, stores=stores)
 
 
@@ -84,18 +80,38 @@ def prune_store(
     )
 
 
-def _policy(target: Target, keep: Retention | None) -> Retention:
+def _requests(target: Target, keep: Retention | None, cluster_of: str, ignore_failed: bool) -> list[Request | None]:
+    """Return what to prune in each store, or None for a store without a policy."""
+    policies = _policies(target, keep)
+    request = Request(
+        cluster=target.cluster,
+        keep=Retention(),
+        is_ours=_identify(target, cluster_of),
+        failed_store=next((s.url for s in target.stores if failed_uploads.is_outstanding(s, target.cluster)), ""),
+        ignore_failed_upload=ignore_failed,
+    )
+    return [replace(request, keep=policy) if policy else None for policy in policies]
+
+
+def _policies(target: Target, keep: Retention | None) -> list[Retention | None]:
+    policies = [None if keep == Retention() else keep for _ in target.stores]
     if keep is None and target.access:
         settings = target.access.inventory.backups
         require_valid_settings(settings)
-        keep = settings.keep
-    if keep is None or keep == Retention():
+        policies = [*map(settings.keep_in, target.settings)] or [settings.keep for _ in target.stores]
+    elif len(target.stores) > 1 and (own := [store.url for store in target.settings if store.keep]):
+        raise UsageError(
+            f"{own[0]} has its own retention policy, which a `--keep` option would replace",
+            changed="nothing was deleted",
+            hint="name one store with `--store URL`",
+        )
+    if not any(policies):
         raise UsageError(
             "there is no retention policy",
             changed="nothing was deleted",
             hint="use an option such as `--keep-daily 7`, or set `keep` under `backups` in the inventory",
         )
-    return keep
+    return policies
 
 
 def _identify(target: Target, cluster_of: str) -> Callable[[Manifest], bool]:

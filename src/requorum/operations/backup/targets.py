@@ -24,11 +24,13 @@ class Target:
 
     - ``cluster``: the cluster's directory in each store. Empty if there is neither an inventory nor a backup.
     - ``access``: the cluster's hosts, or None without an inventory. Its ``programs`` are not looked up.
+    - ``settings``: the inventory's settings for each of ``stores``, if there is an inventory.
     """
 
     cluster: str
     stores: tuple[Store, ...]
     access: ClusterAccess | None = None
+    settings: tuple[StoreSettings, ...] = ()
 
 
 def require_valid_settings(settings: BackupSettings) -> None:
@@ -77,7 +79,7 @@ def _open_target(stack: contextlib.ExitStack, at: HostSelection, urls: Sequence[
         return Target(cluster=_stored_clusters(stores, at.cluster, False)[0], stores=stores)
     where = replace(at, cluster=at.cluster and (inventory.cluster_option or main.cluster))
     access = ClusterAccess(inventory=inventory, connections=connections, programs=None, where=where)
-    return Target(cluster=inventory.backup_name, stores=stores, access=access)
+    return Target(cluster=inventory.backup_name, stores=stores, access=access, settings=settings)
 
 
 def _stored_clusters(stores: Sequence[Store], wanted: str, every: bool) -> list[str]:

@@ -206,5 +206,5 @@ def _notes(inventory: Inventory, report: BackupSchedule) -> Iterator[str]:
             f"the backups are stored as {inventory.backup_name}, after the inventory's directory; set `backups.name` "
             "to that, so that a copy of the inventory in another directory finds them"
         )
-    if not inventory.backups.keep:
+    if not inventory.backups.prunes:
         yield "old backups are never deleted; set `backups.keep` to prune them"
