@@ -4,6 +4,7 @@ README.md
 CLUSTER/ID/snapshot.db.zst[.age]     and the other files that the manifest lists
 CLUSTER/ID/SHA256SUMS
 CLUSTER/ID/verified-ID.json          one for each check
+CLUSTER/ID/pinned                    keeps the backup from being deleted
 CLUSTER/ID/manifest.json             written last, deleted first
 """
 
@@ -26,6 +27,7 @@ T = TypeVar("T")
 
 MANIFEST = "manifest.json"
 SUMS = "SHA256SUMS"
+PIN = "pinned"
 PARALLEL_READS = 8
 _ID = r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]{6}"
 _KEY = re.compile(rf"(?!\.\.?/)([\w.-]+)/({_ID})/([^/]+)")
@@ -46,6 +48,11 @@ class Entry:
     def complete(self) -> bool:
         """Whether the upload finished."""
         return MANIFEST in self.objects
+
+    @property
+    def pinned(self) -> bool:
+        """Whether the backup must not be deleted."""
+        return PIN in self.objects
 
     @property
     def size(self) -> int:
@@ -210,6 +217,16 @@ def load(entry: Entry) -> StoredBackup:
 def write_manifest(entry: Entry, manifest: Manifest) -> None:
     """Mark a backup as complete."""
     _write(entry, MANIFEST, manifest)
+
+
+def write_sums(entry: Entry, manifest: Manifest) -> None:
+    """Write the digests of a backup's files in the format of ``sha256sum``."""
+    entry.store.put(entry.key(SUMS), ["".join(f"{file.sha256}  {file.name}\n" for file in manifest.files).encode()])
+
+
+def write_pin(entry: Entry) -> None:
+    """Pin a backup. Only the object's name counts, so that no damage to it can unpin the backup."""
+    entry.store.put(entry.key(PIN), [b"requorum keeps this backup for as long as this file exists.\n"])
 
 
 def write_verification(entry: Entry, verification: Verification) -> None:

@@ -15,14 +15,14 @@ _SHA256 = re.compile("[0-9a-f]{64}")
 _ETCD_ID = re.compile("[0-9a-f]{1,16}")
 
 
-def parse_manifest(raw: bytes, backup_id: str) -> Manifest:
-    """Parse the manifest of the backup ``backup_id``. Raises ValueError, whose message completes "the manifest"."""
+def parse_manifest(raw: bytes, backup_id: str | None = None) -> Manifest:
+    """Parse a manifest, whose ID must be any ``backup_id``. Raises ValueError, whose message completes "the manifest"."""
     manifest = _parse(raw, Manifest, SCHEMA)
     files = manifest.files
     numbers = [manifest.revision, manifest.index, manifest.term, manifest.hash or 0, manifest.keys or 0]
     numbers += [abs(manifest.compact_revision), *(size for file in files for size in (file.size, file.plain_size))]
     _require(
-        ID=manifest.id == backup_id,
+        ID=backup_id in (manifest.id, None),
         time=_is_time(manifest.time) and (not manifest.reset_time or _is_time(manifest.reset_time)),
         number=all(0 <= number < 1 << 63 for number in numbers),
         cluster_ID=not manifest.cluster_id or _ETCD_ID.fullmatch(manifest.cluster_id),

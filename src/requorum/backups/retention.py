@@ -19,6 +19,7 @@ PruneReason = Literal[
     "yearly",
     "within",
     "oldest",
+    "pinned",
     "last-verified",
     "future",
     "before-gap",

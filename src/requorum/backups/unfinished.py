@@ -1,12 +1,17 @@
-"""Judge the directories that have no manifest: running or failed uploads, and the remains of interrupted deletions."""
+"""Delete a backup's files, and judge what has no manifest: running or failed uploads, and interrupted deletions."""
 
 import re
+from collections.abc import Iterator
 
 from requorum.backups import catalog
-from requorum.backups.catalog import Entry
+from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.selection import SKEW, Backup
 
 ABANDONED_SECONDS = 86400.0
+ONLY_HIDDEN = (
+    "the bucket has versioning or object lock, so the deleted backups are only hidden; their data stays until a "
+    "lifecycle rule removes it"
+)
 _UPLOADED = re.compile(r"(snapshot\.db|config\.tar|secrets\.tar)\.zst(\.age)?|SHA256SUMS|manifest\.json")
 _PARTIAL = re.compile(r"\.(.+)\.[0-9a-f]{12}\.part")
 
@@ -14,6 +19,14 @@ _PARTIAL = re.compile(r"\.(.+)\.[0-9a-f]{12}\.part")
 def own_files(entry: Entry) -> list[str]:
     """Return the files whose names show that requorum wrote them."""
     return [name for name in entry.objects if _is_uploaded(name) or catalog.is_verification(_final_name(name))]
+
+
+def delete_files(copy: StoredBackup) -> Iterator[bool]:
+    """Delete the files that requorum wrote, the manifest first. After each, yield whether the store only hid it."""
+    entry = copy.entry
+    listed = [file.name for file in copy.manifest.files] if copy.manifest else []
+    for name in sorted({*listed, *own_files(entry)}, key=lambda name: (name != catalog.MANIFEST, name)):
+        yield entry.store.delete(entry.key(name))
 
 
 def is_upload_after(entry: Entry, newest: Backup) -> bool:

@@ -21,6 +21,7 @@ class BackupCopy:
     problem: str
     size: int
     checks: tuple[Verification, ...]
+    pinned: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

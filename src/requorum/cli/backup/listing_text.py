@@ -35,7 +35,8 @@ def print_list(report: BackupList, *, wide: bool) -> None:
         manifest = backup.manifest
         cells = [backup.id, *((_age(manifest.time), str(manifest.revision)) if manifest else ("-", "-"))]
         relation = f", {backup.relation.replace('-', ' ')}" if backup.relation else ""
-        state = console.styled((backup.state, _STYLES.get(backup.state, "yellow")), (relation, "yellow"))
+        pinned = ", pinned" if any(copy.pinned for copy in backup.copies) else ""
+        state = console.styled((backup.state, _STYLES.get(backup.state, "yellow")), (relation, "yellow"), pinned)
         good = sum(copy.state in ("verified", "unverified") for copy in backup.copies)
         more = [f"{good}/{len(report.stores)}"] if several else []
         if wide and manifest:
@@ -60,7 +61,10 @@ def print_backup(report: BackupShow) -> None:
     for label, text in _facts(backup.manifest) if backup.manifest else ():
         screen.item(f"  {label:12}", text)
     for copy in backup.copies:
-        screen.item(f"  {'copy':12}", f"{copy.store}/{report.cluster}/{backup.id} ({copy.state})")
+        screen.item(
+            f"  {'copy':12}",
+            f"{copy.store}/{report.cluster}/{backup.id} ({copy.state}{', pinned' if copy.pinned else ''})",
+        )
         for check in copy.checks:
             method = f"test restore {_SUBJECTS[check.subject]}" if check.method == "restore" else "digest check"
             result = f"passed in {_seconds(check.seconds)}" if check.passed else f"FAILED: {check.problem}"

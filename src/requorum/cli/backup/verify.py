@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -39,6 +41,8 @@ def verify(
     revision, key count and hash are compared with the manifest. The cluster is not changed. If this machine has no
     suitable etcd, the temporary etcd runs on a member's host.
 
+    BACKUP can also be a snapshot file on this machine. Its result is not recorded.
+
     An encrypted backup needs --identity. Without it, only the digests of the stored files are checked.
 
     Exits with 1 if a copy is bad or no copy of a backup could be checked, 3 if only digests or only some copies were
@@ -47,22 +51,26 @@ def verify(
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console
     from requorum.cli.terminal.failures import print_error
-    from requorum.operations.backup import targets
+    from requorum.operations.backup import targets, verify_file
     from requorum.operations.backup import verify as operation
 
     if every and backup is not None:
         raise errors.UsageError("BACKUP and --all cannot be combined", hint="name one backup, or use only `--all`")
     name = None if every else "latest" if backup is None else backup
     as_data = options.is_machine_readable(output)
+    show: Callable[[CheckedCopy], object] = str if as_data else _print_copy
     reports, failures = [], []
-    with targets.open_targets(where, stores) as opened:
-        for target in opened:
-            if len(opened) > 1 and not as_data:
+    file = Path(name) if name and name != "latest" and os.path.isfile(name) else None
+    with targets.open_targets(where, stores, every=bool(file)) as opened:
+        for target in opened[:1] if file else opened:
+            if len(opened) > 1 and not (as_data or file):
                 console.print_lines(f"{target.cluster}:")
             try:
-                report = operation.verify(
-                    target, where, name, spool_dir=spool_dir, show=str if as_data else _print_copy
-                )
+                if file:
+                    report = verify_file.verify_file(file, where, target.access, spool_dir=spool_dir)
+                    show(report.copies[0])
+                else:
+                    report = operation.verify(target, where, name, spool_dir=spool_dir, show=show)
             except errors.RequorumError as err:
                 failures.append(err)
                 continue
@@ -89,8 +97,9 @@ def _print_copy(copy: CheckedCopy) -> None:
         matched = join_names(_LABELS[name] for name in check.compared)
         skipped = join_names(label for name, label in _LABELS.items() if name not in check.compared)
         status = "restored", "green"
-        detail = f" in {check.seconds:.1f} s with etcd {check.etcd_version}; the {matched} matched the manifest"
-        detail += f"; the {skipped} could not be compared" if skipped else ""
+        detail = f" in {check.seconds:.1f} s with etcd {check.etcd_version}"
+        detail += f"; the {matched} matched the manifest" if matched else "; it has no manifest to compare it with"
+        detail += f"; the {skipped} could not be compared" if matched and skipped else ""
     elif copy.result == "digest-only":
         status, detail = ("digests match", "yellow"), "; the backup was not decrypted or restored"
     elif copy.result == "removed":

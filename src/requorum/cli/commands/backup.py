@@ -2,7 +2,7 @@
 
 import click
 
-from requorum.cli.backup import create, listing, prune, schedule, verify
+from requorum.cli.backup import changes, create, get, listing, prune, schedule, verify
 
 
 @click.group()
@@ -19,4 +19,9 @@ backup.add_command(listing.list_backups)
 backup.add_command(listing.show)
 backup.add_command(prune.prune)
 backup.add_command(verify.verify)
+backup.add_command(get.get)
+backup.add_command(changes.copy)
+backup.add_command(changes.pin)
+backup.add_command(changes.unpin)
+backup.add_command(changes.delete)
 backup.add_command(schedule.schedule)

@@ -53,16 +53,8 @@ def list_backups(target: Target) -> BackupList:
 def show_backup(target: Target, name: str = LATEST) -> BackupShow:
     """Describe the backup that ``name`` selects. Raises UsageError or NoSource if there is none, or StoreError."""
     copies, stores = _read_stores(target, name)
-    warnings = _store_warnings(stores)
-    if name == LATEST and (owner := _owner(target, copies)):
-        copies = [copy for copy in copies if not (copy.manifest and owner.rejects(copy.manifest))]
-    try:
-        backup = _describe(selection.resolve(copies, name))
-    except (NoSource, UsageError) as err:
-        message = "; ".join(filter(None, [f"{target.cluster}: {err.message}".removeprefix(": "), *texts(warnings)]))
-        raise (StoreError if warnings else type(err))(message, hint=err.hint) from err
-    if name == LATEST:
-        warnings += _doubts(selection.newest_first(copies))
+    copies, warnings = _select(target, copies, stores, name)
+    backup = _describe(copies)
     warnings += _backup_warnings([backup])
     if backup.state == "incomplete":
         text = f"{backup.id} is incomplete: it has no manifest, and can be restored only if its snapshot was stored"
@@ -84,6 +76,31 @@ def show_in_any(targets: Sequence[Target], name: str) -> list[BackupShow]:
     if name == LATEST:  # every cluster should have one
         reports[-1] = add_warnings(reports[-1], *(Reason(code="backup-not-found", text=err.message) for err in misses))
     return reports
+
+
+def find_copies(target: Target, name: str | None) -> tuple[list[StoredBackup], list[Reason]]:
+    """Return the copies of the backup that ``name`` selects, best first, or of all of the cluster's if it is None.
+
+    Also return warnings about the stores and the choice. Raises UsageError or NoSource if there is none, or StoreError.
+    """
+    copies, stores = _read_stores(target, name or LATEST)
+    return _select(target, copies, stores, name)
+
+
+def _select(
+    target: Target, copies: list[StoredBackup], stores: Sequence[ListedStore], name: str | None
+) -> tuple[list[StoredBackup], list[Reason]]:
+    warnings = _store_warnings(stores)
+    if name in (LATEST, None) and (owner := _owner(target, copies)):
+        copies = [copy for copy in copies if not (copy.manifest and owner.rejects(copy.manifest))]
+    try:
+        selected = selection.resolve(copies, LATEST if name is None else name)
+    except (NoSource, UsageError) as err:
+        message = "; ".join(filter(None, [f"{target.cluster}: {err.message}".removeprefix(": "), *texts(warnings)]))
+        raise (StoreError if warnings else type(err))(message, hint=err.hint) from err
+    if name == LATEST:
+        warnings += _doubts(selection.newest_first(copies))
+    return (copies if name is None else [*selected]), warnings
 
 
 def _owner(target: Target, backups: Sequence[object]) -> ownership.Owner | None:
@@ -127,6 +144,7 @@ def _describe(copies: Sequence[StoredBackup]) -> ListedBackup:
                 problem=copy.problem or ("the record of a check cannot be read" if copy.unreadable_check else ""),
                 size=copy.entry.size,
                 checks=copy.verifications,
+                pinned=copy.entry.pinned,
             )
             for copy in copies
         ),

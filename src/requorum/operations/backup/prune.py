@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from requorum.backups import catalog, download, failed_uploads, selection, unfinished
-from requorum.backups.catalog import MANIFEST, StoredBackup
+from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import Manifest, Verification, format_time
 from requorum.backups.retention import KEY_LOSS_FACTOR, PruneReason
 from requorum.backups.selection import Backup
@@ -219,9 +219,8 @@ def _delete_due(due: Sequence[StoredBackup], anchor: Backup, result: PrunedStore
             if not _still_due(copy, anchor.copies[0]):
                 rows[entry.id] = replace(rows[entry.id], action="keep", reasons=("changed",))
                 continue
-            listed = [file.name for file in copy.manifest.files] if copy.manifest else []
-            for name in sorted({*listed, *unfinished.own_files(entry)}, key=lambda name: (name != MANIFEST, name)):
-                hidden |= entry.store.delete(entry.key(name))
+            for only_hidden in unfinished.delete_files(copy):
+                hidden |= only_hidden
                 rows[entry.id] = replace(rows[entry.id], action="removed")
     except StoreError as err:
         hint = "prune with credentials that may delete from this store" if isinstance(err, Denied) else err.hint
@@ -234,10 +233,7 @@ def _delete_due(due: Sequence[StoredBackup], anchor: Backup, result: PrunedStore
         ) from err
     result = replace(result, backups=tuple(rows.values()), hidden_versions=hidden)
     if hidden:
-        note = (
-            "the bucket has versioning or object lock, so the deleted backups are only hidden; their data stays until "
-            "a lifecycle rule removes it"
-        )
+        note = unfinished.ONLY_HIDDEN
     elif result.removed and result.store.startswith("s3://"):
         note = "if the bucket has versioning or object lock, it may keep the deleted data as hidden versions"
     else:

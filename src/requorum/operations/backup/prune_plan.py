@@ -13,6 +13,8 @@ from requorum.inventory.backups import Retention
 
 CLUSTER_HINT = "name any backup of the cluster to prune with `--cluster-of ID`; `requorum backup list` shows the IDs"
 
+_DUE = ("expired", "abandoned")
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
@@ -59,7 +61,9 @@ def plan(copies: Sequence[StoredBackup], request: Request, now: float) -> PruneP
     for entry in incomplete:
         abandoned = decision.newest and not shared and unfinished.is_abandoned(entry, decision.newest, now)
         reasons[entry.id] = ("abandoned" if abandoned else "incomplete",)
-    due = tuple(copy for copy in reversed(copies) if reasons.get(copy.entry.id) in (("expired",), ("abandoned",)))
+    for entry in (copy.entry for copy in copies if copy.entry.pinned and copy.entry.id in reasons):
+        reasons[entry.id] = ("pinned", *(reason for reason in reasons[entry.id] if reason not in _DUE))
+    due = tuple(copy for copy in reversed(copies) if reasons.get(copy.entry.id, ("",))[0] in _DUE)
     if due and not decision.anchor:
         raise Refused("every recent backup is damaged", code="prune-unsafe", hint="run `requorum backup create`")
     return PrunePlan(reasons=reasons, due=due, anchor=decision.anchor)

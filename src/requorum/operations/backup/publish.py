@@ -102,7 +102,7 @@ class _Backup:
         entry = catalog.Entry(store=store, cluster=self._draft.cluster, id=self._draft.id, objects={})
         try:
             reset_time = self._admit(store)
-            _ensure_readme(store)
+            ensure_readme(store)
             with activity.transferring(f"upload to {store.url}", self._size) as advance:
                 for file in self.files:
                     store.put(entry.key(file.name), file.chunks(advance))
@@ -110,8 +110,7 @@ class _Backup:
             if self.records is None:
                 return Abandoned("the backup was not finished")
             manifest, verification = self.records
-            sums = "".join(f"{file.sha256}  {file.name}\n" for file in manifest.files)
-            store.put(entry.key(catalog.SUMS), [sums.encode()])
+            catalog.write_sums(entry, manifest)
             if verification:
                 catalog.write_verification(entry, verification)
             catalog.write_manifest(entry, replace(manifest, reset_time=reset_time))
@@ -121,7 +120,7 @@ class _Backup:
         return None
 
 
-def _ensure_readme(store: Store) -> None:
+def ensure_readme(store: Store) -> None:
     """Write the README unless there is one. A writer may be restricted to its cluster's directory."""
     try:
         next(store.get(_README), b"")

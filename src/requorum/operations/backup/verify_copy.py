@@ -2,6 +2,7 @@
 
 import contextlib
 import hashlib
+import os
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -22,7 +23,7 @@ from requorum.operations.backup.trial_restore import trial_restore
 from requorum.operations.hosts import ClusterAccess, HostSelection
 
 
-class _Bad(Exception):
+class BadCopy(Exception):
     """The copy is bad. A later check of the digests alone can clear only a failure of the "digest" method."""
 
     def __init__(self, method: Literal["restore", "digest"], problem: str) -> None:
@@ -51,12 +52,14 @@ def check_copy(
                     pass
         if unpacked:
             with spool.open_spool(spool_dir) as directory:
-                for file in sorted(unpacked, key=lambda file: file.size):  # a wrong key fails before a long download
-                    _unpack(copy, file, directory, at.identities)
                 snapshot = directory / "snapshot"
+                for file in sorted(unpacked, key=lambda file: file.size):  # a wrong key fails before a long download
+                    unpack(
+                        copy, file, directory, at.identities, snapshot if file.role == "snapshot" else Path(os.devnull)
+                    )
                 result = trial_restore(snapshot, manifest, access, "store", etcd_dir=at.etcd_dir)
                 keys = encryption_keys.keys_in(snapshot) if keys is None else keys
-    except _Bad as bad:
+    except BadCopy as bad:
         result = replace(result, method=bad.method, passed=False, problem=str(bad))
     return replace(result, time=format_time(time.time()), seconds=round(time.monotonic() - began, 3)), keys
 
@@ -65,13 +68,16 @@ def _stored_chunks(copy: StoredBackup, file: BackupFile) -> Iterator[bytes]:
     try:
         yield from download.checked_chunks(copy, file)
     except Missing as err:
-        raise _Bad("digest", f"{file.name} is missing") from err
+        raise BadCopy("digest", f"{file.name} is missing") from err
     except download.Altered as err:
-        raise _Bad("digest", f"{file.name} was altered: its SHA-256 does not match the manifest") from err
+        raise BadCopy("digest", f"{file.name} was altered: its SHA-256 does not match the manifest") from err
 
 
-def _unpack(copy: StoredBackup, file: BackupFile, directory: Path, identities: Sequence[Path]) -> None:
-    """Check a file's plain bytes. Only the snapshot is kept, under the name "snapshot"."""
+def unpack(copy: StoredBackup, file: BackupFile, directory: Path, identities: Sequence[Path], target: Path) -> None:
+    """Write a file's plain bytes to ``target``, and check them. ``directory`` is a spool.
+
+    Raises BadCopy, or RequorumError if the file cannot be checked.
+    """
     try:
         spool.require_space(directory, file.size + file.plain_size)
         with contextlib.closing(Workspace(directory)) as workspace:
@@ -79,15 +85,13 @@ def _unpack(copy: StoredBackup, file: BackupFile, directory: Path, identities: S
             if file.name.endswith(".age"):
                 packed = age.decrypt(packed, identities, workspace)
                 workspace.keep_only([packed])
-            with (directory / "snapshot").open("ab") as snapshot:
-                for block in _plain_blocks(packed, file):
-                    if file.role == "snapshot":
-                        snapshot.write(block)
+            with target.open("wb") as output:
+                output.writelines(_plain_blocks(packed, file))
     except OSError as err:
         raise spool.failure(directory.parent, err) from err
     except CannotUnpack as err:
         if err.code in ("archive-damaged", "archive-truncated"):
-            raise _Bad("restore", f"{file.name}: {err.problem}") from err
+            raise BadCopy("restore", f"{file.name}: {err.problem}") from err
         if err.code == "no-space":
             raise RequorumError(err.problem, code="no-space", hint=spool.HINT) from err
         raise RequorumError(f"{file.name}: {err.problem}", code="backup-not-unpacked", hint=err.advice) from err
@@ -102,4 +106,4 @@ def _plain_blocks(packed: IO[bytes], file: BackupFile) -> Iterator[bytes]:
             break
         yield block
     if (size, digest.hexdigest()) != (file.plain_size, file.plain_sha256):
-        raise _Bad("restore", f"{file.name} unpacks to data whose SHA-256 does not match the manifest")
+        raise BadCopy("restore", f"{file.name} unpacks to data whose SHA-256 does not match the manifest")

@@ -1,0 +1,136 @@
+"""``requorum backup pin``, ``unpin``, ``delete`` and ``copy``: change which backups the stores keep."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import click
+
+from requorum import errors
+from requorum.cli import options
+from requorum.cli.backup import options as backup_options
+
+if TYPE_CHECKING:
+    from requorum.operations.backup.targets import Target
+    from requorum.operations.hosts import HostSelection
+    from requorum.reports.backup_change import BackupChange, ChangedCopy
+
+_shared = options.stack(backup_options.stores, options.cluster_selection, options.output())
+_LINES = {
+    "pinned": "pinned {id} in {store}",
+    "unpinned": "unpinned {id} in {store}",
+    "deleted": "deleted {id} from {store}",
+    "copied": "copied {id} to {store}",
+    "present": "{id} is already in {store}",
+}
+
+
+@click.command()
+@click.argument("backup")
+@_shared
+def pin(backup: str, where: HostSelection, stores: tuple[str, ...], output: str) -> int:
+    """Keep a backup until it is unpinned, whatever the retention policy says.
+
+    BACKUP is `latest`, an ID, the start of an ID, or its last six characters. It is pinned in each store that has it.
+
+    Exits with 3 if a store failed, and 1 if all did.
+    """
+    from requorum.operations.backup import changes
+
+    return _run(where, stores, output, lambda target: changes.pin(target, backup))
+
+
+@click.command()
+@click.argument("backup")
+@_shared
+def unpin(backup: str, where: HostSelection, stores: tuple[str, ...], output: str) -> int:
+    """Remove a backup's pin, so that the next prune may delete it.
+
+    Exits with 3 if a store failed, and 1 if all did.
+    """
+    from requorum.operations.backup import changes
+
+    return _run(where, stores, output, lambda target: changes.unpin(target, backup))
+
+
+@click.command()
+@click.argument("backup")
+@click.option("--allow-last", is_flag=True, help="Delete it even if it is a store's last verified or usable backup.")
+@_shared
+def delete(backup: str, allow_last: bool, where: HostSelection, stores: tuple[str, ...], output: str) -> int:
+    """Permanently delete one backup from each store. Does not ask for confirmation.
+
+    BACKUP is a whole ID, or its last six characters. With --store, the copies in the other stores remain.
+
+    Exits with 4 if the backup is pinned or is the last good one, 3 if a store failed, and 1 if all did.
+    """
+    from requorum.operations.backup import changes
+
+    return _run(where, stores, output, lambda target: changes.delete(target, backup, allow_last=allow_last))
+
+
+@click.command()
+@click.argument("backup", required=False)
+@click.option("--to", required=True, type=backup_options.STORE_URL, metavar="URL", help="The store to copy to.")
+@_shared
+def copy(backup: str | None, to: str, where: HostSelection, stores: tuple[str, ...], output: str) -> int:
+    """Copy verified backups, with their pins, to another store. Needs no private key.
+
+    Without BACKUP, every verified backup that the store lacks is copied from the other stores, or from --store. Each
+    file is checked against the manifest, and read back. Repeat the command to finish an interrupted copy.
+
+    Exits with 3 if some backups were not copied, 1 if none could be, and 6 if none is verified.
+    """
+    from requorum.operations.backup import copying
+
+    show = str if options.is_machine_readable(output) else _print_copy
+    return _run(where, stores, output, lambda target: copying.copy_backups(target, to, backup, show=show), shown=True)
+
+
+def _run(
+    where: HostSelection,
+    stores: tuple[str, ...],
+    output: str,
+    change: Callable[[Target], BackupChange],
+    *,
+    shown: bool = False,
+) -> int:
+    """Change each selected cluster's backups. ``shown`` says that ``change`` prints its own results."""
+    from requorum.cli.render import common as render
+    from requorum.cli.terminal import console
+    from requorum.operations.backup import targets
+
+    reports, misses = [], []
+    with targets.open_targets(where, stores) as selected:
+        for target in selected:
+            try:
+                reports.append(report := change(target))
+            except errors.UsageError as err:  # an ID belongs to only one of the clusters
+                misses.append(err)
+                continue
+            if options.is_machine_readable(output):
+                render.print_data(report, output)
+            elif not shown:
+                for result in report.copies:
+                    _print_copy(result)
+    if not reports:
+        raise misses[0]
+    results = [result for report in reports for result in report.copies]
+    failed = [result for result in results if result.result == "failed"]
+    fatal = failed.pop() if len(failed) == len(results) else None
+    warnings = [warning for report in reports for warning in report.warnings]
+    warnings += ["; ".join(filter(None, (result.problem, result.hint))) for result in failed]
+    notes = [f"note: {note}" for report in reports for note in report.notes]
+    if messages := [*notes, *(f"warning: {text}" for text in warnings)]:
+        console.print_lines(*messages, err=True)
+    if fatal:
+        raise errors.RequorumError(fatal.problem, code="store-failed", hint=fatal.hint)
+    return errors.DONE_WITH_WARNINGS if warnings else errors.DONE
+
+
+def _print_copy(result: ChangedCopy) -> None:
+    from requorum.cli.terminal import console
+
+    if result.result != "failed":
+        console.print_lines(_LINES[result.result].format(id=result.id, store=result.store))

@@ -1,0 +1,116 @@
+"""Pin, unpin or delete one named backup in each store that has it."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from requorum import shellwords
+from requorum.backups import catalog, unfinished
+from requorum.backups.catalog import StoredBackup
+from requorum.backups.stores.base import StoreError
+from requorum.errors import Refused, UsageError
+from requorum.operations.backup import listing
+from requorum.operations.backup.targets import Target
+from requorum.reasons import Reason, with_warnings
+from requorum.reports.backup_change import BackupChange, ChangedCopy, Outcome
+
+__all__ = ["delete", "pin", "unpin"]
+
+_UNCHANGED = "nothing was deleted"
+
+
+def pin(target: Target, name: str) -> BackupChange:
+    """Protect a backup from pruning and deletion. Raises StoreError, NoSource or UsageError if it is not found."""
+
+    def pin_copy(copy: StoredBackup) -> None:
+        catalog.write_pin(copy.entry)
+        if copy.entry.complete and not catalog.refresh(copy.entry).complete:
+            raise StoreError(f"{copy.entry.store.url}: {copy.entry.id} was deleted before it could be pinned")
+
+    copies, warnings = listing.find_copies(target, name)
+    return _each(target, copies, warnings, "pinned", pin_copy)
+
+
+def unpin(target: Target, name: str) -> BackupChange:
+    """Let the retention policy apply to a backup again. Raises like :func:`pin`."""
+
+    def unpin_copy(copy: StoredBackup) -> None:
+        if copy.entry.pinned:
+            copy.entry.store.delete(copy.entry.key(catalog.PIN))
+
+    copies, warnings = listing.find_copies(target, name)
+    return _each(target, copies, warnings, "unpinned", unpin_copy)
+
+
+def delete(target: Target, name: str, *, allow_last: bool = False) -> BackupChange:
+    """Delete the backup whose ID, or whole suffix, is ``name``. Raises like :func:`pin`.
+
+    Before anything is deleted, raises Refused if a copy is pinned or, without ``allow_last``, if no other backup in its
+    store is as good.
+    """
+    copies, warnings = listing.find_copies(target, name)
+    if name not in (backup_id := copies[0].entry.id, backup_id.partition("-")[2]):
+        raise UsageError(
+            f"{name!r} is not a whole ID",
+            changed=_UNCHANGED,
+            hint=f"to delete {backup_id}, run `{shellwords.requorum('backup', 'delete', backup_id)}`",
+        )
+    for copy in copies:
+        _require_unpinned(copy.entry)
+        if not allow_last:
+            _require_successor(copy)
+    hiding = []
+
+    def delete_copy(copy: StoredBackup) -> None:
+        if catalog.refresh(copy.entry).pinned:
+            raise StoreError(f"{copy.entry.store.url}: {backup_id} has just been pinned")
+        if any([*unfinished.delete_files(copy)]):
+            hiding.append(copy.entry.store.url)
+
+    report = _each(target, copies, warnings, "deleted", delete_copy)
+    return replace(report, notes=tuple(f"{url}: {unfinished.ONLY_HIDDEN}" for url in hiding))
+
+
+def _require_unpinned(entry: catalog.Entry) -> None:
+    if entry.pinned:
+        raise Refused(
+            f"{entry.id} is pinned in {entry.store.url}",
+            code="delete-unsafe",
+            changed=_UNCHANGED,
+            hint=f"if it is no longer needed, run `{shellwords.requorum('backup', 'unpin', entry.id)}` first",
+        )
+
+
+def _require_successor(copy: StoredBackup) -> None:
+    """Raise Refused if a usable copy is its cluster's last one in the store, or the last verified one."""
+    entry, manifest = copy.entry, copy.manifest
+    if manifest is None or copy.problem:
+        return
+    others = [other for other in catalog.list_entries(entry.store, entry.cluster) if other.id != entry.id]
+    for other in catalog.load_all(others):
+        is_as_good = other.verified if copy.verified else not other.problem
+        if is_as_good and other.manifest and other.manifest.same_cluster(manifest):
+            return
+    raise Refused(
+        f"{entry.id} is its cluster's last {'verified' if copy.verified else 'usable'} backup in {entry.store.url}",
+        code="delete-unsafe",
+        changed=_UNCHANGED,
+        hint="run `requorum backup create` first or, to delete it anyway, add `--allow-last`",
+    )
+
+
+def _each(
+    target: Target,
+    copies: Sequence[StoredBackup],
+    warnings: Sequence[Reason],
+    outcome: Outcome,
+    change: Callable[[StoredBackup], None],
+) -> BackupChange:
+    results = []
+    for copy in copies:
+        result = ChangedCopy(id=copy.entry.id, store=copy.entry.store.url, result=outcome)
+        try:
+            change(copy)
+        except StoreError as err:
+            result = replace(result, result="failed", problem=err.message, hint=err.hint)
+        results.append(result)
+    return with_warnings(BackupChange(cluster=target.cluster, copies=tuple(results)), warnings)

@@ -1,0 +1,113 @@
+"""Copy verified backups to another store, without decrypting them.
+
+The sources are only read. A copy's manifest is written last, after its files were read back, so an interrupted copy is
+an incomplete backup that the next run finishes.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from requorum import shellwords
+from requorum.backups import catalog, download, selection
+from requorum.backups.catalog import Entry, StoredBackup
+from requorum.backups.selection import Backup
+from requorum.backups.stores.base import Missing, Store, StoreError
+from requorum.backups.stores.opening import open_stores
+from requorum.errors import NoSource, Refused, UsageError
+from requorum.grammar import format_count, join_names
+from requorum.operations import recovery_stores
+from requorum.operations.backup import listing, publish
+from requorum.operations.backup.targets import Target
+from requorum.reasons import with_warnings
+from requorum.reports.backup_change import BackupChange, ChangedCopy
+
+__all__ = ["copy_backups"]
+
+_UNCHANGED = "nothing was copied"
+
+
+def copy_backups(
+    target: Target, to: str, name: str | None = None, *, show: Callable[[ChangedCopy], object] = str
+) -> BackupChange:
+    """Copy the backup ``name``, or every verified backup, from the target's stores to the store ``to``.
+
+    ``show`` receives each result as soon as it is known. Raises NoSource or UsageError if there is nothing to copy,
+    Refused if ``to`` has another cluster under this name, and StoreError if it cannot be listed.
+    """
+    access = target.access
+    settings = recovery_stores.named(access.inventory.backups.stores if access else (), [to])
+    with open_stores(settings, access.connections if access else None) as (destination,):
+        sources = tuple(store for store in target.stores if store.url != destination.url)
+        if not sources:
+            raise UsageError(f"{to} is the only store", hint="name the store to copy from with `--store URL`")
+        copies, warnings = listing.find_copies(replace(target, stores=sources), name)
+        backups = selection.newest_first(copies)
+        verified = [backup for backup in backups if backup.copies[0].verified]
+        if not verified:
+            raise NoSource(
+                f"{copies[0].entry.id} is not verified"
+                if name
+                else f"no backup in {join_names(store.url for store in sources)} is verified",
+                changed=_UNCHANGED,
+                hint=f"run `{shellwords.requorum('backup', 'verify', copies[0].entry.id)}` first",
+            )
+        present = {copy.entry.id: copy for copy in catalog.load_all(catalog.list_entries(destination, target.cluster))}
+        _require_same_cluster(verified, selection.newest_first(present.values()), destination)
+        results = []
+        for backup in reversed(verified):  # so that the store's own times put them in order
+            results.append(_copy_backup(backup, destination, present.get(backup.id)))
+            show(results[-1])
+    notes = [] if present else [f"{destination.url} had no backup of {target.cluster} before"]
+    if left_out := len({copy.entry.id for copy in copies}) - len(verified):
+        notes.append(f"left out {format_count(left_out, 'backup that is', 'backups that are')} not verified")
+    return with_warnings(BackupChange(cluster=target.cluster, copies=tuple(results), notes=tuple(notes)), warnings)
+
+
+def _require_same_cluster(ours: Sequence[Backup], theirs: Sequence[Backup], destination: Store) -> None:
+    if theirs and not any(a.manifest.same_cluster(b.manifest) for a in ours for b in theirs):
+        raise Refused(
+            f"{destination.url}: the backups named {theirs[0].manifest.cluster} are of another cluster",
+            code="store-other-cluster",
+            changed=_UNCHANGED,
+            hint="copy to another directory or prefix",
+        )
+
+
+def _copy_backup(backup: Backup, destination: Store, present: StoredBackup | None) -> ChangedCopy:
+    """Copy from the first source whose files are intact. A complete backup in the destination is never overwritten."""
+    result = ChangedCopy(id=backup.id, store=destination.url, result="copied")
+    if present and present.entry.complete:
+        if present.manifest and present.manifest.files == backup.manifest.files and not present.problem:
+            return replace(result, result="present")
+        command = shellwords.requorum("backup", "delete", backup.id, "--store", destination.url)
+        problem = f"{destination.url} has another copy of {backup.id}: {present.problem or 'its files differ'}"
+        return replace(result, result="failed", problem=problem, hint=f"to replace it, run `{command}` first")
+    errors = []
+    for source in (copy for copy in backup.copies if copy.verified):
+        try:
+            _copy_files(source, destination, pinned=any(copy.entry.pinned for copy in backup.copies))
+        except StoreError as err:
+            errors.append(err)
+        else:
+            return result
+    problem = "; ".join(dict.fromkeys(err.message for err in errors))
+    return replace(result, result="failed", problem=problem, hint=errors[0].hint)
+
+
+def _copy_files(source: StoredBackup, destination: Store, *, pinned: bool) -> None:
+    assert source.manifest
+    entry = Entry(store=destination, cluster=source.entry.cluster, id=source.entry.id, objects={})
+    names = [*filter(catalog.is_verification, sorted(source.entry.objects)), catalog.MANIFEST]
+    records = {name: catalog.read_record(source.entry, name) for name in names}  # with any fields of a newer requorum
+    publish.ensure_readme(destination)
+    for file in source.manifest.files:
+        destination.put(entry.key(file.name), download.checked_chunks(source, file))
+        for _ in download.checked_chunks(replace(source, entry=entry), file):
+            pass
+    catalog.write_sums(entry, source.manifest)
+    if pinned:
+        catalog.write_pin(entry)
+    for name, raw in records.items():
+        if raw is None:
+            raise Missing(f"{source.entry.store.url}: {source.entry.id} was deleted during the copy")
+        destination.put(entry.key(name), [raw])

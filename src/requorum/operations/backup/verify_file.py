@@ -1,0 +1,77 @@
+"""Test-restore a snapshot file on this machine, which may be packed or encrypted."""
+
+import contextlib
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+from requorum import shellwords
+from requorum.backups import catalog, records, spool
+from requorum.backups.manifest import Manifest
+from requorum.datafiles.files import DataFiles
+from requorum.errors import UsageError
+from requorum.etcdfiles.faults import EtcdFileError
+from requorum.etcdfiles.mvcc import dbfile
+from requorum.history import sources
+from requorum.hosts.connection import LocalConnection
+from requorum.hosts.system import files
+from requorum.operations import inputs
+from requorum.operations.backup.trial_restore import trial_restore
+from requorum.operations.hosts import ClusterAccess, HostSelection
+from requorum.reports.backup_verify import BackupVerify, CheckedCopy
+
+__all__ = ["verify_file"]
+
+
+def verify_file(
+    path: Path, at: HostSelection, access: ClusterAccess | None = None, *, spool_dir: Path | None = None
+) -> BackupVerify:
+    """Check a file, and compare it with its manifest if that is next to it. Nothing is recorded.
+
+    Raises RequorumError if the file cannot be checked.
+    """
+    path = path.absolute()
+    with spool.open_spool(spool_dir) as directory:
+        _fetch(path, snapshot := directory / "snapshot", at)
+        manifest = _manifest_beside(path, snapshot)
+        check = trial_restore(snapshot, manifest or _describe(snapshot), access, "spool", etcd_dir=at.etcd_dir)
+    copy = CheckedCopy(
+        id=path.name,
+        store=str(path.parent),
+        result="restored" if check.passed else "bad",
+        verification=check if manifest else replace(check, compared=()),
+        problem=check.problem,
+        hint="" if check.passed else f"for details, run `{shellwords.requorum('inspect', '--verify', path)}`",
+    )
+    return BackupVerify(cluster=manifest.cluster if manifest else "", passed=check.passed, copies=(copy,))
+
+
+def _fetch(path: Path, target: Path, at: HostSelection) -> None:
+    with DataFiles(at.identities) as data, inputs.reading(str(path), "a snapshot file, a backup ID or `latest`"):
+        if not (db := sources.from_backup(data, LocalConnection(), str(path)).db):
+            raise UsageError(f"{path} has no snapshot")
+        spool.require_space(target.parent, db.stat().st_size)
+        try:
+            shutil.copyfile(db, target)
+        except OSError as err:
+            raise spool.failure(target.parent.parent, err) from err
+
+
+def _manifest_beside(path: Path, snapshot: Path) -> Manifest | None:
+    with contextlib.suppress(OSError, ValueError):
+        manifest = records.parse_manifest(files.read_head(path.with_name(catalog.MANIFEST), records.MAX_BYTES + 1))
+        if manifest.snapshot.plain_sha256 == files.compute_sha256(snapshot):
+            return manifest
+    return None
+
+
+def _describe(snapshot: Path) -> Manifest:
+    """Return what a snapshot says about itself. If it is unreadable, the test restore reports that."""
+    blank = Manifest(
+        id="", cluster="", cluster_id="", members=(), etcd_version="", revision=0, index=0, term=0, time=""
+    )
+    try:
+        facts = dbfile.read_facts(str(snapshot))
+    except EtcdFileError:
+        return blank
+    return replace(blank, etcd_version=facts.cluster_version or facts.storage_version, revision=facts.revision)

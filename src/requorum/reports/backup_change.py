@@ -1,0 +1,49 @@
+"""The reports of ``requorum backup pin``, ``unpin``, ``delete``, ``copy`` and ``get``."""
+
+from dataclasses import dataclass
+from typing import Literal
+
+from requorum.backups.manifest import Manifest
+from requorum.reasons import Reason
+
+__all__ = ["BackupChange", "BackupGet", "ChangedCopy", "Outcome"]
+
+Outcome = Literal["pinned", "unpinned", "deleted", "copied", "present", "failed"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangedCopy:
+    """What happened to a backup in one store. It is "present" if there was no need to copy it there."""
+
+    id: str
+    store: str
+    result: Outcome
+    problem: str = ""
+    hint: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupChange:
+    """The changes to one cluster's backups."""
+
+    schema: Literal["requorum/BackupChange/v1"] = "requorum/BackupChange/v1"
+    cluster: str
+    copies: tuple[ChangedCopy, ...]
+    warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()
+    notes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupGet:
+    """A backup that was downloaded from ``store`` and unpacked. ``files`` are relative to ``directory``."""
+
+    schema: Literal["requorum/BackupGet/v1"] = "requorum/BackupGet/v1"
+    cluster: str
+    id: str
+    store: str
+    directory: str
+    files: tuple[str, ...]
+    manifest: Manifest
+    warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()

@@ -1,0 +1,105 @@
+"""``backup pin``, ``unpin``, ``delete`` and ``copy`` on real stores."""
+
+import itertools
+import signal
+
+import pytest
+
+from requorum.backups.stores.opening import open_stores
+from tests.backup.stored import SNAPSHOT, directory_store, ids, loaded, manifest, upload, write
+from tests.cli.process import Requorum
+
+
+@pytest.fixture
+def store(tmp_path):
+    return directory_store(tmp_path / "store")
+
+
+@pytest.fixture
+def backup(tmp_path, store):
+    requorum = Requorum(tmp_path, in_process=True)
+    return lambda *words, code=0: requorum("backup", *words, "--store", store.url, code=code)
+
+
+def contents(store):
+    return {item.key: b"".join(store.get(item.key)) for item in store.objects()}
+
+
+def test_a_pinned_backup_is_neither_pruned_nor_deleted(store, backup):
+    new, _, old = (write(store, age).name for age in range(3))
+    backup("pin", old[-6:])
+    assert "verified, pinned" in backup("list").out
+    backup("prune", "--keep-last", 1)
+    assert "backup unpin" in backup("delete", old, code=4).err
+    assert ids(store) == [new, old]
+    backup("unpin", old)
+    backup("prune", "--keep-last", 1)
+    assert ids(store) == [new]
+
+
+def test_a_pin_also_keeps_a_snapshot_whose_manifest_is_lost(store, backup):
+    new, old = write(store, 0), write(store, 9)
+    backup("pin", old.name)
+    (old / "manifest.json").unlink()
+    backup("prune", "--keep-last", 1)
+    assert ids(store) == [new.name, old.name]
+
+
+def test_delete_needs_a_whole_id_and_spares_the_last_good_backup(store, backup):
+    unverified, verified, old = write(store, 0, without="verified"), write(store, 1), write(store, 40)
+    write(store, 2, cluster_id="c2", url="https://b:2380")
+    before = store.objects()
+    for name in ("latest", old.name[:10], "", "ffffff"):
+        backup("delete", name, code=2)
+    assert store.objects() == before
+    backup("delete", old.name[-6:])
+    assert "last verified backup" in backup("delete", verified.name, code=4).err
+    backup("delete", verified.name, "--allow-last")
+    assert "last usable backup" in backup("delete", unverified.name, code=4).err
+    assert [path.exists() for path in (unverified, verified, old)] == [True, False, False]
+
+
+def test_copy_takes_verified_backups_with_their_pins(store, backup, tmp_path):
+    _, new, old = write(store, 0, without="verified"), write(store, 1), write(store, 2)
+    backup("pin", old.name)
+    before, other = contents(store), directory_store(tmp_path / "other")
+    assert "backup verify" in backup("copy", "latest", "--to", other.url, code=6).err
+    assert "left out 1 backup" in backup("copy", "--to", other.url).err
+    found = [(copy.entry.id, bool(copy.verified), copy.entry.pinned) for copy in loaded(other)]
+    assert found == [(new.name, True, False), (old.name, True, True)]
+    copied = other.objects()
+    assert backup("copy", "--to", other.url).out.count("is already in") == 2
+    assert (other.objects(), contents(store)) == (copied, before)
+    backup("copy", "--to", store.url, code=2)
+
+
+def test_copy_passes_on_no_damage_and_mixes_no_clusters(store, backup, tmp_path):
+    good, altered = write(store, 0), write(store, 1)
+    (altered / SNAPSHOT).write_bytes(b"SNAPSHOT")
+    other, spare, foreign = (directory_store(tmp_path / name) for name in ("other", "spare", "foreign"))
+    assert "was altered" in backup("copy", "--to", other.url, code=3).err
+    assert ids(other) == [good.name]
+    write(spare, 1)
+    backup("copy", "--to", other.url, "--store", spare.url)
+    assert [copy.problem for copy in loaded(other)] == ["", ""]
+    theirs = write(foreign, 5, cluster_id="c2", url="https://b:2380")
+    backup("copy", "--to", foreign.url, code=4)
+    assert ids(foreign) == [theirs.name]
+
+
+def test_a_copy_that_is_killed_at_any_request_can_be_finished(store, minio, proxy, tmp_path):
+    upload(store, manifest(0))
+    before, requorum = contents(store), Requorum(tmp_path, more={"AWS_ENDPOINT_URL": proxy.endpoint})
+    for step in itertools.count(1):
+        settings, last = minio.store(), len(proxy.requests) + step
+        words = "backup", "copy", "--store", store.url, "--to", settings.url
+        proxy.rule = lambda request, last=last: requorum.started[-1].kill() if request.number == last else None
+        child = requorum.start(*words)
+        child.communicate()
+        with open_stores([settings]) as (bucket,):
+            assert all(copy.verified for copy in loaded(bucket) if copy.entry.complete)
+            Requorum(tmp_path, in_process=True)(*words, code=0)
+            assert contents(bucket).items() >= before.items()
+        if child.returncode != -signal.SIGKILL:
+            break
+    assert (child.returncode, step > 6, contents(store)) == (0, True, before)
