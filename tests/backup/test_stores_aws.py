@@ -76,6 +76,9 @@ def test_web_identity(tmp_path, monkeypatch, service):
     service.rule = lambda _: Fault(200, "".join(f"<{name}>{value}</{name}>" for name, value in DOCUMENT.items()))
     assert provider()()["token"] == "t"
     assert b"WebIdentityToken=jwt&RoleArn=arn" in service.requests[0].body
+    granted = service.rule
+    service.rule = lambda it: Fault(400, "<Code>IDPCommunicationError</Code>") if it.number == 2 else granted(it)
+    assert key_id() == "id"
     service.rule = lambda _: Fault(400, "<Code>InvalidIdentityToken</Code>jwt")
     with pytest.raises(ConfigError, match=r"HTTP 400 InvalidIdentityToken$"):
         key_id()

@@ -12,7 +12,7 @@ import traceback
 import pytest
 
 from lab.minio import KMS_KEY, SECRET_KEY
-from requorum.backups.stores.base import FULL_HINT, Denied, StoreError
+from requorum.backups.stores.base import FULL_HINT, Denied, StoreError, put_retrying
 from requorum.backups.stores.s3 import PART_BYTES, S3Store
 from requorum.hosts.parallel import parallel_map
 from requorum.polling import wait_until
@@ -113,6 +113,35 @@ def test_503_is_retried_a_limited_number_of_times(minio, proxy):
     with pytest.raises(StoreError, match="503"):
         store.objects()
     assert 1 < len(proxy.requests) <= 11
+
+
+def test_a_request_timeout_is_retried_even_for_a_part(minio, proxy):
+    def fail_once(request):
+        kind = request.method, "partNumber=2" in request.path
+        same = [other for other in proxy.requests if (other.method, "partNumber=2" in other.path) == kind]
+        return Fault(400, "<Error><Code>RequestTimeout</Code></Error>") if len(same) == 1 else None
+
+    store = S3Store(minio.store(endpoint=proxy.endpoint), 5)
+    proxy.rule = lambda request: fail_once(request) if request.method in ("PUT", "GET") else None
+    store.put("small", [b"x"])
+    put_retrying(store, "a", lambda: [LARGE])
+    assert b"".join(store.get("a")) == LARGE
+    assert sum("partNumber=2" in request.path for request in proxy.requests) == 2
+
+
+@pytest.mark.parametrize(
+    ("body", "hint"),
+    [
+        ("<Code>SecondLevelDomainForbidden</Code>", "`path_style` to false"),
+        ("<Code>AccessDenied</Code><Message>not authorized to perform: kms:GenerateDataKey</Message>", "kms:Decrypt"),
+        ("<Code>AccessDenied</Code>", "s3:PutObject"),
+    ],
+)
+def test_a_denial_names_its_remedy(minio, proxy, body, hint):
+    proxy.rule = lambda _: Fault(403, f"<Error>{body}</Error>")
+    with pytest.raises(StoreError) as caught:
+        S3Store(minio.store(endpoint=proxy.endpoint), 5).put("a", [b"x"])
+    assert hint in caught.value.hint
 
 
 @pytest.mark.parametrize(("fault", "match"), [(FULL, "full"), pytest.param(STALL, "timed out", marks=pytest.mark.slow)])

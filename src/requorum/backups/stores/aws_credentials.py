@@ -4,6 +4,7 @@ obstore's own search ignores the shared files and AWS_EC2_METADATA_DISABLED, so 
 """
 
 import datetime
+import functools
 import http.client
 import json
 import os
@@ -20,6 +21,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from requorum.backups.stores.aws_config import AwsConfig, ConfigError, read_text, variable
+from requorum.backups.stores.base import STALL_SECONDS, retrying
+from requorum.backups.stores.s3_errors import TRANSIENT_CODES
 from requorum.hosts.system import commands
 
 if TYPE_CHECKING:
@@ -32,6 +35,10 @@ _CONTAINER_URL = re.compile(
 )
 _MAX_BYTES = 1 << 16
 _METADATA_SECONDS = 1.0
+
+
+class _Unavailable(ConfigError):
+    """A credential service failed in a way that may not last."""
 
 
 class Provider:
@@ -92,6 +99,7 @@ def find(config: AwsConfig, seconds: float) -> "S3Credential":
 
 
 def _process(source: str, argv: Sequence[str], seconds: float) -> "S3Credential":
+    seconds = max(seconds, STALL_SECONDS)  # a program that is slow to start is not a silent server
     try:
         done = commands.run(argv, seconds=seconds, env=os.environ, tied=False, max_bytes=_MAX_BYTES)
     except commands.ProgramError as err:  # its arguments and output may hold secrets
@@ -108,7 +116,8 @@ def _web_identity(config: AwsConfig, path: str, role: str, session: str, seconds
     } | ({"RoleArn": role} if role else {})
     url = config.custom_endpoint("sts") or config.amazon_endpoint("sts")
     body = urllib.parse.urlencode(form).encode()
-    text = _request("STS", "POST", url, {}, seconds, body=body, ca_file=config.ca_file, proxied=True)
+    ask = functools.partial(_request, "STS", "POST", url, {}, seconds, body=body, ca_file=config.ca_file, proxied=True)
+    text = retrying(ask, _Unavailable)
     fields = dict(re.findall(r"<(\w+)>([^<]*)</", text))
     return _checked("STS", *map(fields.get, ("AccessKeyId", "SecretAccessKey", "SessionToken", "Expiration")))
 
@@ -150,6 +159,7 @@ def _request(
     proxied: bool = False,
 ) -> str:
     """Return the body of a response. Redirects are not followed, because they would pass a token on."""
+    transient = False
     try:
         context = ssl.create_default_context()
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 would reject CAs that the store's client accepts
@@ -166,11 +176,13 @@ def _request(
             if response.status == 200:
                 return text
             reason = " ".join([f"HTTP {response.status}", *re.findall(r"<Code>(\w{1,60})</Code>", text)[:1]])
+            transient = response.status in (429, 500, 502, 503, 504) or bool(TRANSIENT_CODES.search(reason))
     except OSError as err:
-        reason = str(err.reason if isinstance(err, urllib.error.URLError) else err)
+        cause = err.reason if isinstance(err, urllib.error.URLError) else err
+        reason, transient = str(cause), isinstance(cause, ConnectionError)
     except (ValueError, http.client.HTTPException):  # these quote the header or response
         reason = "the request or response is malformed"
-    raise ConfigError(
+    raise (_Unavailable if transient else ConfigError)(
         f"{source} gave no credentials: {reason}", hint="check the service's address, the role and the token"
     )
 

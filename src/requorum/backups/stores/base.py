@@ -1,17 +1,22 @@
 """The interface that every store implements."""
 
+import contextlib
 import errno
 import secrets
-from collections.abc import Iterable, Iterator
+import time
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import ClassVar, Protocol
+from typing import ClassVar, Protocol, TypeVar
 
 from requorum.error_codes import ErrorCode
 from requorum.errors import RequorumError
 
+T = TypeVar("T")
+
 CHUNK_BYTES = 1 << 20
 STALL_SECONDS = 30.0
 QUICK_SECONDS = 3.0
+_RETRY_PAUSES = (0.5, 1.5)
 FULL_HINT = "free space in the store, for example with `requorum backup prune`"
 
 
@@ -31,6 +36,10 @@ class Archived(StoreError):
 
 class Denied(StoreError):
     """The store refused the request for lack of permission."""
+
+
+class Transient(StoreError):
+    """The store asked for the request to be sent again."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,6 +75,20 @@ class Store(Protocol):
 
     def delete(self, key: str) -> bool:
         """Delete an object, if it exists. Return True if the store is known to keep it as a hidden version."""
+
+
+def retrying(request: Callable[[], T], retried: type[Exception] = Transient) -> T:
+    """Return the result of a request that can safely be repeated. Like the AWS SDK, make up to three attempts."""
+    for pause in _RETRY_PAUSES:
+        with contextlib.suppress(retried):
+            return request()
+        time.sleep(pause)
+    return request()
+
+
+def put_retrying(store: Store, key: str, chunks: Callable[[], Iterable[bytes]]) -> None:
+    """Write an object whose ``chunks`` can be produced again. A store cannot repeat a stream by itself."""
+    retrying(lambda: store.put(key, chunks()))
 
 
 def is_key(key: str) -> bool:

@@ -76,7 +76,7 @@ class S3Store:
             client.put(path, source(), use_multipart=True, chunk_size=PART_BYTES, max_concurrency=_PARALLEL_PARTS)
 
         try:
-            self._call("write", key, upload, patience=_PART_PATIENCE)
+            self._wait("write", key, lambda: upload(self._client(self._seconds * _PART_PATIENCE)))
         except StoreError:
             if not source_errors:
                 raise
@@ -153,8 +153,9 @@ class S3Store:
     def _path(self, key: str) -> str:
         return self._prefix + base.checked_key(self.url, key)
 
-    def _call(self, verb: str, key: str, request: Callable[[Client], T], *, patience: int = 1) -> T:
-        return self._wait(verb, key, lambda: request(self._client(self._seconds * patience)))
+    def _call(self, verb: str, key: str, request: Callable[[Client], T]) -> T:
+        """Run a request that can safely be repeated."""
+        return base.retrying(lambda: self._wait(verb, key, lambda: request(self._client(self._seconds))))
 
     def _wait(self, verb: str, key: str, request: Callable[[], T]) -> T:
         """Run a request in a thread, because Ctrl-C cannot interrupt obstore."""

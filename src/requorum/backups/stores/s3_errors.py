@@ -6,8 +6,13 @@ which can echo a session token, so only the status and the code are passed on.
 
 import re
 
-from requorum.backups.stores.base import FULL_HINT, Archived, Denied, Missing, StoreError
+from requorum.backups.stores.base import FULL_HINT, Archived, Denied, Missing, StoreError, Transient
 
+TRANSIENT_CODES = re.compile(
+    "RequestTimeout|PriorRequestNotComplete|Throttl|SlowDown|TooManyRequests|(Request|Bandwidth)LimitExceeded"
+    "|IDPCommunicationError"
+)
+"""The error codes of S3 and STS that the AWS SDK retries, whatever their HTTP status."""
 _CREDENTIALS = "check the AWS credentials in the environment or the profile"
 _NETWORK = "check the store's `endpoint`, the server and the network"
 _REGION = ("the bucket is in another region", "set the store's `region`, or AWS_REGION")
@@ -20,6 +25,11 @@ _BY_RESPONSE = (
     ("ExpiredToken|InvalidToken", "the session token is invalid or has expired", _CREDENTIALS),
     ("RequestTimeTooSkewed", "this machine's clock differs from the server's", "correct the clock that is wrong"),
     ("AuthorizationHeaderMalformed|PermanentRedirect|InvalidRegion|IllegalLocation", *_REGION),
+    (
+        "SecondLevelDomainForbidden|PathStyleDomainForbidden|VirtualHostDomainRequired",
+        "the server needs the bucket in the host name",
+        "set the store's `path_style` to false",
+    ),
     ("StorageFull|QuotaExceeded|HTTP 507", "the store is full", FULL_HINT),
     ("InvalidObjectState", "the object is archived", "restore it from its storage class with the provider's tools"),
     ("(?i)kms", "the server cannot use the encryption key", "check the store's `sse` and `sse_kms_key_id`"),
@@ -52,6 +62,13 @@ def translate(url: str, verb: str, key: str, text: str) -> StoreError:
     status = "".join(re.findall(r"status code: ([0-9]{3})", text)[:1])
     code = "".join(re.findall(r"<Code>([A-Za-z0-9.:]{1,60})</Code>", text)[:1])
     response = f"{status and 'HTTP'} {status} {code}".strip()
+    if (
+        TRANSIENT_CODES.search(code) and status.startswith("4") and status not in ("408", "429")
+    ):  # obstore retries those
+        return Transient(f"{subject}: the server timed out or is overloaded ({response})", hint=_NETWORK)
+    if code == "AccessDenied" and re.search(r"kms:(GenerateDataKey|Decrypt)", text):
+        hint = "allow kms:GenerateDataKey and kms:Decrypt on the KMS key, in the credentials' policy and in the key's"
+        return Denied(f"{subject}: access to the encryption key was denied ({response})", hint=hint)
     for pattern, reason, hint in _BY_RESPONSE if response else _BY_CAUSE:
         if re.search(pattern, response or text):
             error = Archived if code == "InvalidObjectState" else StoreError

@@ -4,6 +4,7 @@ The sources are only read. A copy's manifest is written last, after its files we
 an incomplete backup that the next run finishes.
 """
 
+import functools
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
@@ -11,7 +12,7 @@ from requorum import shellwords
 from requorum.backups import catalog, download, selection
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.selection import Backup
-from requorum.backups.stores.base import Missing, Store, StoreError
+from requorum.backups.stores.base import Missing, Store, StoreError, put_retrying
 from requorum.backups.stores.opening import open_stores
 from requorum.errors import NoSource, Refused, UsageError
 from requorum.grammar import format_count, join_names
@@ -101,7 +102,7 @@ def _copy_files(source: StoredBackup, destination: Store, *, pinned: bool) -> No
     records = {name: catalog.read_record(source.entry, name) for name in names}  # with any fields of a newer requorum
     publish.ensure_readme(destination)
     for file in source.manifest.files:
-        destination.put(entry.key(file.name), download.checked_chunks(source, file))
+        put_retrying(destination, entry.key(file.name), functools.partial(download.checked_chunks, source, file))
         for _ in download.checked_chunks(replace(source, entry=entry), file):
             pass
     catalog.write_sums(entry, source.manifest)

@@ -10,7 +10,7 @@ from pathlib import Path
 from requorum.backups import catalog, failed_uploads, readme, spool
 from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.packing import Abandoned, PackedFile
-from requorum.backups.stores.base import Denied, Missing, Store
+from requorum.backups.stores.base import Denied, Missing, Store, put_retrying
 from requorum.errors import RequorumError
 from requorum.hosts import activity
 from requorum.hosts.parallel import Task
@@ -105,7 +105,7 @@ class _Backup:
             ensure_readme(store)
             with activity.transferring(f"upload to {store.url}", self._size) as advance:
                 for file in self.files:
-                    store.put(entry.key(file.name), file.chunks(advance))
+                    put_retrying(store, entry.key(file.name), functools.partial(file.chunks, advance))
             self.decided.wait()
             if self.records is None:
                 return Abandoned("the backup was not finished")
