@@ -141,3 +141,24 @@ def test_endpoints_are_computed_without_a_request(tmp_path, monkeypatch):
     for name in ("AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"):
         monkeypatch.setenv(name, f"https://{name}.test")
         assert endpoint(path_style=False) == (f"https://b.{name}.test", True)
+
+
+def test_amazons_endpoint_follows_the_sdks_settings(tmp_path, monkeypatch):
+    def hosts(region):
+        config = aws_config.load(StoreSettings(url="s3://b", region=region))
+        return [config.amazon_endpoint(service).removeprefix("https://") for service in ("s3", "sts")]
+
+    assert hosts("eusc-de-east-1") == ["s3.eusc-de-east-1.amazonaws.eu", "sts.eusc-de-east-1.amazonaws.eu"]
+    monkeypatch.setenv("AWS_USE_FIPS_ENDPOINT", "True")
+    assert hosts("us-gov-west-1") == ["s3-fips.us-gov-west-1.amazonaws.com", "sts.us-gov-west-1.amazonaws.com"]
+    (tmp_path / "config").write_text("[default]\nuse_dualstack_endpoint = true\nendpoint_url = https://file.test\n")
+    assert hosts("us-east-2") == ["s3-fips.dualstack.us-east-2.amazonaws.com", "sts-fips.us-east-2.api.aws"]
+
+    monkeypatch.setenv("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "true")
+    here = StoreSettings(url="s3://b/etcd")
+    expected = aws_config.bucket_endpoint(here, aws_config.load(here), "b")
+    assert expected == ("https://b.s3-fips.dualstack.us-east-1.amazonaws.com", True)
+    there = aws_config.with_endpoint(here, aws_config.load(here))
+    (tmp_path / "config").unlink()
+    monkeypatch.delenv("AWS_USE_FIPS_ENDPOINT")
+    assert aws_config.bucket_endpoint(there, aws_config.load(there), "b") == expected

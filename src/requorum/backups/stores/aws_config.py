@@ -4,7 +4,7 @@ import configparser
 import os
 import re
 import ssl
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from requorum import input_files
@@ -12,6 +12,16 @@ from requorum.errors import RequorumError
 from requorum.inventory.backups import StoreSettings
 
 _ENDPOINT = re.compile(r"https?://([\w.-]+|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?(/[\w./~-]*)?", re.ASCII)
+_PARTITIONS = {
+    "cn-": ("amazonaws.com.cn", "api.amazonwebservices.com.cn"),
+    "eusc-": ("amazonaws.eu", "api.amazonwebservices.eu"),
+    "us-iso-": ("c2s.ic.gov", ""),
+    "us-isob-": ("sc2s.sgov.gov", ""),
+    "us-isof-": ("csp.hci.ic.gov", ""),
+    "eu-isoe-": ("cloud.adc-e.uk", ""),
+    "": ("amazonaws.com", "api.aws"),
+}
+"""Amazon's domain and any separate dual-stack domain, by the start of a region's name."""
 
 
 class ConfigError(RequorumError):
@@ -34,6 +44,8 @@ class AwsConfig:
 
     def custom_endpoint(self, service: str) -> str:
         """Return the configured endpoint of "s3" or "sts", or an empty string."""
+        if self._is_on("ignore_configured_endpoint_urls"):
+            return ""
         return (
             variable(f"AWS_ENDPOINT_URL_{service.upper()}", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
             or self.values.get(f"{service}.endpoint_url")
@@ -42,7 +54,20 @@ class AwsConfig:
 
     def amazon_endpoint(self, service: str) -> str:
         """Return Amazon's endpoint of a service in the region."""
-        return f"https://{service}.{self.region}.amazonaws.com{'.cn' if self.region.startswith('cn-') else ''}"
+        domain, dual_stack_domain = next(pair for start, pair in _PARTITIONS.items() if self.region.startswith(start))
+        always_fips = service == "sts" and self.region.startswith("us-gov-")
+        name = f"{service}-fips" if self._is_on("use_fips_endpoint") and not always_fips else service
+        if not self._is_on("use_dualstack_endpoint", service):
+            return f"https://{name}.{self.region}.{domain}"
+        if service == "s3":
+            return f"https://{name}.dualstack.{self.region}.{domain}"
+        return f"https://{name}.{self.region}.{dual_stack_domain or domain}"
+
+    def _is_on(self, setting: str, service: str = "") -> bool:
+        value = (
+            variable(f"AWS_{setting.upper()}") or self.values.get(f"{service}.{setting}") or self.values.get(setting)
+        )
+        return str(value).lower() == "true"
 
 
 def variable(*names: str) -> str:
@@ -86,6 +111,17 @@ def bucket_endpoint(settings: StoreSettings, config: AwsConfig, bucket: str) -> 
     if re.fullmatch(r"[0-9.]+|\[.*", parts[1]):
         raise ConfigError("an IP address needs path-style addressing", hint="set the store's `path_style` to true")
     return endpoint.replace("://", f"://{bucket}.", 1), True
+
+
+def with_endpoint(settings: StoreSettings, config: AwsConfig) -> StoreSettings:
+    """Return settings that reach the same server from a machine without this configuration. Raises ConfigError."""
+    bucket = settings.url.split("/")[2]
+    _, virtual = bucket_endpoint(settings, config, bucket)  # also rejects an endpoint with a password
+    amazon = config.amazon_endpoint("s3")
+    endpoint = settings.endpoint or config.custom_endpoint("s3")
+    if not endpoint and not amazon.startswith(f"https://s3.{config.region}."):
+        endpoint, settings = amazon, replace(settings, region=config.region)
+    return replace(settings, endpoint=endpoint, path_style=False if endpoint and virtual else settings.path_style)
 
 
 def read_text(path: str) -> str:

@@ -189,7 +189,7 @@ class S3Store:
             "virtual_hosted_style_request": virtual,
             "disable_bulk_delete": True,  # some providers lack it
         }
-        if ".amazonaws.com" in endpoint:  # object lock requires a checksum there, but some providers reject one
+        if ".amazonaws." in endpoint:  # object lock requires a checksum there, but some providers reject one
             config["checksum_algorithm"] = "SHA256"
         if settings.sse or settings.sse_kms_key_id:
             config["server_side_encryption"] = settings.sse or "aws:kms"

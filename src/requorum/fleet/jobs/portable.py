@@ -135,9 +135,7 @@ def _store(store: StoreSettings, pod: PodInventory, *, required: bool) -> StoreS
     if not store.url.startswith("s3://"):
         return store
     with contextlib.suppress(aws_config.ConfigError):  # the profile may exist only in the pod
-        config = aws_config.load(store)
-        aws_config.bucket_endpoint(store, config, "bucket")  # rejects an endpoint with a password
-        store = replace(store, endpoint=store.endpoint or config.custom_endpoint("s3"))
+        store = aws_config.with_endpoint(store, aws_config.load(store))
     if not store.ca_file or store.ca_file.startswith(f"{layout.FILES_SECRET}/"):
         return store
     name = f"ca-{len(pod.certificates) + 1}.pem"

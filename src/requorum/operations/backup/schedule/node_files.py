@@ -42,9 +42,7 @@ def _as_seen_from(node: Host, store: StoreSettings, inventory: Inventory) -> Sto
     """Fill in what only this machine knows. Without its endpoint, a node would send the backup to AWS."""
     if store.url.startswith("s3://"):
         config = aws_config.load(store)
-        aws_config.bucket_endpoint(store, config, "bucket")  # validates the endpoint
-        endpoint = store.endpoint or config.custom_endpoint("s3")
-        return replace(store, endpoint=endpoint, region=config.region, ca_file=config.ca_file)
+        return replace(aws_config.with_endpoint(store, config), region=config.region, ca_file=config.ca_file)
     login, _, path = store.url.partition(":")
     user, _, name = login.rpartition("@")
     for host in inventory.hosts:
