@@ -21,7 +21,7 @@ ANSIBLE_VARIABLE = "requorum_backups"
 UNUSABLE = "\0"
 """A stand-in that no setting accepts. Removing a value would select its default, such as AWS for ``endpoint``."""
 _KEYS = ("name", "stores", "every", "keep", "recipients", "include_secrets", "heartbeat")
-_S3_KEYS = ("endpoint", "region", "ca_file", "path_style", "sse", "sse_kms_key_id", "profile")
+_OPTIONS = tuple(dict.fromkeys(key for scheme in backups.SCHEMES.values() for key in scheme.options))
 _COUNTS = ("last", "hourly", "daily", "weekly", "monthly", "yearly")
 _KEEP_ALL = "all"
 _CREDENTIAL_KEY = re.compile(r"access.?key|secret.?key|^secret$|password|token|credential|identity", re.IGNORECASE)
@@ -143,7 +143,7 @@ def _secret_error(field: Field) -> Invalid:
 def _store(entry: Field, directory: Path) -> StoreSettings:
     if not isinstance(entry.value, dict):
         return backups.parse_store(entry.name(), directory)
-    entry.allow("url", "keep", *_S3_KEYS)
+    entry.allow("url", "keep", *_OPTIONS)
     if entry["url"].unset:
         raise entry.invalid("a store must have a `url`")
     store = replace(
@@ -156,9 +156,12 @@ def _store(entry: Field, directory: Path) -> StoreSettings:
     )
     if store.endpoint and not re.fullmatch(r"https?://[^\s/]\S*", store.endpoint):
         raise entry["endpoint"].invalid("expected a URL such as https://s3.example.com:9000")
-    for key in _S3_KEYS:
-        if not entry[key].unset and not store.url.startswith("s3://"):
-            raise entry[key].invalid("the setting applies only to an s3:// store")
+    for key in _OPTIONS:
+        names = [name for name, scheme in backups.SCHEMES.items() if key in scheme.options]
+        if not entry[key].unset and backups.scheme_of(store.url) not in names:
+            raise entry[key].invalid(
+                f"the setting applies only to an {' or '.join(f'{name}://' for name in names)} store"
+            )
     return store
 
 

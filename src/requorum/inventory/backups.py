@@ -13,8 +13,37 @@ URL_CREDENTIALS = re.compile(r"://[^/]*@|://[^/:]*:.*@|^[^/:@]*:(?!/).*@|://.*\?
 """A pattern for a password or a query in a URL. An AWS secret key can contain slashes."""
 SECOND_KEY = re.compile(r"[\s,;](?:age1[0-9a-z]{20}|ssh-[a-z0-9]+\s+AAAA)", re.IGNORECASE)
 """A pattern for a public key that follows another. After an ssh key, it would be taken for that key's comment."""
-_STORE_FORMS = "use a directory, [USER@]HOST:/PATH or s3://BUCKET/PREFIX"
 _SSH = re.compile(r"((?:\w[\w.@-]*@)?(?:\w[\w.-]*|\[[0-9A-Fa-f:.]+\])):(/.*)")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Scheme:
+    """A kind of store whose URL is ``SCHEME://BUCKET/PREFIX``.
+
+    - ``implementation``: the ``MODULE:CLASS`` that takes the store's settings and a timeout in seconds.
+    - ``options``: the fields of :class:`StoreSettings` that apply to it.
+    - ``server_hint``: how to name the server, which is not part of the URL.
+    """
+
+    implementation: str
+    options: tuple[str, ...]
+    server_hint: str
+
+
+SCHEMES = {
+    "s3": Scheme(
+        implementation="requorum.backups.stores.s3:S3Store",
+        options=("endpoint", "region", "ca_file", "path_style", "sse", "sse_kms_key_id", "profile"),
+        server_hint="set the server with `endpoint` or AWS_ENDPOINT_URL",
+    )
+}
+STORE_FORMS = f"use a directory, [USER@]HOST:/PATH or {' or '.join(f'{name}://BUCKET/PREFIX' for name in SCHEMES)}"
+
+
+def scheme_of(url: str) -> str:
+    """Return the key in SCHEMES of a store's URL, or an empty string for a directory or an ssh host."""
+    name, separator, _ = url.lower().partition("://")
+    return name if separator and name in SCHEMES else ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,21 +123,21 @@ def parse_store(text: str, directory: Path) -> StoreSettings:
     if URL_CREDENTIALS.search(text):
         raise ValueError("a store's URL cannot contain credentials or a query; use AWS's variables or an ssh key")
     if not text or CONTROL_CHARS.search(text):
-        raise ValueError(f"a store cannot be empty or contain control characters; {_STORE_FORMS}")
+        raise ValueError(f"a store cannot be empty or contain control characters; {STORE_FORMS}")
     if problem := typed.pasting_problem(text, from_disk=os.path.isdir(directory / text)):
         raise ValueError(problem)
-    if re.search(r",\s+(?:/|~/|s3://|\S+:/)", text):
+    if re.search(r",\s+(?:/|~/|\S+:/)", text):
         raise ValueError(f"{text[:80]!r} names several stores; list each one separately")
-    if text.lower().startswith("s3://"):
-        bucket, *prefix = text[5:].split("/")
+    if scheme := scheme_of(text):
+        bucket, *prefix = text.partition("://")[2].split("/")
         if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]*", bucket) or {".", ".."} & {*prefix}:
-            raise ValueError("expected s3://BUCKET/PREFIX; set the server with `endpoint` or AWS_ENDPOINT_URL")
-        return StoreSettings(url="/".join((f"s3://{bucket}", *filter(None, prefix))))
+            raise ValueError(f"expected {scheme}://BUCKET/PREFIX; {SCHEMES[scheme].server_hint}")
+        return StoreSettings(url="/".join((f"{scheme}://{bucket}", *filter(None, prefix))))
     text = re.sub("^file://(?=/)", "", text)
     if ":" in text.partition("/")[0]:
         remote = _SSH.fullmatch(text)
-        if not remote or "://" in text or remote[1].lower() == "s3":
-            raise ValueError(f"{text[:80]!r} is not a store; {_STORE_FORMS}")
+        if not remote or "://" in text or remote[1].lower() in SCHEMES:
+            raise ValueError(f"{text[:80]!r} is not a store; {STORE_FORMS}")
         return StoreSettings(url=f"{remote[1]}:{os.path.normpath(remote[2])}")
     path = os.path.expanduser(text)
     if path.startswith(("~", "$")):

@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import pkgutil
 import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -12,7 +13,7 @@ from requorum.backups.stores.ssh import SshStore
 from requorum.errors import UsageError
 from requorum.hosts.connection import Connections, SshConnection
 from requorum.hosts.ssh.address import Address
-from requorum.inventory.backups import StoreSettings
+from requorum.inventory.backups import SCHEMES, STORE_FORMS, StoreSettings, scheme_of
 
 _REMOTE = re.compile(r"(?:([^/:]+)@)?(\w[^/:@]*|\[[\w:][\w:.%]*\]):(/.*)")
 
@@ -34,14 +35,13 @@ def open_stores(
 def _open(settings: StoreSettings, connections: Connections | None, seconds: float) -> Store:
     url = settings.url
     hosts = {name: connections[name] for name in connections.names()} if connections else {}
-    if url.startswith("s3://"):
-        from requorum.backups.stores.s3 import S3Store  # slow to import
-
-        return S3Store(settings, seconds)
+    if scheme := scheme_of(url):
+        store: Store = pkgutil.resolve_name(SCHEMES[scheme].implementation)(settings, seconds)
+        return store
     if url.startswith("/"):
         return DirectoryStore(url, Path(url), on_cluster_host=any(host.local for host in hosts.values()))
     if not (remote := _REMOTE.fullmatch(url)):
-        raise UsageError(f"invalid store {url!r}", hint="use /PATH, [USER@]HOST:/PATH or s3://BUCKET/PREFIX")
+        raise UsageError(f"invalid store {url!r}", hint=STORE_FORMS)
     user, name, path = remote[1] or "", remote[2].strip("[]"), remote[3]
     host = hosts.get(name)
     if isinstance(host, SshConnection):

@@ -12,7 +12,7 @@ from requorum.fleet.engine import Task
 from requorum.fleet.jobs import layout, portable_ssh
 from requorum.fleet.model import key_of
 from requorum.inventory import backup_section, entries, hooks
-from requorum.inventory.backups import StoreSettings
+from requorum.inventory.backups import StoreSettings, scheme_of
 from requorum.inventory.inventory import BACKUPS_ONLY, SCHEMA, Host, Inventory
 from requorum.operations.hosts import HostSelection
 
@@ -132,7 +132,7 @@ def _backups(inventory: Inventory, pod: PodInventory, *, required: bool) -> dict
 
 def _store(store: StoreSettings, pod: PodInventory, *, required: bool) -> StoreSettings:
     """Fill in an S3 store's endpoint and CA. Without this machine's endpoint, a pod would send the backup to AWS."""
-    if not store.url.startswith("s3://"):
+    if scheme_of(store.url) != "s3":
         return store
     with contextlib.suppress(aws_config.ConfigError):  # the profile may exist only in the pod
         store = aws_config.with_endpoint(store, aws_config.load(store))

@@ -19,7 +19,7 @@ from requorum.errors import Refused, StoppedMidway, Unreachable, UsageError
 from requorum.evidence.model import known
 from requorum.grammar import format_count
 from requorum.hosts.parallel import parallel_map
-from requorum.inventory.backups import Retention
+from requorum.inventory.backups import Retention, scheme_of
 from requorum.operations.backup import prune_plan
 from requorum.operations.backup.prune_plan import PrunePlan, Request
 from requorum.operations.backup.targets import Target, require_valid_settings
@@ -234,7 +234,7 @@ def _delete_due(due: Sequence[StoredBackup], anchor: Backup, result: PrunedStore
     result = replace(result, backups=tuple(rows.values()), hidden_versions=hidden)
     if hidden:
         note = unfinished.ONLY_HIDDEN
-    elif result.removed and result.store.startswith("s3://"):
+    elif result.removed and scheme_of(result.store):
         note = "if the bucket has versioning or object lock, it may keep the deleted data as hidden versions"
     else:
         return result

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from requorum.backups.stores import aws_config
 from requorum.inventory import backup_section, entries, native_yaml
-from requorum.inventory.backups import StoreSettings
+from requorum.inventory.backups import StoreSettings, scheme_of
 from requorum.inventory.inventory import BACKUPS_ONLY, SCHEMA, Host, Inventory
 from requorum.operations.backup.schedule.units import Paths
 
@@ -40,7 +40,7 @@ def build(inventory: Inventory, node: Host, paths: Paths) -> dict[str, str]:
 
 def _as_seen_from(node: Host, store: StoreSettings, inventory: Inventory) -> StoreSettings:
     """Fill in what only this machine knows. Without its endpoint, a node would send the backup to AWS."""
-    if store.url.startswith("s3://"):
+    if scheme_of(store.url) == "s3":
         config = aws_config.load(store)
         return replace(aws_config.with_endpoint(store, config), region=config.region, ca_file=config.ca_file)
     login, _, path = store.url.partition(":")

@@ -18,6 +18,7 @@ from requorum.hosts import launchers
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.system import commands
 from requorum.inventory import owners
+from requorum.inventory.backups import scheme_of
 from requorum.inventory.fields import CONTROL_CHARS
 from requorum.inventory.inventory import Host, Inventory
 from requorum.operations.backup.schedule import environment, node_files, units
@@ -204,7 +205,7 @@ def _credentials(access: ClusterAccess) -> Credentials | None:
 
 
 def _uses_s3(inventory: Inventory) -> bool:
-    return any(store.url.startswith("s3://") for store in inventory.backups.stores)
+    return any(scheme_of(store.url) == "s3" for store in inventory.backups.stores)
 
 
 def _writable(inventory: Inventory, node: str = "") -> tuple[str, ...]:
