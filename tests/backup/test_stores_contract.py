@@ -109,3 +109,15 @@ def test_concurrent_writers_and_deleters(store):
 
     parallel_map(work, range(12))
     assert keys(store) == ["shared"]
+
+
+def test_a_store_reaches_the_directories_around_it(store):
+    store.put("a/b/c", [b"x"])
+    store.put("file", [b"x"])
+    parent = store.relative("..")
+    assert (store.directories(), parent.directories()) == (["a"], ["it's new"])
+    assert parent.relative("it's new").url == store.url.rstrip("/")
+    assert (keys(store.relative("a")), keys(parent.relative("it's new"))) == (["b/c"], ["a/b/c", "file"])
+    while above := parent.relative(".."):
+        parent = above
+    assert store.url.startswith(parent.url)

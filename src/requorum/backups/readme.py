@@ -1,7 +1,10 @@
 """The README at the top of every store. The tests run its commands."""
 
-TEXT = """\
-# etcd backups
+NAME = "README.md"
+TITLE = "# etcd backups"
+TEXT = (
+    TITLE
+    + """
 
 requorum wrote these backups, and `requorum restore latest` restores the newest one.
 You can also restore one with only `sha256sum`, `age`, `zstd` and `etcdutl`.
@@ -78,3 +81,4 @@ Give the new directories the same owner as the old ones. Start etcd on every mem
 the API servers. Their EncryptionConfiguration must have the `encryption_keys` in the manifest.
 Finally, delete the decrypted files and every copy of `snapshot.db`.
 """
+)

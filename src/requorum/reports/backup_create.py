@@ -26,12 +26,14 @@ class BackupUpload:
     """The result for one store: the ``location`` of the backup's directory, or an ``error``.
 
     If the store was ``skipped`` because no backup was due there, ``location`` is that of its earlier backup.
+    ``new_store`` is set if it had no backup of the cluster before.
     """
 
     store: str
     location: str = ""
     skipped: bool = False
     error: BackupFailure | None = None
+    new_store: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -55,10 +55,12 @@ class Store(Protocol):
     """A thread-safe set of objects, whose keys are relative paths. Every failure raises StoreError.
 
     - ``url``: the store's location, without credentials.
+    - ``server``: the endpoint that the store's own settings add to ``url``, if any.
     - ``on_cluster_host``: whether the data stays on one of the cluster's own hosts.
     """
 
     url: str
+    server: str
     on_cluster_host: bool
 
     def put(self, key: str, chunks: Iterable[bytes]) -> None:
@@ -76,6 +78,12 @@ class Store(Protocol):
     def delete(self, key: str) -> bool:
         """Delete an object, if it exists. Return True if the store is known to keep it as a hidden version."""
 
+    def directories(self) -> list[str]:
+        """Return the sorted names of the directories at the top of the store, without listing their contents."""
+
+    def relative(self, name: str) -> "Store | None":
+        """Return the store in the directory ``name``, or for ``..`` the one above, if any. It shares this one's login."""
+
 
 def retrying(request: Callable[[], T], retried: type[Exception] = Transient) -> T:
     """Return the result of a request that can safely be repeated. Like the AWS SDK, make up to three attempts."""
@@ -89,6 +97,14 @@ def retrying(request: Callable[[], T], retried: type[Exception] = Transient) -> 
 def put_retrying(store: Store, key: str, chunks: Callable[[], Iterable[bytes]]) -> None:
     """Write an object whose ``chunks`` can be produced again. A store cannot repeat a stream by itself."""
     retrying(lambda: store.put(key, chunks()))
+
+
+def relative_path(path: str, name: str) -> str | None:
+    """Return the path of the directory ``name`` in ``path``, or for ``..`` its parent. The root has no parent."""
+    path = path.rstrip("/")
+    if name == "..":
+        return path.rpartition("/")[0] if path else None
+    return f"{path}/{name}" if is_key(name) else None
 
 
 def is_key(key: str) -> bool:

@@ -7,12 +7,22 @@ import stat
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from requorum.backups.stores.base import CHUNK_BYTES, StoredObject, checked_key, file_error, is_key, partial_key
+from requorum.backups.stores.base import (
+    CHUNK_BYTES,
+    StoredObject,
+    checked_key,
+    file_error,
+    is_key,
+    partial_key,
+    relative_path,
+)
 from requorum.hosts.system import files
 
 
 class DirectoryStore:
     """A directory whose files only their owner can read."""
+
+    server = ""
 
     def __init__(self, url: str, root: Path, *, on_cluster_host: bool = False) -> None:
         self.url = url
@@ -78,6 +88,18 @@ class DirectoryStore:
         with self._errors("delete", key):
             self._remove(self._path(key))
         return False
+
+    def directories(self) -> list[str]:
+        """List the directories at the top."""
+        with self._errors("list", ""), os.scandir(self._root) as entries:
+            return sorted(entry.name for entry in entries if entry.is_dir())
+
+    def relative(self, name: str) -> "DirectoryStore | None":
+        """Return the store in a directory of this one, or above it."""
+        if (path := relative_path(str(self._root), name)) is None:
+            return None
+        url = self.url.rstrip("/").removesuffix(str(self._root).rstrip("/")) + (path or "/")
+        return DirectoryStore(url, Path(path or "/"), on_cluster_host=self.on_cluster_host)
 
     def _remove(self, path: Path) -> None:
         with contextlib.suppress(FileNotFoundError):

@@ -1,6 +1,7 @@
 """A store in an S3-compatible bucket."""
 
 import contextlib
+import copy
 import functools
 import itertools
 import re
@@ -40,7 +41,7 @@ class S3Store:
     on_cluster_host = False
 
     def __init__(self, settings: StoreSettings, seconds: float) -> None:
-        self.url = settings.url
+        self.url, self.server = settings.url, settings.endpoint
         self._settings = settings
         self._seconds = seconds
         self._bucket, _, prefix = settings.url.removeprefix("s3://").rstrip("/").partition("/")
@@ -142,6 +143,20 @@ class S3Store:
             return self._call("delete", key, remove)
         except Missing:
             return False
+
+    def directories(self) -> list[str]:
+        """List the prefixes at the top."""
+        listing = self._call("list", "", lambda client: client.list_with_delimiter(self._prefix or None))
+        return sorted(prefix.rstrip("/").rpartition("/")[2] for prefix in listing["common_prefixes"])
+
+    def relative(self, name: str) -> "S3Store | None":
+        """Return the store under a longer or shorter prefix in the same bucket."""
+        if (path := base.relative_path(f"/{self._prefix}", name)) is None:
+            return None
+        other = copy.copy(self)
+        other._clients = dict(self._clients)  # each goes with the credentials that it was made with
+        other.url, other._prefix = f"s3://{self._bucket}{path}", path and f"{path[1:]}/"
+        return other
 
     def _serves_any_path(self, client: Client) -> bool:
         """Detect a console or sign-in page, which obstore parses as an empty listing."""

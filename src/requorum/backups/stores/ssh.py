@@ -4,6 +4,7 @@ Short requests share a few persistent shells. Each large object is streamed in i
 """
 
 import contextlib
+import copy
 import errno
 import itertools
 import os
@@ -32,6 +33,7 @@ _PUBLISH = shell_scripts.load("backups/stores/scripts/publish.sh")
 _READ = shell_scripts.load("backups/stores/scripts/read.sh")
 _LIST = shell_scripts.load("backups/stores/scripts/list.sh")
 _DELETE = shell_scripts.load("backups/stores/scripts/delete.sh")
+_DIRECTORIES = shell_scripts.load("backups/stores/scripts/directories.sh")
 _SHELLS = 4
 _LIST_ATTEMPTS = 10
 _CANNOT_ENTER = 2
@@ -52,6 +54,8 @@ class SshStore:
 
     ``seconds`` is how long the host may make no progress.
     """
+
+    server = ""
 
     def __init__(
         self, url: str, host: SshConnection | Address, root: str, seconds: float, *, on_cluster_host: bool = False
@@ -124,6 +128,19 @@ class SshStore:
         with self._errors("delete", key):
             self._run(_DELETE, self._root, base.checked_key(self.url, key))
         return False
+
+    def directories(self) -> list[str]:
+        """List the directories at the top."""
+        with self._errors("list", ""):
+            return sorted(os.fsdecode(self._run(_DIRECTORIES, f"{self._root}/")).splitlines())
+
+    def relative(self, name: str) -> "SshStore | None":
+        """Return the store in a directory of this one, or above it. It can be used until this one is closed."""
+        if (path := base.relative_path(self._root, name)) is None:
+            return None
+        other = copy.copy(self)
+        other.url, other._root = self.url.rstrip("/").removesuffix(self._root) + (path or "/"), path
+        return other
 
     def close(self) -> None:
         """Close the persistent shells."""

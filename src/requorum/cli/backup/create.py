@@ -61,6 +61,7 @@ def _describe(report: BackupCreate) -> list[str]:
     manifest, check = report.manifest, report.verification
     places = [
         f"  {'this period is covered by' if upload.skipped else 'stored in'} {upload.location}"
+        + (f" (this starts a new store for {report.cluster})" if upload.new_store else "")
         for upload in report.stores
         if upload.location
     ]

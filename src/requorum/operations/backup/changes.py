@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from requorum import shellwords
-from requorum.backups import catalog, unfinished
+from requorum.backups import catalog, empty_stores, unfinished
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.stores.base import StoreError
 from requorum.errors import Refused, UsageError
@@ -65,6 +65,8 @@ def delete(target: Target, name: str, *, allow_last: bool = False) -> BackupChan
             raise StoreError(f"{copy.entry.store.url}: {backup_id} has just been pinned")
         if any([*unfinished.delete_files(copy)]):
             hiding.append(copy.entry.store.url)
+        if not any(entry.complete for entry in catalog.list_entries(copy.entry.store, target.cluster)):
+            empty_stores.forget(copy.entry.store, target.cluster)
 
     report = _each(target, copies, warnings, "deleted", delete_copy)
     return replace(report, notes=tuple(f"{url}: {unfinished.ONLY_HIDDEN}" for url in hiding))

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from requorum import shellwords
-from requorum.backups import catalog, download, selection
+from requorum.backups import catalog, download, empty_stores, selection
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Missing, Store, StoreError, put_retrying
@@ -54,11 +54,20 @@ def copy_backups(
             )
         present = {copy.entry.id: copy for copy in catalog.load_all(catalog.list_entries(destination, target.cluster))}
         _require_same_cluster(verified, selection.newest_first(present.values()), destination)
+        earlier = [copy.entry.id for copy in present.values() if copy.entry.complete]
+        warnings += empty_stores.observe(destination, target.cluster, earlier)
+        notes = [] if earlier else [f"this starts a new store for {target.cluster} in {destination.url}"]
+        if not earlier and (
+            nearby := empty_stores.suggest_other(destination, target.cluster, [s.url for s in sources])
+        ):
+            notes.append(nearby)
         results = []
         for backup in reversed(verified):  # so that the store's own times put them in order
             results.append(_copy_backup(backup, destination, present.get(backup.id)))
             show(results[-1])
-    notes = [] if present else [f"{destination.url} had no backup of {target.cluster} before"]
+        copied = [result.id for result in results if result.result == "copied"]
+        if not earlier and not any(reason.code == "backups-gone" for reason in warnings):
+            empty_stores.observe(destination, target.cluster, copied)
     if left_out := len({copy.entry.id for copy in copies}) - len(verified):
         notes.append(f"left out {format_count(left_out, 'backup that is', 'backups that are')} not verified")
     return with_warnings(BackupChange(cluster=target.cluster, copies=tuple(results), notes=tuple(notes)), warnings)

@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from requorum.backups import failed_uploads, packing, spool
+from requorum.backups import catalog, empty_stores, failed_uploads, packing, spool
 from requorum.backups.create_options import CreateOptions
 from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.stores import base
@@ -64,6 +64,7 @@ def create(access: ClusterAccess, options: CreateOptions) -> BackupCreate:
             report = _try_sources(access, options, stores)
         except Denied as err:
             raise Refused(err.message, code=err.code, hint=err.hint) from err
+        report = _check_continuity(report, stores, [store.url for store in (*settings, *inventory.backups.stores)])
         if report.manifest and not options.recipients:
             report = _warn_unencrypted(report, stores, default=not (options.stores or inventory.backups.stores))
         if options.prune and report.manifest and any(policies := [*map(inventory.backups.keep_in, settings)]):
@@ -298,6 +299,29 @@ def _stored(store: Store, manifest: Manifest) -> BackupUpload:
 
 def _failure(error: RequorumError) -> BackupFailure:
     return BackupFailure(code=error.code, message=error.message, hint=error.hint, exit_code=error.exit_code)
+
+
+def _check_continuity(report: BackupCreate, stores: Sequence[Store], known: Sequence[str]) -> BackupCreate:
+    """Say which stores the backup started, and warn about those that have lost their earlier backups."""
+
+    def check(pair: tuple[Store, BackupUpload]) -> tuple[BackupUpload, list[Reason], str]:
+        store, upload = pair
+        if upload.error:
+            return upload, [], ""
+        try:
+            ids = {entry.id for entry in catalog.list_entries(store, report.cluster) if entry.complete}
+        except base.StoreError:
+            return upload, [], ""
+        is_new = ids == {report.id}
+        if is_new:
+            empty_stores.observe(store, report.cluster, ())
+        nearby = empty_stores.suggest_other(store, report.cluster, known) if is_new else ""
+        return replace(upload, new_store=is_new), empty_stores.observe(store, report.cluster, ids), nearby
+
+    results = parallel_map(check, list(zip(stores, report.stores, strict=True)))
+    notes = [Reason(code="store-nearby", subject=upload.store, text=text) for upload, _, text in results if text]
+    report = replace(report, stores=tuple(upload for upload, _, _ in results), notes=(*report.notes, *notes))
+    return add_warnings(report, *(warning for _, warnings, _ in results for warning in warnings))
 
 
 def _warn_unencrypted(report: BackupCreate, stores: Sequence[Store], *, default: bool) -> BackupCreate:

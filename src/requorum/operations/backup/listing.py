@@ -5,7 +5,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from requorum.backups import catalog, selection, unfinished
+from requorum.backups import catalog, empty_stores, selection, unfinished
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import timestamp
 from requorum.backups.selection import LATEST
@@ -44,8 +44,14 @@ def list_backups(target: Target) -> BackupList:
         text = f"the newest backup named {target.cluster}, {ordered[0].id}, is of another cluster than the one on these hosts"
         warnings.append(Reason(code="backup-other-cluster", subject=ordered[0].id, text=text))
     latest = next((backup.id for backup in ours if backup.usable), "")
+    notes = [*_left_in_default(target)]
+    for store, listed in zip(target.stores, stores, strict=True):
+        if not (listed.problem or listed.parent):
+            ids = [copy.entry.id for copy in copies if copy.entry.store is store and copy.entry.complete]
+            warnings += empty_stores.observe(store, target.cluster, ids)
+            notes += [] if ids else [empty_stores.suggest_other(store, target.cluster, [it.store for it in stores])]
     report = BackupList(
-        cluster=target.cluster, latest=latest, backups=tuple(backups), stores=stores, notes=_left_in_default(target)
+        cluster=target.cluster, latest=latest, backups=tuple(backups), stores=stores, notes=tuple(filter(None, notes))
     )
     return with_warnings(report, warnings)
 

@@ -17,7 +17,6 @@ from requorum.hosts.parallel import Task
 
 ABORT_SECONDS = 5.0
 """How long an abandoned upload may take to remove its partial data."""
-_README = "README.md"
 
 Records = tuple[Manifest, Verification | None]
 
@@ -123,7 +122,7 @@ class _Backup:
 def ensure_readme(store: Store) -> None:
     """Write the README unless there is one. A writer may be restricted to its cluster's directory."""
     try:
-        next(store.get(_README), b"")
+        next(store.get(readme.NAME), b"")
     except (Missing, Denied):
         with contextlib.suppress(Denied):
-            store.put(_README, [readme.TEXT.encode()])
+            store.put(readme.NAME, [readme.TEXT.encode()])

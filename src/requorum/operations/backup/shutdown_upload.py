@@ -191,8 +191,9 @@ class _WatchedStore:
 
     def __init__(self, store: Store, stopped: threading.Event) -> None:
         self._store, self._stopped = store, stopped
-        self.url, self.on_cluster_host = store.url, store.on_cluster_host
+        self.url, self.server, self.on_cluster_host = store.url, store.server, store.on_cluster_host
         self.get, self.objects, self.delete = store.get, store.objects, store.delete
+        self.directories, self.relative = store.directories, store.relative
         self.complete = False
 
     def put(self, key: str, chunks: Iterable[bytes]) -> None:

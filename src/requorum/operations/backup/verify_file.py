@@ -41,7 +41,7 @@ def verify_file(
         result="restored" if check.passed else "bad",
         verification=check if manifest else replace(check, compared=()),
         problem=check.problem,
-        hint="" if check.passed else f"for details, run `{shellwords.requorum('inspect', '--verify', path)}`",
+        hint="" if check.passed else f"for details, run `{shellwords.requorum('inspect', '--verify', str(path))}`",
     )
     return BackupVerify(cluster=manifest.cluster if manifest else "", passed=check.passed, copies=(copy,))
 
