@@ -70,6 +70,13 @@ groups:
         annotations:
           summary: The backups of {{ $labels.etcd_cluster }} in {{ $labels.store }} cannot be read.
           description: Run `requorum backup list` as the user who runs the scheduled check.
+      - alert: EtcdBackupKeyUntried
+        expr: requorum_backup_key_opened_timestamp_seconds == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: No private key is known to open the backups of {{ $labels.etcd_cluster }}.
+          description: Run `requorum backup verify latest --identity FILE`.
       - alert: EtcdBackupDamaged
         expr: requorum_backup_store_failed_backups > 0
         labels: {severity: warning}

@@ -10,8 +10,10 @@ import pytest
 
 from lab import promtool
 from lab.programs import run
-from requorum.backups import catalog, freshness
+from requorum.backups import catalog, freshness, key_proofs
 from requorum.etcdfiles.wal import waldir
+from requorum.inventory.backups import Retention
+from requorum.operations.backup.prune import prune_store
 from tests.cli.conftest import copies, crashed_one, one, requorum, starts_etcd
 from tests.cli.process import finding_codes
 from tests.cli.test_check import CONTRIB
@@ -127,7 +129,10 @@ def test_promtool_fires_each_backup_alert_on_real_metrics(one, store, ours, chec
     expect("Overdue")
     stored.write(store, 2, **ours)
     expect("Overdue")
-    stored.write(store, 0.1, **ours)
+    stored.write(store, 0.2, recipients=("age1a",), **ours)
+    expect("KeyUntried")
+    key_proofs.record(stored.loaded(store)[0].entry, ["age1a"])
+    stored.write(store, 0.1, recipients=("age1a",), **ours)
     expect()
     stored.write(store, 0, without="snapshot", **ours)
     (tmp_path / "loop").symlink_to("loop")
@@ -143,3 +148,16 @@ def test_promtool_fires_each_backup_alert_on_real_metrics(one, store, ours, chec
 def test_a_mistyped_recipient_is_reported_before_a_backup_needs_it(one, check):
     configure(one, recipients=["age1" + "q" * 58])
     assert backup_warnings(check()[0]) == ["backup-settings-invalid"]
+
+
+def test_a_key_counts_as_proven_only_for_the_same_recipients(one, store, ours, check):
+    configure(one, stores=[store.url], every="1d")
+    stored.write(store, 0.3, recipients=("ssh-rsa AAAA old@host", "age1a"), **ours)
+    assert backup_warnings(check()[0]) == ["backup-key-untried"]
+    (opened,) = stored.loaded(store)
+    key_proofs.record(opened.entry, opened.manifest.recipients)
+    stored.write(store, 0.2, recipients=("age1a", "ssh-rsa AAAA new@host"), **ours)
+    assert prune_store(store, "demo", Retention(last=1)).removed == (opened.entry.id,)
+    assert backup_warnings(check()[0]) == []
+    stored.write(store, 0.1, recipients=("age1b",), **ours)
+    assert backup_warnings(check()[0]) == ["backup-key-untried"]

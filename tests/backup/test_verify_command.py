@@ -8,13 +8,14 @@ import shutil
 import subprocess
 import sys
 from collections import Counter
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from lab import packers
-from requorum.backups import catalog
+from requorum.backups import catalog, key_proofs
 from requorum.backups.stores.opening import open_stores
 from requorum.inventory.backups import StoreSettings
 from requorum.polling import attempts
@@ -245,3 +246,10 @@ def test_db_over_the_default_quota_in_bounded_memory(verify, taken, tmp_path, et
         assert int(re.search(r"VmHWM:\s+(\d+)", (tmp_path / "status").read_text())[1]) * 1024 < 150e6
     finally:
         shutil.rmtree(root)
+
+
+def test_only_a_decryption_proves_the_key(verify, backup):
+    verify(key=None, code=3)
+    assert key_proofs.last_opened(loaded(backup)) == ""
+    verify()
+    assert key_proofs.last_opened(replace(loaded(backup), verifications=()))

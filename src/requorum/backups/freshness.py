@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from requorum.backups import catalog
+from requorum.backups import catalog, key_proofs
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import Manifest, format_time
 from requorum.backups.selection import SKEW
@@ -18,6 +18,7 @@ class DatedBackup:
 
     - ``time``: when it was taken or, if that is earlier, when the store received it. ``age_seconds`` counts from then.
     - ``restored_at``, ``restore_seconds``: its last test restore, if it is verified.
+    - ``recipients``: the public keys that it is encrypted to.
     """
 
     id: str
@@ -26,6 +27,7 @@ class DatedBackup:
     revision: int
     restored_at: str = ""
     restore_seconds: float | None = None
+    recipients: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,6 +36,7 @@ class StoreFreshness:
 
     - ``failed``: the problem of each damaged backup that was found before reaching ``verified``, by ID.
     - ``foreign``, ``future``: how many backups were skipped for being of another cluster or dated in the future.
+    - ``key_opened_at``: when a private key last opened a backup here that has the recipients of ``newest``, if ever.
     """
 
     store: str
@@ -44,6 +47,7 @@ class StoreFreshness:
     failed: dict[str, str] = field(default_factory=dict)
     foreign: int = 0
     future: int = 0
+    key_opened_at: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,6 +64,18 @@ class BackupFreshness:
     stores: tuple[StoreFreshness, ...] = ()
     problem: str = ""
 
+    @property
+    def newest(self) -> DatedBackup | None:
+        """The newest usable backup in any store."""
+        return max(filter(None, (store.newest for store in self.stores)), key=lambda it: it.time, default=None)
+
+    @property
+    def key_opened_at(self) -> str | None:
+        """When a private key last opened a backup like the newest: "" if never, or None if it is not encrypted."""
+        if not (recipients := self.newest and self.newest.recipients):
+            return None
+        return max(it.key_opened_at for it in self.stores if it.newest and it.newest.recipients == recipients)
+
     def is_recent(self, backup: DatedBackup | None) -> bool:
         """Return whether a backup exists and is within the age limit."""
         return backup is not None and backup.age_seconds <= self.max_age_seconds
@@ -70,7 +86,7 @@ def scan(store: Store, cluster: str, is_ours: Callable[[Manifest], bool], now: f
     complete = [entry for entry in catalog.list_entries(store, cluster) if entry.complete]
     past = [entry for entry in complete if catalog.id_time(entry.id) <= now + SKEW]
     newest = verified = None
-    failed, foreign, reads = [], 0, 0
+    failed, foreign, reads, key_opened_at = [], 0, 0, ""
     for entry in sorted(past, key=lambda entry: (entry.date, entry.arrival), reverse=True):
         if verified or reads == MAX_MANIFESTS:
             break
@@ -81,6 +97,8 @@ def scan(store: Store, cluster: str, is_ours: Callable[[Manifest], bool], now: f
             foreign += 1
         elif not backup.problem:
             dated = _dated(backup, now)
+            if dated.recipients and not newest:
+                key_opened_at = key_proofs.last_opened(backup)
             newest, verified = newest or dated, dated if backup.verified else None
         elif backup.entry.complete:  # otherwise it was pruned after the listing
             failed.append((entry.id, backup.problem))
@@ -92,6 +110,7 @@ def scan(store: Store, cluster: str, is_ours: Callable[[Manifest], bool], now: f
         failed=dict(failed),
         foreign=foreign,
         future=len(complete) - len(past),
+        key_opened_at=key_opened_at,
     )
 
 
@@ -105,4 +124,5 @@ def _dated(backup: StoredBackup, now: float) -> DatedBackup:
         revision=backup.manifest.revision,
         restored_at=restore.time if restore else "",
         restore_seconds=restore.seconds if restore else None,
+        recipients=key_proofs.canonical(backup.manifest.recipients),
     )

@@ -33,6 +33,12 @@ def findings(backups: BackupFreshness | None) -> Iterator[Finding]:
         yield Finding(code="last-backup", level="info", subject="cluster", text=text, name="backup")
     else:
         yield _warning("backup-overdue", "backup", text)
+    if backups.configured and backups.newest and backups.key_opened_at == "":
+        text = (
+            f"no private key is known to open the backups that are encrypted like {backups.newest.id}; run "
+            f"`requorum backup verify {shellwords.quote(backups.newest.id)} --identity FILE` to prove yours"
+        )
+        yield _warning("backup-key-untried", "backup-key", text)
     for store in backups.stores if backups.configured else ():
         yield from _store_findings(store, behind=recent and not backups.is_recent(store.verified))
 

@@ -88,6 +88,7 @@ def _backup_gauges(backups: BackupFreshness) -> list[_Gauge]:
     def taken(backup: DatedBackup | None) -> float:
         return timestamp(backup.time) if backup else 0
 
+    opened = backups.key_opened_at
     read = {store.store: store for store in backups.stores if not store.error}
     return [
         (
@@ -97,6 +98,12 @@ def _backup_gauges(backups: BackupFreshness) -> list[_Gauge]:
             {"": taken(backups.verified)},
         ),
         ("backup_max_age_seconds", "Age at which a backup is overdue.", "", {"": backups.max_age_seconds}),
+        (
+            "backup_key_opened_timestamp_seconds",
+            "Unix time at which a private key last opened a backup with the newest one's recipients, or 0.",
+            "",
+            {} if opened is None else {"": timestamp(opened) if opened else 0},
+        ),
         (
             "backup_store_up",
             "1 if the store could be read, otherwise 0.",
