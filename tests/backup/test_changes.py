@@ -5,7 +5,10 @@ import signal
 
 import pytest
 
+from requorum.backups import selection
 from requorum.backups.stores.opening import open_stores
+from requorum.inventory.backups import Retention
+from requorum.operations.backup.prune import prune_store
 from tests.backup.stored import SNAPSHOT, directory_store, ids, loaded, manifest, upload, write
 from tests.cli.process import Requorum
 
@@ -103,3 +106,13 @@ def test_a_copy_that_is_killed_at_any_request_can_be_finished(store, minio, prox
         if child.returncode != -signal.SIGKILL:
             break
     assert (child.returncode, step > 6, contents(store)) == (0, True, before)
+
+
+def test_a_late_copy_of_a_wiped_clusters_old_backup_does_not_displace_the_new_one(store, backup, tmp_path):
+    old, other = write(store, 2, revision=9000), directory_store(tmp_path / "other")
+    new = write(other, 0, revision=2)
+    backup("copy", "--to", other.url)
+    assert [item.id for item in selection.newest_first(loaded(other))] == [new.name, old.name]
+    assert prune_store(other, "demo", Retention(last=1)).removed == ()
+    Requorum(tmp_path, in_process=True)("backup", "delete", old.name, "--store", other.url, code=0)
+    assert not (new.parent / old.name).exists()

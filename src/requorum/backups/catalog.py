@@ -5,6 +5,7 @@ CLUSTER/keys/HASH.json               see key_proofs; the only object that is rep
 CLUSTER/ID/snapshot.db.zst[.age]     and the other files that the manifest lists
 CLUSTER/ID/SHA256SUMS
 CLUSTER/ID/verified-ID.json          one for each check
+CLUSTER/ID/arrived-TIME              in a copy: when the original was stored
 CLUSTER/ID/pinned                    keeps the backup from being deleted
 CLUSTER/ID/manifest.json             written last, deleted first
 """
@@ -33,6 +34,7 @@ PARALLEL_READS = 8
 _ID = r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]{6}"
 _KEY = re.compile(rf"(?!\.\.?/)([\w.-]+)/({_ID})/([^/]+)")
 _SNAPSHOT = re.compile(r"snapshot\.db\.zst(\.age)?")
+_ARRIVED = re.compile(r"arrived-([0-9]{8}T[0-9]{6}Z)")
 _VERIFICATION = re.compile(rf"verified-{_ID}\.json")
 
 
@@ -62,8 +64,12 @@ class Entry:
 
     @property
     def arrival(self) -> float:
-        """When a complete backup's upload finished, by the store's clock."""
-        return self.objects[MANIFEST].modified
+        """When a complete backup's upload finished, by the clock of the first store that had it.
+
+        A copy's own time would make an old backup look like a new one whose writer's clock was behind.
+        """
+        originals = (id_time(match[1]) for match in map(_ARRIVED.fullmatch, self.objects) if match)
+        return min(filter(None, originals), default=self.objects[MANIFEST].modified)
 
     @property
     def date(self) -> float:
@@ -124,6 +130,11 @@ def id_time(backup_id: str) -> float:
 def is_verification(name: str) -> bool:
     """Return whether a file name is that of a verification record."""
     return bool(_VERIFICATION.fullmatch(name))
+
+
+def is_arrival(name: str) -> bool:
+    """Return whether a file name is that of the record of an original's arrival."""
+    return bool(_ARRIVED.fullmatch(name))
 
 
 def refresh(entry: Entry) -> Entry:
@@ -223,6 +234,12 @@ def write_manifest(entry: Entry, manifest: Manifest) -> None:
 def write_sums(entry: Entry, manifest: Manifest) -> None:
     """Write the digests of a backup's files in the format of ``sha256sum``."""
     entry.store.put(entry.key(SUMS), ["".join(f"{file.sha256}  {file.name}\n" for file in manifest.files).encode()])
+
+
+def write_arrival(entry: Entry, original: Entry) -> None:
+    """Record in a copy when its original was stored. The time is in the name, so that a listing shows it."""
+    moment = datetime.datetime.fromtimestamp(max(original.arrival, 0), datetime.UTC)
+    entry.store.put(entry.key(f"arrived-{moment:%Y%m%dT%H%M%SZ}"), [b"This backup was copied from another store.\n"])
 
 
 def write_pin(entry: Entry) -> None:

@@ -19,6 +19,7 @@ Each backup is a directory `CLUSTER/ID`. The ID starts with the time in UTC.
 | `secrets.tar.zst.age` | Certificates, keys and the EncryptionConfiguration, if they were requested |
 | `SHA256SUMS` | The checksums of the stored files |
 | `verified-*.json` | The result of each check. Prefer `"method": "restore"` with `"passed": true` |
+| `arrived-*` | In a copy from another store: when that store received the backup |
 | `pinned` | If it exists, requorum does not delete the backup |
 
 The name of an encrypted file ends in `.age`.

@@ -89,7 +89,7 @@ def _is_reset(earlier: Backup, later: Backup) -> bool:
         later.taken > later.stored + SKEW or (later.time_confirmed and earlier.stored > earlier.taken + SKEW)
     )
     fell = later.manifest.revision < earlier.manifest.revision
-    return fell and not misdated and not selection.taken_together(earlier, later)
+    return fell and (later.replaces(earlier) or not misdated) and not selection.taken_together(earlier, later)
 
 
 def _corrected_times(backups: Sequence[Backup]) -> list[float]:

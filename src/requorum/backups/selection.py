@@ -185,4 +185,4 @@ def _is_newer(a: Backup, b: Backup, now: float) -> bool:
         or (by_revision and (postdated or in_future))
         or (by_revision and by_store and late.time_confirmed and not early.time_confirmed)
     )
-    return a is (early if swapped else late)
+    return a is (early if swapped and not late.replaces(early) else late)

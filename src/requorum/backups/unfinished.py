@@ -18,7 +18,8 @@ _PARTIAL = re.compile(r"\.(.+)\.[0-9a-f]{12}\.part")
 
 def own_files(entry: Entry) -> list[str]:
     """Return the files whose names show that requorum wrote them."""
-    return [name for name in entry.objects if _is_uploaded(name) or catalog.is_verification(_final_name(name))]
+    kinds = _is_uploaded, catalog.is_verification, catalog.is_arrival
+    return [name for name in entry.objects if any(is_kind(_final_name(name)) for is_kind in kinds)]
 
 
 def delete_files(copy: StoredBackup) -> Iterator[bool]:

@@ -62,7 +62,7 @@ def copy_backups(
         ):
             notes.append(nearby)
         results = []
-        for backup in reversed(verified):  # so that the store's own times put them in order
+        for backup in reversed(verified):
             results.append(_copy_backup(backup, destination, present.get(backup.id)))
             show(results[-1])
         copied = [result.id for result in results if result.result == "copied"]
@@ -115,6 +115,7 @@ def _copy_files(source: StoredBackup, destination: Store, *, pinned: bool) -> No
         for _ in download.checked_chunks(replace(source, entry=entry), file):
             pass
     catalog.write_sums(entry, source.manifest)
+    catalog.write_arrival(entry, source.entry)
     if pinned:
         catalog.write_pin(entry)
     for name, raw in records.items():
