@@ -188,7 +188,7 @@ WARNINGS: dict[WarningCode, str] = {
     "host-files-missing": "A backup lacks some of a host's configuration files or keys.",
     "verification-not-recorded": "The result of a check could not be written to the store.",
     "backup-copy-not-checked": "A store could not be listed, or has no copy of the backup that was checked.",
-    "backup-sums-wrong": "A backup's SHA256SUMS file is missing or differs from its manifest.",
+    "backup-sums-wrong": "A backup's SHA256SUMS file is missing, or it or the snapshot file differs from the manifest.",
     "backup-digest-only": "Without the private key, only the digests of the encrypted files were checked.",
     "store-not-read": "A backup store could not be read, and may have newer backups.",
     "backup-skipped": "A stored backup could not be used, and may have newer data than the run uses.",

@@ -60,6 +60,11 @@ def test_the_files_are_private_and_restore(taken, requorum, tmp_path, etcd_dir):
         assert verify(path)["verification"]["compared"] == ["revision", "keys", "hash"]
     alone = (out / "snapshot.db").rename(tmp_path / "alone.db")
     assert (verify(alone)["result"], verify(alone)["verification"]["compared"]) == ("restored", [])
+    assert "no such file" in requorum("backup", "verify", out, code=2).err
+    shutil.copy(alone, out / "snapshot.db")
+    digest = report["manifest"]["files"][0]["plain_sha256"]
+    (out / "manifest.json").write_text((out / "manifest.json").read_text().replace(digest, "0" * 64))
+    assert verify(out, code=3)["result"] == "restored"
     intact = alone.read_bytes()
     for damaged in (intact.replace(b"the-value", b"THE-VALUE"), intact[:-5000], b"text"):
         alone.write_bytes(damaged)

@@ -60,7 +60,7 @@ def verify(
     as_data = options.is_machine_readable(output)
     show: Callable[[CheckedCopy], object] = str if as_data else _print_copy
     reports, failures = [], []
-    file = Path(name) if name and name != "latest" and os.path.isfile(name) else None
+    file = _file_of(name) if name and name != "latest" else None
     with targets.open_targets(where, stores, every=bool(file)) as opened:
         for target in opened[:1] if file else opened:
             if len(opened) > 1 and not (as_data or file):
@@ -89,6 +89,16 @@ def verify(
     return errors.DONE_WITH_WARNINGS if unchecked or any(report.warnings for report in reports) else errors.DONE
 
 
+def _file_of(name: str) -> Path | None:
+    """Return the file that the argument stands for, or None if it can only be a backup's ID."""
+    for path in (name, os.path.join(name, "snapshot.db")):
+        if os.path.isfile(path):
+            return Path(path)
+    if "/" in name or "." in name:
+        raise errors.UsageError(f"{name}: no such file", hint="name a snapshot file, a backup's ID, or `latest`")
+    return None
+
+
 def _print_copy(copy: CheckedCopy) -> None:
     from requorum.cli.terminal import console
 
@@ -98,7 +108,7 @@ def _print_copy(copy: CheckedCopy) -> None:
         skipped = join_names(label for name, label in _LABELS.items() if name not in check.compared)
         status = "restored", "green"
         detail = f" in {check.seconds:.1f} s with etcd {check.etcd_version}"
-        detail += f"; the {matched} matched the manifest" if matched else "; it has no manifest to compare it with"
+        detail += f"; the {matched} matched the manifest" if matched else "; it was not compared with a manifest"
         detail += f"; the {skipped} could not be compared" if matched and skipped else ""
     elif copy.result == "digest-only":
         status, detail = ("digests match", "yellow"), "; the backup was not decrypted or restored"

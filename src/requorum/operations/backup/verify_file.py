@@ -18,6 +18,7 @@ from requorum.hosts.system import files
 from requorum.operations import inputs
 from requorum.operations.backup.trial_restore import trial_restore
 from requorum.operations.hosts import ClusterAccess, HostSelection
+from requorum.reasons import Reason, add_warnings
 from requorum.reports.backup_verify import BackupVerify, CheckedCopy
 
 __all__ = ["verify_file"]
@@ -33,7 +34,8 @@ def verify_file(
     path = path.absolute()
     with spool.open_spool(spool_dir) as directory:
         _fetch(path, snapshot := directory / "snapshot", at)
-        manifest = _manifest_beside(path, snapshot)
+        beside = _manifest_beside(path)
+        manifest = beside if beside and beside.snapshot.plain_sha256 == files.compute_sha256(snapshot) else None
         check = trial_restore(snapshot, manifest or _describe(snapshot), access, "spool", etcd_dir=at.etcd_dir)
     copy = CheckedCopy(
         id=path.name,
@@ -43,7 +45,11 @@ def verify_file(
         problem=check.problem,
         hint="" if check.passed else f"for details, run `{shellwords.requorum('inspect', '--verify', str(path))}`",
     )
-    return BackupVerify(cluster=manifest.cluster if manifest else "", passed=check.passed, copies=(copy,))
+    report = BackupVerify(cluster=manifest.cluster if manifest else "", passed=check.passed, copies=(copy,))
+    if beside and not manifest:
+        text = f"{path} is not the snapshot of backup {beside.id}, which the {catalog.MANIFEST} next to it describes"
+        return add_warnings(report, Reason(code="backup-sums-wrong", text=text))
+    return report
 
 
 def _fetch(path: Path, target: Path, at: HostSelection) -> None:
@@ -57,11 +63,9 @@ def _fetch(path: Path, target: Path, at: HostSelection) -> None:
             raise spool.failure(target.parent.parent, err) from err
 
 
-def _manifest_beside(path: Path, snapshot: Path) -> Manifest | None:
+def _manifest_beside(path: Path) -> Manifest | None:
     with contextlib.suppress(OSError, ValueError):
-        manifest = records.parse_manifest(files.read_head(path.with_name(catalog.MANIFEST), records.MAX_BYTES + 1))
-        if manifest.snapshot.plain_sha256 == files.compute_sha256(snapshot):
-            return manifest
+        return records.parse_manifest(files.read_head(path.with_name(catalog.MANIFEST), records.MAX_BYTES + 1))
     return None
 
 
