@@ -190,6 +190,8 @@ def test_each_store_can_have_its_own_policy(tmp_path):
     command = "backup", "prune", "-i", inventory, "--cluster-of", newest
     assert "has its own retention policy" in requorum(*command, "--keep-last", 1, code=2).err
     requorum(*command, code=0)
+    (tmp_path / "link").symlink_to("all")
+    assert "keeps every backup" in requorum(*command, "--store", tmp_path / "link", code=0).err
     assert [len(ids(store)) for store in stores] == [1, 3, 4]
     requorum(*command, "--keep-last", 2, "--store", stores[2].url, code=0)
     assert [len(ids(store)) for store in stores] == [1, 3, 2]

@@ -4,7 +4,7 @@ import hashlib
 from collections.abc import Iterator
 
 from requorum.backups.catalog import StoredBackup
-from requorum.backups.manifest import BackupFile
+from requorum.backups.manifest import BackupFile, Manifest
 from requorum.backups.stores.base import StoreError
 from requorum.hosts import activity
 
@@ -30,3 +30,10 @@ def checked_chunks(backup: StoredBackup, file: BackupFile) -> Iterator[bytes]:
             f"{store.url}: {key} was altered: its SHA-256 does not match the manifest",
             hint="run `requorum backup list` to find another copy or another backup",
         )
+
+
+def check_all(backup: StoredBackup, manifest: Manifest) -> None:
+    """Read all of a backup's files. Raises Missing or Altered if one is damaged, or another StoreError."""
+    for file in manifest.files:
+        for _ in checked_chunks(backup, file):
+            pass

@@ -178,7 +178,7 @@ def _server_side_encryption(entry: Field) -> tuple[str, str]:
 
 
 def _store_keep(entry: Field) -> Retention | None:
-    if not isinstance(entry.value, dict) or entry["keep"].unset:
+    if not isinstance(entry.value, dict) or "keep" not in entry.value:
         return None
     field = entry["keep"]
     if field.value == _KEEP_ALL:
@@ -208,6 +208,8 @@ def _every(field: Field) -> float:
 
 
 def _keep(field: Field) -> Retention | None:
+    if field.value == _KEEP_ALL:
+        return None
     counts, within = {key: field[key].integer() for key in _COUNTS}, field["within"].text()
     field.allow(*_COUNTS, "within")
     if not field.value:
@@ -220,7 +222,7 @@ def _keep(field: Field) -> Retention | None:
     except ValueError as err:
         raise field["within"].invalid(str(err)) from err
     if keep == Retention():
-        raise field.invalid("no rule keeps a backup", "add one such as `daily: 7`, or remove `keep` to keep all")
+        raise field.invalid("no rule keeps a backup", "add one such as `daily: 7`, or use `keep: all`")
     return keep
 
 

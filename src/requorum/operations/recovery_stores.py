@@ -49,7 +49,13 @@ def named(configured: Sequence[StoreSettings], urls: Sequence[str]) -> tuple[Sto
     except ValueError as err:
         raise UsageError(f"--store: {err}") from err
     by_url = {StoreSettings(url=store.url): store for store in reversed(configured)}
-    return tuple(dict.fromkeys(by_url.get(store, store) for store in stores))
+    policies = {os.path.realpath(it.url): it.keep for it in configured if it.keep and it.url.startswith("/")}
+
+    def with_options(store: StoreSettings) -> StoreSettings:
+        is_alias = policies and store.url.startswith("/")  # another path must not escape a directory's own policy
+        return by_url.get(store) or replace(store, keep=policies.get(os.path.realpath(store.url)) if is_alias else None)
+
+    return tuple(dict.fromkeys(map(with_options, stores)))
 
 
 def default_store() -> StoreSettings:

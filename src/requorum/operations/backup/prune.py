@@ -105,7 +105,8 @@ def _policies(target: Target, keep: Retention | None) -> list[Retention | None]:
             changed="nothing was deleted",
             hint="name one store with `--store URL`",
         )
-    if not any(policies):
+    keeps_all = keep is None and target.settings and all(store.keep for store in target.settings)
+    if not (any(policies) or keeps_all):
         raise UsageError(
             "there is no retention policy",
             changed="nothing was deleted",
@@ -169,9 +170,7 @@ def _require_intact(anchor: Backup, *, record: bool) -> None:
     """Read a backup's stored bytes. If they are damaged, record that and raise Refused."""
     copy, started = anchor.copies[0], time.monotonic()
     try:
-        for file in anchor.manifest.files:
-            for _ in download.checked_chunks(copy, file):
-                pass
+        download.check_all(copy, anchor.manifest)
     except (Missing, download.Altered) as err:
         if not catalog.refresh(copy.entry).complete:
             return  # another prune is ahead of this one, which will delete nothing
