@@ -110,9 +110,31 @@ def test_a_copy_that_is_killed_at_any_request_can_be_finished(store, minio, prox
 
 def test_a_late_copy_of_a_wiped_clusters_old_backup_does_not_displace_the_new_one(store, backup, tmp_path):
     old, other = write(store, 2, revision=9000), directory_store(tmp_path / "other")
-    new = write(other, 0, revision=2)
+    new = write(other, 0, revision=2, reset_time=manifest(0).time)
+    write(unaware := directory_store(tmp_path / "unaware"), 0, revision=2)
+    assert "would make it latest" in backup("copy", "--to", unaware.url, code=1).err
     backup("copy", "--to", other.url)
+    assert loaded(other)[1].entry.arrival == loaded(store)[0].entry.arrival
     assert [item.id for item in selection.newest_first(loaded(other))] == [new.name, old.name]
     assert prune_store(other, "demo", Retention(last=1)).removed == ()
     Requorum(tmp_path, in_process=True)("backup", "delete", old.name, "--store", other.url, code=0)
     assert not (new.parent / old.name).exists()
+
+
+def test_an_altered_backup_does_not_replace_the_one_to_delete(store, backup):
+    new, old = write(store, 0), write(store, 1)
+    (new / SNAPSHOT).write_bytes(b"SNAPSHOT")
+    backup("delete", old.name, code=4)
+    assert old.exists()
+
+
+def test_a_pin_that_missed_a_store_is_reported_and_copied_later(store, backup, tmp_path):
+    write(store, 0)
+    other = directory_store(tmp_path / "other")
+    backup("copy", "--to", other.url)
+    (tmp_path / "other").rename(tmp_path / "away")
+    assert "they are gone" in backup("pin", "latest", "--store", other.url, code=3).err
+    (tmp_path / "away").rename(tmp_path / "other")
+    assert "partly pinned" in backup("list", "--store", other.url).out
+    backup("copy", "--to", other.url)
+    assert loaded(other)[0].entry.pinned

@@ -26,7 +26,7 @@ def observe(store: Store, cluster: str, ids: Collection[str]) -> list[Reason]:
 
     The warning lasts until one of those is back. Otherwise the next backup to an empty mount point would end it.
     """
-    if not cluster or Path(store.url).is_relative_to(state_directory().absolute()):
+    if not cluster or Path(store.url) == state_directory().absolute() / "backups":  # the default store has no mount
         return []
     record, recorded = _record(store, cluster), ""
     with contextlib.suppress(OSError):

@@ -35,7 +35,8 @@ def print_list(report: BackupList, *, wide: bool) -> None:
         manifest = backup.manifest
         cells = [backup.id, *((_age(manifest.time), str(manifest.revision)) if manifest else ("-", "-"))]
         relation = f", {backup.relation.replace('-', ' ')}" if backup.relation else ""
-        pinned = ", pinned" if any(copy.pinned for copy in backup.copies) else ""
+        pins = sum(copy.pinned for copy in backup.copies)
+        pinned = "" if not pins else ", pinned" if pins == len(backup.copies) else ", partly pinned"
         state = console.styled((backup.state, _STYLES.get(backup.state, "yellow")), (relation, "yellow"), pinned)
         good = sum(copy.state in ("verified", "unverified") for copy in backup.copies)
         more = [f"{good}/{len(report.stores)}"] if several else []

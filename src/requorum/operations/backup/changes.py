@@ -1,12 +1,13 @@
 """Pin, unpin or delete one named backup in each store that has it."""
 
+import contextlib
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from requorum import shellwords
-from requorum.backups import catalog, empty_stores, unfinished
+from requorum.backups import catalog, download, empty_stores, unfinished
 from requorum.backups.catalog import StoredBackup
-from requorum.backups.stores.base import StoreError
+from requorum.backups.stores.base import Missing, StoreError
 from requorum.errors import Refused, UsageError
 from requorum.operations.backup import listing
 from requorum.operations.backup.targets import Target
@@ -27,7 +28,9 @@ def pin(target: Target, name: str) -> BackupChange:
             raise StoreError(f"{copy.entry.store.url}: {copy.entry.id} was deleted before it could be pinned")
 
     copies, warnings = listing.find_copies(target, name)
-    return _each(target, copies, warnings, "pinned", pin_copy)
+    lacking = [store.url for store in target.stores if all(copy.entry.store is not store for copy in copies)]
+    notes = tuple(f"no copy of {copies[0].entry.id} was found in {url}, so none is pinned there" for url in lacking)
+    return replace(_each(target, copies, warnings, "pinned", pin_copy), notes=notes)
 
 
 def unpin(target: Target, name: str) -> BackupChange:
@@ -83,15 +86,17 @@ def _require_unpinned(entry: catalog.Entry) -> None:
 
 
 def _require_successor(copy: StoredBackup) -> None:
-    """Raise Refused if a usable copy is its cluster's last one in the store, or the last verified one."""
+    """Raise Refused if a copy may be usable, and its store has no intact backup of the cluster that is as good."""
     entry, manifest = copy.entry, copy.manifest
-    if manifest is None or copy.problem:
+    if copy.snapshot_problem:
         return
     others = [other for other in catalog.list_entries(entry.store, entry.cluster) if other.id != entry.id]
     for other in catalog.load_all(others):
         is_as_good = other.verified if copy.verified else not other.problem
-        if is_as_good and other.manifest and other.manifest.same_cluster(manifest):
-            return
+        if is_as_good and other.manifest and other.manifest.same_cluster(manifest or other.manifest):
+            with contextlib.suppress(Missing, download.Altered):
+                download.check_all(other, other.manifest)
+                return
     raise Refused(
         f"{entry.id} is its cluster's last {'verified' if copy.verified else 'usable'} backup in {entry.store.url}",
         code="delete-unsafe",

@@ -45,17 +45,20 @@ def copy_backups(
         backups = selection.newest_first(copies)
         verified = [backup for backup in backups if backup.copies[0].verified]
         if not verified:
+            needs_key = backups and backups[0].manifest.recipients and not (access and access.where.identities)
+            command = "backup", "verify", copies[0].entry.id, *(("--identity", "FILE") if needs_key else ())
             raise NoSource(
                 f"{copies[0].entry.id} is not verified"
                 if name
                 else f"no backup in {join_names(store.url for store in sources)} is verified",
                 changed=_UNCHANGED,
-                hint=f"run `{shellwords.requorum('backup', 'verify', copies[0].entry.id)}` first",
+                hint=f"run `{shellwords.requorum(*command)}` first",
             )
         present = {copy.entry.id: copy for copy in catalog.load_all(catalog.list_entries(destination, target.cluster))}
-        _require_same_cluster(verified, selection.newest_first(present.values()), destination)
+        theirs = selection.newest_first(present.values())
+        _require_same_cluster(verified, theirs, destination)
         earlier = [copy.entry.id for copy in present.values() if copy.entry.complete]
-        warnings += empty_stores.observe(destination, target.cluster, earlier)
+        empty_stores.observe(destination, target.cluster, earlier)
         notes = [] if earlier else [f"this starts a new store for {target.cluster} in {destination.url}"]
         if not earlier and (
             nearby := empty_stores.suggest_other(destination, target.cluster, [s.url for s in sources])
@@ -63,11 +66,11 @@ def copy_backups(
             notes.append(nearby)
         results = []
         for backup in reversed(verified):
-            results.append(_copy_backup(backup, destination, present.get(backup.id)))
+            refusal = None if backup.id in earlier else _refuse_to_displace(backup, theirs, destination)
+            results.append(refusal or _copy_backup(backup, destination, present.get(backup.id)))
             show(results[-1])
-        copied = [result.id for result in results if result.result == "copied"]
-        if not earlier and not any(reason.code == "backups-gone" for reason in warnings):
-            empty_stores.observe(destination, target.cluster, copied)
+        if stored := [*earlier, *(result.id for result in results if result.result == "copied")]:
+            warnings += empty_stores.observe(destination, target.cluster, stored)
     if left_out := len({copy.entry.id for copy in copies}) - len(verified):
         notes.append(f"left out {format_count(left_out, 'backup that is', 'backups that are')} not verified")
     return with_warnings(BackupChange(cluster=target.cluster, copies=tuple(results), notes=tuple(notes)), warnings)
@@ -83,19 +86,34 @@ def _require_same_cluster(ours: Sequence[Backup], theirs: Sequence[Backup], dest
         )
 
 
+def _refuse_to_displace(backup: Backup, theirs: Sequence[Backup], destination: Store) -> ChangedCopy | None:
+    """Return a failure if an older backup would become the destination's latest, which has no record of a reset."""
+    if not theirs or backup.taken >= (latest := theirs[0]).taken or selection.taken_together(backup, latest):
+        return None
+    if selection.newest_first([*latest.copies, backup.copies[0]])[0].id == latest.id:
+        return None
+    problem = f"{backup.id} was not copied: its higher revision would make it latest instead of the newer {latest.id}"
+    hint = "the cluster was wiped or restored in between, so copy it to another directory or prefix"
+    return ChangedCopy(id=backup.id, store=destination.url, result="failed", problem=problem, hint=hint)
+
+
 def _copy_backup(backup: Backup, destination: Store, present: StoredBackup | None) -> ChangedCopy:
     """Copy from the first source whose files are intact. A complete backup in the destination is never overwritten."""
     result = ChangedCopy(id=backup.id, store=destination.url, result="copied")
+    pinned = any(copy.entry.pinned for copy in backup.copies)
     if present and present.entry.complete:
         if present.manifest and present.manifest.files == backup.manifest.files and not present.problem:
-            return replace(result, result="present")
+            if not pinned or present.entry.pinned:
+                return replace(result, result="present")
+            catalog.write_pin(present.entry)
+            return replace(result, result="pinned")
         command = shellwords.requorum("backup", "delete", backup.id, "--store", destination.url)
         problem = f"{destination.url} has another copy of {backup.id}: {present.problem or 'its files differ'}"
         return replace(result, result="failed", problem=problem, hint=f"to replace it, run `{command}` first")
     errors = []
     for source in (copy for copy in backup.copies if copy.verified):
         try:
-            _copy_files(source, destination, pinned=any(copy.entry.pinned for copy in backup.copies))
+            _copy_files(source, destination, pinned=pinned)
         except StoreError as err:
             errors.append(err)
         else:
@@ -112,8 +130,7 @@ def _copy_files(source: StoredBackup, destination: Store, *, pinned: bool) -> No
     publish.ensure_readme(destination)
     for file in source.manifest.files:
         put_retrying(destination, entry.key(file.name), functools.partial(download.checked_chunks, source, file))
-        for _ in download.checked_chunks(replace(source, entry=entry), file):
-            pass
+    download.check_all(replace(source, entry=entry), source.manifest)
     catalog.write_sums(entry, source.manifest)
     catalog.write_arrival(entry, source.entry)
     if pinned:

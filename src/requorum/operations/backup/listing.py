@@ -29,27 +29,26 @@ class _Reading:
     store: ListedStore
     copies: Sequence[StoredBackup] = ()
     error: StoreError | None = None
+    gone: Sequence[Reason] = ()
 
 
 def list_backups(target: Target) -> BackupList:
     """List a cluster's backups. Raises StoreError if no store can be read."""
-    copies, stores = _read_stores(target, LATEST)
+    copies, stores, warnings = _read_stores(target, LATEST)
     ordered = selection.newest_first(copies)
     marked = ownership.relations([backup.manifest for backup in ordered], _owner(target, ordered))
     ours = [backup for backup in ordered if marked.get(backup.id) != "other-cluster"]
     backups = [replace(_describe(backup.copies), relation=marked.get(backup.id, "")) for backup in ordered]
     backups += [_describe([copy]) for copy in copies if copy.manifest is None]
-    warnings = [*_store_warnings(stores), *_doubts(ours), *_backup_warnings(backups)]
+    warnings += [*_doubts(ours), *_backup_warnings(backups)]
     if ordered and ordered[0] not in ours:
         text = f"the newest backup named {target.cluster}, {ordered[0].id}, is of another cluster than the one on these hosts"
         warnings.append(Reason(code="backup-other-cluster", subject=ordered[0].id, text=text))
     latest = next((backup.id for backup in ours if backup.usable), "")
     notes = [*_left_in_default(target)]
     for store, listed in zip(target.stores, stores, strict=True):
-        if not (listed.problem or listed.parent):
-            ids = [copy.entry.id for copy in copies if copy.entry.store is store and copy.entry.complete]
-            warnings += empty_stores.observe(store, target.cluster, ids)
-            notes += [] if ids else [empty_stores.suggest_other(store, target.cluster, [it.store for it in stores])]
+        if not (listed.problem or listed.parent or any(copy.entry.store is store for copy in copies)):
+            notes.append(empty_stores.suggest_other(store, target.cluster, [other.store for other in stores]))
     report = BackupList(
         cluster=target.cluster, latest=latest, backups=tuple(backups), stores=stores, notes=tuple(filter(None, notes))
     )
@@ -58,8 +57,8 @@ def list_backups(target: Target) -> BackupList:
 
 def show_backup(target: Target, name: str = LATEST) -> BackupShow:
     """Describe the backup that ``name`` selects. Raises UsageError or NoSource if there is none, or StoreError."""
-    copies, stores = _read_stores(target, name)
-    copies, warnings = _select(target, copies, stores, name)
+    copies, stores, warnings = _read_stores(target, name)
+    copies, warnings = _select(target, copies, warnings, name)
     backup = _describe(copies)
     warnings += _backup_warnings([backup])
     if backup.state == "incomplete":
@@ -89,14 +88,13 @@ def find_copies(target: Target, name: str | None) -> tuple[list[StoredBackup], l
 
     Also return warnings about the stores and the choice. Raises UsageError or NoSource if there is none, or StoreError.
     """
-    copies, stores = _read_stores(target, name or LATEST)
-    return _select(target, copies, stores, name)
+    copies, _, warnings = _read_stores(target, name or LATEST)
+    return _select(target, copies, warnings, name)
 
 
 def _select(
-    target: Target, copies: list[StoredBackup], stores: Sequence[ListedStore], name: str | None
+    target: Target, copies: list[StoredBackup], warnings: list[Reason], name: str | None
 ) -> tuple[list[StoredBackup], list[Reason]]:
-    warnings = _store_warnings(stores)
     if name in (LATEST, None) and (owner := _owner(target, copies)):
         copies = [copy for copy in copies if not (copy.manifest and owner.rejects(copy.manifest))]
     try:
@@ -113,12 +111,15 @@ def _owner(target: Target, backups: Sequence[object]) -> ownership.Owner | None:
     return ownership.find_owner(target.access) if backups else None
 
 
-def _read_stores(target: Target, name: str) -> tuple[list[StoredBackup], tuple[ListedStore, ...]]:
+def _read_stores(target: Target, name: str) -> tuple[list[StoredBackup], tuple[ListedStore, ...], list[Reason]]:
+    """Return the copies that ``name`` may select, the stores, and the warnings about those."""
     readings = parallel_map(lambda store: _read_store(store, target.cluster, name), target.stores)
     errors = [reading.error for reading in readings if reading.error]
     if len(errors) == len(readings):
         raise StoreError("; ".join(err.message for err in errors), hint=errors[0].hint)
-    return [copy for reading in readings for copy in reading.copies], tuple(reading.store for reading in readings)
+    stores = tuple(reading.store for reading in readings)
+    warnings = [*_store_warnings(stores), *(warning for reading in readings for warning in reading.gone)]
+    return [copy for reading in readings for copy in reading.copies], stores, warnings
 
 
 def _read_store(store: Store, cluster: str, name: str) -> _Reading:
@@ -133,7 +134,8 @@ def _read_store(store: Store, cluster: str, name: str) -> _Reading:
     except StoreError as err:
         return _Reading(ListedStore(store=store.url, problem=err.message), error=err)
     others = sorted({entry.cluster for entry in entries if entry.complete} - {cluster})
-    return _Reading(ListedStore(store=store.url, other_clusters=tuple(others), parent=parent), copies)
+    gone = empty_stores.observe(store, cluster, [entry.id for entry in ours if entry.complete])
+    return _Reading(ListedStore(store=store.url, other_clusters=tuple(others), parent=parent), copies, gone=gone)
 
 
 def _describe(copies: Sequence[StoredBackup]) -> ListedBackup:
