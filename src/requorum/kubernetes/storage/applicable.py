@@ -192,5 +192,5 @@ def _caveats(original: Object, obj: Object, types: Collection[tuple[str, str]]) 
         case "CustomResourceDefinition" if (text(obj, "spec", "group"), text(obj, "spec", "names", "kind")) in types:
             yield (
                 "needs-definition",
-                "if the cluster lacks this CRD, the first `kubectl apply` may fail with 'no matches for kind'; run it again",
+                "if the cluster lacks this CRD, run `kubectl apply` twice; the first run may fail with 'no matches for kind'",
             )
