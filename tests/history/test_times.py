@@ -71,9 +71,12 @@ def test_history_extract_and_restore_take_times(sites):
 
 def test_a_time_that_a_restore_discarded_is_not_counted_in_bumped_revisions(sites):
     site = sites()
+    created = {"name": "shop", "creationTimestamp": times.format_time(START - 1)}
+    put(site, "/registry/namespaces/shop", "Namespace", metadata=created)
     run_cluster(site, (0, 0, 0), 120)
     site.json("restore", "--at", times.format_time(START + 60), *site.yes)
-    report = site.json("extract", "live", "cm", "clock", "-A", "--at", times.format_time(START + 100))
+    site.cluster.call("/v3/maintenance/defragment")  # the restore compacts, and freed pages survive only by chance
+    report = site.json("extract", "live", "ns", "shop", "--at", times.format_time(START + 100))
     assert "a restore may have discarded later writes" in report["notes"][0]
     assert "revisions may also be" not in report["notes"][0]
 
