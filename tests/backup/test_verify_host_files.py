@@ -69,7 +69,7 @@ def test_secret_is_removed_after_any_garbage(raw, parts, secret):
 
 def entries(raw):
     with tarfile.open(fileobj=io.BytesIO(raw)) as archive:
-        return {entry.name: archive.extractfile(entry).read() for entry in archive}
+        return {entry.name: archive.extractfile(entry).read() for entry in archive if entry.isreg()}
 
 
 def test_keys_are_collected_only_on_request(tmp_path, binaries_dir):

@@ -66,7 +66,7 @@ def exposure(world, host):
 
 
 @contextlib.contextmanager
-def s3_store(world, monkeypatch):
+def s3_store(world, monkeypatch, **settings):
     """Run MinIO in the lab's network. Yield the directory of the cluster's backups, and a file with the keys."""
     address, directory = f"{subnet_prefix(world.lab.name)}.1", world.folder / "s3"
     certificates.generate(directory / "pki", {"s3": [address]})
@@ -79,7 +79,7 @@ def s3_store(world, monkeypatch):
         monkeypatch.setenv(name, value)
     (directory / "keys").write_text("".join(f"export {name}='{value}'\r\n" for name, value in keys.items()))
     store = {"url": "s3://backups", "endpoint": f"https://{address}:9000", "ca_file": f"{directory}/pki/ca.pem"}
-    configure(world, stores=[store], keep={"last": 20})
+    configure(world, stores=[store], **{"keep": {"last": 20}, **settings})
     env = dict.fromkeys(("MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"), "off")
     env |= {"MINIO_ROOT_USER": minio.ACCESS_KEY, "MINIO_ROOT_PASSWORD": minio.SECRET_KEY, "MINIO_CI_CD": "on"}
     argv = [minio.server_program(), "server", f"--address={address}:9000", "--certs-dir=pki", "data"]

@@ -23,7 +23,9 @@ def create(world):
     for name in ("config", "secrets"):
         packers.shell(world.folder, f"age -d -i key store/*/*/{name}.tar.zst.age | zstd -d > {name}.tar")
         with tarfile.open(world.folder / f"{name}.tar") as archive:
-            archives.append({entry.name: archive.extractfile(entry).read().decode() for entry in archive})
+            archives.append(
+                {entry.name: archive.extractfile(entry).read().decode() for entry in archive if entry.isreg()}
+            )
     assert "PRIVATE KEY" not in "".join(archives[0].values())
     return archives
 
@@ -80,18 +82,27 @@ def test_restore_on_a_host(up, options):
     assert (copy["result"], copy["recorded"]) == ("not-checked", False)
 
 
+def encrypt_secrets(world):
+    """Make every API server encrypt Secrets."""
+    edit = f"s|- kube-apiserver$|&\\n    - --encryption-provider-config={CONFIG}|"
+    for host in world.hosts:
+        (host.root / CONFIG[1:]).write_text(
+            "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n- resources: [secrets]\n"
+            f"  providers:\n  - aescbc:\n      keys:\n      - name: first\n        secret: {MATERIAL}\n  - identity: {{}}\n"
+        )
+        world.lab.ssh(host.name, ["sed", "-i", edit, "/etc/kubernetes/manifests/kube-apiserver.yaml"])
+    write = "pgrep -f 'encryption-provider-confi[g]' && kubectl --kubeconfig /etc/kubernetes/admin.conf create secret generic s$$"
+    for host in world.hosts:
+        world.wait(
+            lambda name=host.name: "created" in world.lab.ssh(name, write, check=False), "a Secret is encrypted", 400
+        )
+    world.lab.wait_api()
+
+
 @pytest.mark.kubeadm
 def test_kubeadm_with_a_retired_encryption_key(up):
     world = up(kubeadm=True, hosts=1, no_etcdutl=True)
-    root = world.hosts[0].root
-    (root / CONFIG[1:]).write_text(
-        "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n- resources: [secrets]\n"
-        f"  providers:\n  - aescbc:\n      keys:\n      - name: first\n        secret: {MATERIAL}\n  - identity: {{}}\n"
-    )
-    edit = f"s|- kube-apiserver$|&\\n    - --encryption-provider-config={CONFIG}|"
-    world.lab.ssh("node1", ["sed", "-i", edit, "/etc/kubernetes/manifests/kube-apiserver.yaml"])
-    write = "pgrep -f 'encryption-provider-confi[g]' && kubectl --kubeconfig /etc/kubernetes/admin.conf create secret generic s$$"
-    world.wait(lambda: "created" in world.lab.ssh("node1", write, check=False), "a Secret is encrypted", 400)
+    encrypt_secrets(world)
     config, secrets = create(world)
     assert config == {name: secrets[name] for name in ["node1/etc/kubernetes/manifests/etcd.yaml"]}
     assert MATERIAL in secrets[f"node1{CONFIG}"]

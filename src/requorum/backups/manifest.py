@@ -22,6 +22,15 @@ class BackupMember:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class BackupHost:
+    """A host with files in a backup. ``member`` is the name of its etcd member, if it has one."""
+
+    name: str
+    member: str = ""
+    complete: bool = True
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class BackupFile:
     """A file of a backup. The ``plain_`` fields describe it after decryption and decompression.
 
@@ -53,6 +62,7 @@ class Manifest:
     - ``keys``: the number of live keys at ``revision``. None if it is unknown.
     - ``encryption_keys``: the PROVIDER:NAME of each key that Kubernetes encrypted a value with. None if unknown.
     - ``recipients``: the public keys that the files are encrypted to. Empty if they are not encrypted.
+    - ``hosts``: the hosts that have files in config.tar or secrets.tar. None if that was not recorded.
     """
 
     schema: str = SCHEMA
@@ -76,6 +86,26 @@ class Manifest:
     encryption_keys: tuple[str, ...] | None = None
     recipients: tuple[str, ...] = ()
     files: tuple[BackupFile, ...] = ()
+    hosts: tuple[BackupHost, ...] | None = None
+
+    @property
+    def has_secrets(self) -> bool:
+        """Whether the backup has certificates and keys."""
+        return any(file.role == "secrets" for file in self.files)
+
+    @property
+    def saved_hosts(self) -> tuple[BackupHost, ...]:
+        """The hosts with files in the backup. Without a record, these are the hosts of the members that it reached."""
+        if self.hosts is not None or len(self.files) <= 1:
+            return self.hosts or ()
+        return tuple(BackupHost(name=member.host, member=member.name) for member in self.members if member.host)
+
+    @property
+    def lacking(self) -> tuple[str, ...]:
+        """The members, and the hosts without one, of whose files the backup lacks some or all."""
+        complete = {host.member or host.name for host in self.saved_hosts if host.complete}
+        names = [*(member.name for member in self.members), *(host.member or host.name for host in self.saved_hosts)]
+        return tuple(name for name in dict.fromkeys(names) if name and name not in complete)
 
     @property
     def snapshot(self) -> BackupFile:

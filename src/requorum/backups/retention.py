@@ -26,6 +26,7 @@ PruneReason = Literal[
     "before-reset",
     "after-reset",
     "more-keys",
+    "host-files",
     "unreadable",
     "other-cluster",
     "incomplete",
@@ -76,6 +77,8 @@ def decide(backups: Sequence[Backup], keep: Retention, now: float) -> Decision:
             marks += [(candidates[at], reason) for at, reason in _apply(times, keep)]
         marks += [(backup, "more-keys") for backup in _before_key_loss(candidates)]
     marks += [(backup, "last-verified") for backup in verified[:1]]
+    kept_so_far = {backup.id for backup, _ in marks}
+    marks += [(backup, "host-files") for backup in _last_host_files(usable) if backup.id not in kept_so_far]
     marks += [(backup, "unreadable") for backup in current if backup.copies[0].unreadable_check]
     kept: dict[str, tuple[PruneReason, ...]] = {}
     for backup, reason in marks:
@@ -102,6 +105,26 @@ def _before_key_loss(backups: Sequence[Backup]) -> list[Backup]:
     """Return the newest backup with far more keys than the first. A wiped cluster may have caught up in revisions."""
     keys = backups[0].manifest.keys
     return [b for b in backups if keys is not None and (b.manifest.keys or 0) > keys * KEY_LOSS_FACTOR][:1]
+
+
+def _last_host_files(backups: Sequence[Backup]) -> Iterator[Backup]:
+    """Yield the newest backup with each host's configuration, and the newest with its keys.
+
+    An incomplete copy does not take the place of a complete one. A member that has left the cluster needs none.
+    """
+    members = {member.name for backup in backups[:1] for member in backup.manifest.members}
+    covered: set[tuple[str, bool, bool]] = set()
+    for backup in backups:
+        held = {
+            (host.member or host.name, with_keys, complete)
+            for host in backup.manifest.saved_hosts
+            if not host.member or host.member in members
+            for with_keys in (False, backup.manifest.has_secrets)
+            for complete in (False, host.complete)
+        }
+        if held - covered:
+            yield backup
+        covered |= held
 
 
 def _apply(times: Sequence[float], keep: Retention) -> Iterator[tuple[int, PruneReason]]:

@@ -32,6 +32,7 @@ from requorum.hosts.connection import Connection, Connections, LocalConnection
 from requorum.hosts.system import files, processes
 
 if TYPE_CHECKING:
+    from requorum.backups.host_archive import Saved
     from requorum.datafiles.stores import Client, Stores
     from requorum.datafiles.unpacking.backup import Content
     from requorum.inventory.backups import StoreSettings
@@ -66,6 +67,8 @@ class DataFiles:
         self._backups: dict[tuple[str, str], _Backup] = {}
         self._clients: dict[StoreSettings, Client] = {}
         self._salvaged: dict[str, str] = {}
+        self._secrets: dict[str, dict[str, Saved]] = {}
+        self._opening_secrets = threading.Lock()
         self._originals: dict[str, str] = {}
         self._copies = Copies()
         self._unpacking = threading.Semaphore(MAX_UNPACKING)
@@ -85,6 +88,7 @@ class DataFiles:
         self._cleanup.close()
         self._backups.clear()
         self._salvaged.clear()
+        self._secrets.clear()
 
     def attach(self, connections: Connections) -> Self:
         """Reach hosts through ``connections``, and become what :func:`files_of` returns for them."""
@@ -128,6 +132,17 @@ class DataFiles:
         for client in clients if refresh else ():
             client.forget()
         return Stores(clients)
+
+    def secrets(self, backup: str) -> "dict[str, Saved]":
+        """Return the hosts' files in the stored backup ``NAME/ID``. They stay in memory. Raises RequorumError."""
+        with self._opening_secrets:
+            if backup not in self._secrets:
+                try:
+                    with contextlib.closing(Workspace()) as work:
+                        self._secrets[backup] = self.stores([*self._clients]).secrets(backup, self.identities, work)
+                except CannotUnpack as err:
+                    raise NotUnpacked(f"the keys in {backup}", err) from err
+            return self._secrets[backup]
 
     # Reading a file where it is
 

@@ -5,6 +5,7 @@ not asked again by the same :class:`requorum.datafiles.files.DataFiles`.
 """
 
 import contextlib
+import io
 import os
 import time
 from collections.abc import Callable, Generator, Sequence
@@ -14,7 +15,7 @@ from typing import IO, TYPE_CHECKING, TypeVar
 
 from requorum.backups import catalog, download
 from requorum.backups.catalog import Entry, StoredBackup
-from requorum.backups.manifest import timestamp
+from requorum.backups.manifest import BackupFile, timestamp
 from requorum.backups.stores.base import Missing, Store
 from requorum.backups.stores.opening import open_stores
 from requorum.datafiles.failures import CannotUnpack
@@ -30,6 +31,7 @@ from requorum.inventory.backups import StoreSettings
 from requorum.state import state_directory
 
 if TYPE_CHECKING:
+    from requorum.backups.host_archive import Saved
     from requorum.datafiles.unpacking.backup import Content
 
 T = TypeVar("T")
@@ -40,6 +42,7 @@ LAST_COPY_PATIENCE = 4
 """How many times longer a download may stall if no other store has the backup."""
 NEWEST, SAMPLES = 32, 8
 """The number of manifests to read by ID, and the numbers to add by the store's own clock and from all ages."""
+MAX_WITH_SECRETS = 500
 _SLOW_SECONDS = 0.5
 
 
@@ -151,6 +154,31 @@ class Stores:
         )
         return replace(content, packing=packing)
 
+    def secrets(self, path: str, identities: Sequence[Path], workspace: Workspace) -> "dict[str, Saved]":
+        """Return the entries of the secrets.tar of the backup ``NAME/ID``. Raises CannotUnpack."""
+        from requorum.backups import host_archive  # these are slow to import
+        from requorum.datafiles.unpacking.compression import Decompression
+
+        packed = age.decrypt(_fetch(self._clients, path, identities, workspace, "secrets")[0], identities, workspace)
+        raw = bytearray()
+        for block in Decompression("zstd", packed):
+            raw += block
+            if len(raw) > host_archive.MAX_BYTES:
+                break
+        try:
+            return host_archive.read(io.BytesIO(raw))
+        except ValueError as err:
+            raise CannotUnpack("archive-damaged", f"secrets.tar {err}", "use another backup") from err
+
+    def load_with_secrets(self, name: str) -> None:
+        """Also read the manifests of the older backups that have keys, one of which may be a host's last copy."""
+        for client in self._clients:
+            entries = [
+                it for it in client.listing(name).entries if any(key.startswith("secrets.") for key in it.objects)
+            ]
+            paths = [*map(path_of, entries[:MAX_WITH_SECRETS])]
+            parallel_map(client.copy_of, paths, limit=catalog.PARALLEL_READS)
+
     def copies(self, name: str) -> list[StoredBackup]:
         """Return the copies of a cluster's backups whose manifests were read."""
         return [copy for listing in self._listings(name) for copy in listing.loaded.values()]
@@ -189,9 +217,9 @@ def path_of(entry: Entry) -> str:
 
 
 def _fetch(
-    clients: Sequence[Client], path: str, identities: Sequence[Path], workspace: Workspace
+    clients: Sequence[Client], path: str, identities: Sequence[Path], workspace: Workspace, role: str = "snapshot"
 ) -> tuple[IO[bytes], float, Packing]:
-    """Download the first intact copy of a snapshot, and return it with its Unix time and origin. Raises CannotUnpack.
+    """Download the first intact copy of a file, and return it with the backup's time and origin. Raises CannotUnpack.
 
     Nothing is downloaded if the manifest shows that ``identities`` cannot decrypt the backup. A copy without a manifest
     is tried last; the checksums inside the file still reveal any damage.
@@ -199,6 +227,8 @@ def _fetch(
     clients = sorted(clients, key=lambda client: (bool(client.problem), client.settings.url[0] != "/"))
     found = parallel_map(lambda client: client.copy_of(path), clients)
     copies = [(client, copy) for client, copy in zip(clients, found, strict=True) if copy]
+    if role != "snapshot":  # only a manifest names such a file
+        copies = [(client, copy) for client, copy in copies if _described(copy, role)]
     damage = [f"{client.settings.url}: {copy.snapshot_problem}" for client, copy in copies if copy.snapshot_problem]
     usable = [(client, copy) for client, copy in copies if not copy.snapshot_problem]
     usable.sort(key=lambda pair: pair[1].manifest is None)
@@ -210,7 +240,7 @@ def _fetch(
             continue
         seconds = _wait_seconds() * (LAST_COPY_PATIENCE if client is usable[-1][0] else 1)
         try:
-            with contextlib.closing(_chunks(client, copy, seconds)) as chunks:
+            with contextlib.closing(_chunks(client, copy, role, seconds)) as chunks:
                 file = workspace.store(chunks, any_content=True)
         except (Missing, download.Altered) as err:
             damage.append(err.message)
@@ -237,15 +267,19 @@ def _fetch(
     raise CannotUnpack("absent", "no known store has this backup", advice)
 
 
-def _chunks(client: Client, copy: StoredBackup, seconds: float) -> Generator[bytes, None, None]:
-    entry, manifest = copy.entry, copy.manifest
-    name = manifest.snapshot.name if manifest else entry.snapshot_name
+def _described(copy: StoredBackup, role: str) -> BackupFile | None:
+    return next((file for file in copy.manifest.files if file.role == role), None) if copy.manifest else None
+
+
+def _chunks(client: Client, copy: StoredBackup, role: str, seconds: float) -> Generator[bytes, None, None]:
+    entry, file = copy.entry, _described(copy, role)
+    name = file.name if file else entry.snapshot_name
     with (
         open_stores([client.settings], client.connections) as (store,),
-        activity.transferring(f"download {entry.id}", entry.objects[name].size) as advance,
+        activity.transferring(f"download {entry.id}", file.size if file else entry.objects[name].size) as advance,
     ):
         opened = replace(copy, entry=replace(entry, store=store))
-        chunks = download.checked_chunks(opened, manifest.snapshot) if manifest else iter(store.get(entry.key(name)))
+        chunks = download.checked_chunks(opened, file) if file else iter(store.get(entry.key(name)))
         while (chunk := call_with_timeout(lambda: next(chunks, None), seconds)) is not None:
             advance(len(chunk))
             yield chunk

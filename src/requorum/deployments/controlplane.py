@@ -136,6 +136,12 @@ def command_of(host: Connection, pod: ControlPod) -> tuple[str, ...]:
     return component.command if component else ()
 
 
+def flags_of(host: Connection, pod: ControlPod) -> dict[str, str]:
+    """Return the flags in a pod's manifest, with the host's paths. Raises RequorumError or OSError."""
+    argv = command_of(host, pod)
+    return manifest.host_flags(parked_manifests.read(host, Path(pod.manifest)), pod.manifest, argv) if argv else {}
+
+
 def ready_url_from_argv(argv: Sequence[str]) -> str:
     """Return the URL of the readiness endpoint of an API server that is started with ``argv``."""
     flags = settings.from_flags(argv)

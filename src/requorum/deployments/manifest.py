@@ -4,9 +4,10 @@ Paths in the manifest are container paths, so they are translated to host paths 
 preserve comments, order and quoting where possible.
 """
 
+import contextlib
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -119,6 +120,17 @@ def read_pod(raw: bytes, path: str) -> Pod | None:
         commands=tuple(tuple(_argv(container, path)) for container in containers),
         images=tuple(str(container["image"]) for container in containers if container.get("image")),
     )
+
+
+def host_flags(raw: bytes, path: str, argv: Sequence[str]) -> dict[str, str]:
+    """Return the flags of the container that runs ``argv``, with the host's paths. Paths in the image are left out."""
+    pod = _require_mapping(_load(raw, path).get("spec"), path, "spec")
+    container = next(item for item in _mapping_list(pod, "containers", path) if _argv(item, path) == list(argv))
+    flags, mounts = {}, _host_mounts(pod, container, path)
+    for name, value in settings.from_flags(argv).items():
+        with contextlib.suppress(RequorumError):
+            flags[name] = _host_path(value, mounts, path) if value.startswith("/") else value
+    return flags
 
 
 def read(raw: bytes, path: str, node: Node | None = None) -> EtcdPod | None:

@@ -32,7 +32,7 @@ from requorum.run.history.data_extent import DataExtent
 from requorum.run.state import journal as journals
 from requorum.run.state import lock, takeover
 from requorum.run.state.journal import Journal
-from requorum.run.steps.common import pin_images
+from requorum.run.steps.common import pin_images, put_back_keys
 from requorum.run.support import leftover_fences, mirrors
 from requorum.run.support.context import Context
 from requorum.shellwords import quote
@@ -474,6 +474,8 @@ def _prompt_lines(approved: _Approved) -> list[str]:
         else "the etcd data from before the run"
     )
     contents = "its directories on the hosts" if plan.switches else contents
+    if any(file.replaces for file in plan.key_files) and not approved.rolled_back:
+        contents += ", and the certificates and keys that it replaced"
     return [
         f"Cleaning up run {plan.run} will permanently delete its snapshots and {contents}.",
         *_newer_data_lines(approved.newer),
@@ -554,4 +556,6 @@ def _remove(context: Context) -> tuple[str, ...]:
             host.call(files.remove_created, Path(directory).parent / lock.BUSY_FILE)
             host.call(files.remove_if_empty, Path(directory).parent)
         kinds.driver_for(member.deployment).remove_set_aside(host, member.deployment, run)
+    for name in {file.host for file in context.plan.key_files} - {*context.journal.absent}:
+        put_back_keys.remove_set_aside(context.connections[name], context.plan, name)
     return tuple(kept)

@@ -22,10 +22,11 @@ from requorum.operations import survey as surveys
 from requorum.operations.blockers import Blockers
 from requorum.operations.hosts import ClusterAccess
 from requorum.output_files import exists_error, require_new_file
-from requorum.procedures import gates, names, recover, stored_backups
+from requorum.procedures import gates, key_files, names, recover, stored_backups
 from requorum.procedures.choices import Choices
 from requorum.procedures.model import Plan
 from requorum.proof import access, next_step
+from requorum.reasons import add_warnings
 from requorum.reports.plan import PlanReport
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import runbook
@@ -127,6 +128,8 @@ def plan_from_verdict(
     """
     off = expand_powered_off(world, judged.survey, powered_off)
     require_powered_off(world, judged.survey, off)
+    search = recovery_stores.search_for(world.inventory, world.where.stores)
+    judged, repairs = with_key_files(world, judged, search if judged.survey.stores.searched else None, without)
     try:
         plan = recover.make_plan(
             judged.survey,
@@ -144,10 +147,36 @@ def plan_from_verdict(
             if item.kind == "unfinished-run":  # any other command would be refused until the run has ended
                 err.next = (item.suggestion or suggest("status"),)
         raise
-    search = recovery_stores.search_for(world.inventory, world.where.stores)
+    plan = add_warnings(key_files.add_to(plan, repairs.files), *repairs.warnings)
     if judged.survey.stores.searched:
         files_of(world.connections).stores(search.stores)  # the survey may have used other connections
     return complete(world, judged, replace(plan, stores=search if judged.survey.stores.searched else None))
+
+
+def with_key_files(
+    world: ClusterAccess,
+    judged: SurveyAndVerdict,
+    search: StoreSearch | None,
+    without: Sequence[str],
+    restored: str = "",
+    *,
+    replace_roots: bool = False,
+) -> tuple[SurveyAndVerdict, key_files.Repairs]:
+    """Find the certificates and keys to put back. Return them, and the cluster as it will be with them."""
+    data = files_of(world.connections)
+    if search is None or not data.identities:
+        if replace_roots:
+            hint = "name a stored backup, such as `latest`, and add `--identity FILE`"
+            raise UsageError("--replace-keys needs a stored backup and its private key", hint=hint)
+        return judged, key_files.Repairs()
+    from requorum.operations import saved_keys  # slow to import
+
+    repairs = saved_keys.find(data, judged.survey, search, without, restored=restored, replace_roots=replace_roots)
+    if not repairs.files:
+        return judged, repairs
+    return surveys.assess(
+        key_files.without_repaired(judged.survey, repairs.files), judged.survey.seen_revision
+    ), repairs
 
 
 def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> PlanReport:

@@ -22,6 +22,7 @@ from requorum.operations import plan as plans
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.objects import kept
 from requorum.operations.operator import Operator
+from requorum.procedures import key_files
 from requorum.procedures import restore as procedure
 from requorum.procedures.model import Plan
 from requorum.proof import access
@@ -50,6 +51,7 @@ def restore(
     seen_revision: int = 0,
     at: int | None = None,
     from_other_cluster: bool = False,
+    replace_keys: bool = False,
 ) -> Recovery:
     """Replace the cluster's data with exactly that of ``snapshot`` or revision ``at``, and run the after-recovery hooks.
 
@@ -65,6 +67,7 @@ def restore(
         seen_revision=seen_revision,
         at=at,
         from_other_cluster=from_other_cluster,
+        replace_keys=replace_keys,
     )
     if operator.yes:
         restore_backup.require_latest_known(snapshot, planned)
@@ -91,6 +94,7 @@ def plan_restore(
     seen_revision: int = 0,
     at: int | None = None,
     from_other_cluster: bool = False,
+    replace_keys: bool = False,
 ) -> PlanReport:
     """Verify a snapshot, survey the cluster, and return the plan of a restore, without changing anything.
 
@@ -101,6 +105,7 @@ def plan_restore(
     - ``at``: the revision to go back to; ``snapshot`` may then be empty, to search the members and the backups
     - ``from_other_cluster``: let another cluster's snapshot replace data on these hosts; a stored backup's full
       ``NAME/ID`` does too
+    - ``replace_keys``: also replace the hosts' CAs and keys where they differ from the stored backup's
 
     Raises UsageError if ``snapshot`` names several files, NoSource if it is damaged, and Refused if a safety check
     fails or ``at`` is out of reach.
@@ -117,8 +122,11 @@ def plan_restore(
         location = _single_file(world, snapshot) if snapshot or not at else ""
         named = [location] if location else []
         judged, excluded = plans.survey_for_plan(world, named, powered_off, without, seen_revision, stores=False)
+    distributions.require_none(judged.survey)
+    judged, repairs = plans.with_key_files(
+        world, judged, stored.search if stored else None, excluded, location, replace_roots=replace_keys
+    )
     survey, verdict = judged.survey, judged.verdict
-    distributions.require_none(survey)
     off = plans.expand_powered_off(world, survey, powered_off)
     plans.require_powered_off(world, survey, off)
     route = None
@@ -137,6 +145,7 @@ def plan_restore(
                 seen_revision=seen_revision,
                 at=at,
                 from_other_cluster=from_other_cluster,
+                replace_keys=replace_keys,
             )
     plan = procedure.make_plan(
         survey,
@@ -152,6 +161,9 @@ def plan_restore(
         from_other_cluster=from_other_cluster or (stored is not None and snapshot == stored.path),
     )
     plan = add_warnings(plan, *_unused_wal(world, snapshot, plan, survey)) if snapshot and not at else plan
+    assert plan.restore
+    plan = key_files.add_to(replace(plan, restore=replace(plan.restore, replace_keys=replace_keys)), repairs.files)
+    plan = add_warnings(plan, *repairs.warnings)
     if stored:
         plan = add_warnings(replace(plan, stores=stored.search), *stored.caveats)
     return plans.complete(world, judged, access.check_for_recovery(plan, survey, world.connections))

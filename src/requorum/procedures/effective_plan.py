@@ -21,6 +21,10 @@ _CARRIED_OVER: tuple[WarningCode, ...] = (
     "backup-incomplete",
     "backup-other-cluster",
     "latest-uncertain",
+    "key-file-unusable",
+    "keys-differ",
+    "keys-not-compared",
+    "kubeconfigs-outdated",
     "unspecified",
 )
 """The codes of warnings that are carried over from the original plan.

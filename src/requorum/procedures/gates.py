@@ -18,7 +18,7 @@ from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster.wal_checks import majority
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import describe_serving, loss_text
-from requorum.verdict.model import Source, Verdict
+from requorum.verdict.model import Finding, Source, Verdict
 from requorum.verdict.recovery import stores
 
 
@@ -285,8 +285,19 @@ def _check_members(survey: Survey, without: Sequence[str]) -> None:
                 raise Refused(
                     f"{member.host}: {finding.text}; this would prevent etcd from serving after a recovery",
                     code="certificate-invalid",
-                    hint="renew the certificate or correct the clock first; doing so does not affect etcd's data",
+                    hint=_certificate_hint(member, finding),
                 )
+
+
+def _certificate_hint(member: MemberEvidence, finding: Finding) -> str:
+    if finding.code != "certificate-unreadable":
+        return "renew the certificate or correct the clock first; doing so does not affect etcd's data"
+    hint = (
+        "put the file back first. If a stored backup was taken with `include_secrets`, `requorum recover` and "
+        "`requorum restore latest` do that when you add `--identity FILE`"
+    )
+    running = member.known_process is not None and member.known_process.running
+    return hint + ("; etcd is still running, so a recovery needs `requorum fence` first" if running else "")
 
 
 def _require_voters_surveyed(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> None:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from requorum import shellwords
+from requorum.evidence.key_files import KeyFile
 from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import HERE, Address, Binaries, ControlPod, Deployment, DiskLayout, MemberConfig, Service
 from requorum.evidence.shutdown_record import ShutdownRecord
@@ -24,6 +25,7 @@ StepKind = Literal[
     "bring tools",
     "stop services",
     "fence",
+    "put back keys",
     "look again",
     "copy aside",
     "build source",
@@ -211,6 +213,7 @@ class Restore:
     - ``entry``: the snapshot's name in its archive, if any.
     - ``at``: set if the restore goes to a revision.
     - ``from_other_cluster``: whether the operator allowed another cluster's snapshot to replace this one's data.
+    - ``replace_keys``: whether the operator asked for the backup's CAs and keys in place of the hosts' own.
     """
 
     snapshot: str
@@ -222,6 +225,7 @@ class Restore:
     entry: str = ""
     at: Rewind | None = None
     from_other_cluster: bool = False
+    replace_keys: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -280,6 +284,7 @@ class Plan:
     downloads: tuple[tuple[str, str], ...] = ()  # the path and URL of each stored backup that it read
     restore: Restore | None = None  # set if this rebuild goes back to a snapshot on purpose
     lost_writes: LostWrites | None = None  # what the lost writes changed, if they could be read
+    key_files: tuple[KeyFile, ...] = ()  # the certificates and keys that the run puts back from stored backups
 
     @property
     def stops_live_cluster(self) -> bool:
@@ -293,7 +298,8 @@ class Plan:
             return shellwords.requorum("recover")
         at = ("--at", str(self.restore.at.revision)) if self.restore.at else ()
         other = ("--from-other-cluster",) if self.restore.from_other_cluster else ()
-        return shellwords.requorum("restore", *filter(None, [self.restore.snapshot]), *at, *other)
+        keys = ("--replace-keys",) if self.restore.replace_keys else ()
+        return shellwords.requorum("restore", *filter(None, [self.restore.snapshot]), *at, *other, *keys)
 
     @property
     def switches(self) -> bool:

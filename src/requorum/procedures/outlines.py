@@ -30,6 +30,10 @@ def _hosts_with_services(plan: Plan) -> tuple[PlanHost, ...]:
     return tuple(host for host in plan.hosts if host.services or host.pods)
 
 
+def _hosts_with_key_files(plan: Plan) -> tuple[PlanHost, ...]:
+    return tuple(host for host in plan.hosts if any(file.host == host.name for file in plan.key_files))
+
+
 def all_members(plan: Plan) -> tuple[PlanMember, ...]:
     """Select every member of the plan."""
     return plan.members
@@ -85,6 +89,7 @@ _PREPARE: Outline = [
     ("pin the static pod images so that kubelet does not delete them", "pin images", hosts_with_images),
     ("stop the services that write to etcd", "stop services", _hosts_with_services),
     ("stop etcd and fence it so that it cannot restart", "fence", all_members),
+    ("put back certificates and keys from the backup", "put back keys", _hosts_with_key_files),
     ("copy etcd binaries to the hosts that lack them", "bring tools", members_needing_binaries),
     ("re-survey every disk in full and recheck the verdict", "look again", None),
 ]

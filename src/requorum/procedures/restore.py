@@ -273,4 +273,4 @@ def update(agreed: Plan, current: Plan, survey: Survey) -> Plan:
             f"the cluster reached revision {highest}, so a new restore needs `--seen-revision {highest}`",
             code="plan-outdated",
         )
-    return replace(current, restore=replace(after, serving=before.serving))
+    return replace(current, restore=replace(after, serving=before.serving, replace_keys=before.replace_keys))

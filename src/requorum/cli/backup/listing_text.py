@@ -112,11 +112,25 @@ def _facts(manifest: Manifest) -> list[tuple[str, str]]:
         ("keys", _known(manifest.keys)),
         ("hash", _known(manifest.hash)),
         *(("member", member) for member in members),
+        *_host_facts(manifest),
         ("encrypted", f"to {', '.join(manifest.recipients)}" if manifest.recipients else "no"),
         ("Secret keys", ", ".join(manifest.encryption_keys or ())),
         *(("file", f"{f.name}, {format_size(f.size)} ({format_size(f.plain_size)} unpacked)") for f in manifest.files),
     ]
     return [(label, text) for label, text in facts if text]
+
+
+def _host_facts(manifest: Manifest) -> list[tuple[str, str]]:
+    if manifest.hosts is None:
+        return [("host files", "not recorded; `requorum backup get` lists them" if len(manifest.files) > 1 else "none")]
+    contents = "configuration, certificates and keys" if manifest.has_secrets else "configuration"
+    return [
+        (
+            "host files",
+            f"{contents} of {join_names(host.name for host in manifest.hosts)}" if manifest.hosts else "none",
+        ),
+        ("lacks", f"some or all files of {join_names(manifest.lacking)}" if manifest.lacking else ""),
+    ]
 
 
 def _known(number: int | None) -> str:

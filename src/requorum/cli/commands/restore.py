@@ -30,6 +30,12 @@ if TYPE_CHECKING:
     is_flag=True,
     help="Restore a snapshot of another cluster, although these hosts have data of their own. Empty hosts need no option.",
 )
+@click.option(
+    "--replace-keys",
+    is_flag=True,
+    help="Also replace the hosts' Kubernetes CAs, service account key and EncryptionConfiguration where they differ from "
+    "the stored backup's, as on freshly installed hosts. Missing files are put back without this option.",
+)
 @options.cluster_selection
 @options.stores
 @options.powered_off
@@ -43,6 +49,7 @@ def restore(
     snapshot: str | None,
     at: float | None,
     from_other_cluster: bool,
+    replace_keys: bool,
     where: HostSelection,
     powered_off: tuple[str, ...],
     without: tuple[str, ...],
@@ -100,6 +107,7 @@ def restore(
                 seen_revision=seen_revision,
                 at=at,
                 from_other_cluster=from_other_cluster,
+                replace_keys=replace_keys,
             )
             return render_recovery.report_recovery(report, output)
         planned = operation.plan_restore(
@@ -110,6 +118,7 @@ def restore(
             seen_revision=seen_revision,
             at=at,
             from_other_cluster=from_other_cluster,
+            replace_keys=replace_keys,
         )
     if options.is_machine_readable(output):
         again = current_call.again(*(("--at", str(at)) if at else ()), without=("--dry-run", "--at"))  # time moves on

@@ -11,7 +11,7 @@ from requorum.cli.render import power as render_power
 from requorum.cli.render.verdict import print_outcome, print_verdict
 from requorum.cli.terminal import console, current_call
 from requorum.history.losses.model import suffix
-from requorum.procedures import discarded, restore
+from requorum.procedures import discarded, key_files, restore
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import QUOTA_NOTE
 from requorum.reasons import reasons_of
@@ -83,6 +83,8 @@ def _print_restore_plan(proposal: PlanReport, *, wide: bool, explain: bool, comm
         print_verdict(proposal.survey, proposal.verdict, wide=wide)
         screen.print()
     screen.print(f"{'plan' if commands else 'run'} {plan.run} for {plan.cluster} (etcd {plan.etcd_version})")
+    if commands:
+        console.print_lines(restore.statement(plan).partition("\n")[0])
     for line in runbook.as_text(plan).split("\n") if commands else runbook.hook_lines(plan):
         console.print_lines(line)
     _print_notes(plan)
@@ -100,8 +102,8 @@ def phase_lines(plan: Plan) -> Iterator[str]:
 
 
 def plan_notes(plan: Plan) -> list[str]:
-    """Return the notes about a full db and about the copies that the run makes."""
-    return [note for note in (QUOTA_NOTE if plan.full else "", mirrors.note(plan)) if note]
+    """Return the notes about a full db, the copies that the run makes, and the keys that it puts back."""
+    return [note for note in (QUOTA_NOTE if plan.full else "", mirrors.note(plan), *key_files.notes(plan)) if note]
 
 
 def _print_notes(plan: Plan) -> None:

@@ -336,6 +336,12 @@ def _probe_port(host: Shell, url: str, seconds: float = net.RESPONSE_SECONDS) ->
     return status == 0
 
 
+def _read_owner(host: Shell, path: Path) -> ownership.Owner:
+    output = host.check_output("exec stat -L -c '%u:%g:%a:%U:%G' -- \"$1\"", path)
+    uid, gid, mode, user, group = output.strip().replace("UNKNOWN", "").split(":", 4)
+    return ownership.Owner(user=user, uid=int(uid), group=group, gid=int(gid), mode=int(mode, 8))
+
+
 def _raise_no_http(url: str) -> NoReturn:
     raise net.probe_error(url, "the host has no Python")
 
@@ -396,6 +402,11 @@ SHELL_FALLBACKS: dict[Callable[..., Any], Callable[..., Any]] = {
         if not host.call(files.check_exists, data_dir) or host.call(files.check_writable, data_dir, user)
         else [str(data_dir)]
     ),
+    ownership.read_owner: _read_owner,
+    ownership.set_owner: lambda host, path, owner: host.check_output(
+        _script("set_owner"), path, owner.user, owner.uid, owner.group, owner.gid, f"{owner.mode:o}"
+    ),
+    files.resolve: lambda host, path: Path(host.check_output('exec readlink -m -- "$1"', path).rstrip("\n")),
     ownership.give_to_user: lambda host, *args: host.check_output(_script("give_to_user"), *args),
     mounts.sync_tree: lambda host, path: host.check_output('exec sync -f -- "$1"', path, seconds=600),
     files.compute_sha256: lambda host, path: host.check_output(

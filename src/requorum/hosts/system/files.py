@@ -99,6 +99,11 @@ def list_dir(path: Path) -> list[str]:
         return []
 
 
+def resolve(path: Path) -> Path:
+    """Return a path without links. It need not exist."""
+    return Path(os.path.realpath(path))
+
+
 def aside_path(path: Path, run: str) -> Path:
     """Return the path at which a run keeps the original of a configuration file that it changes."""
     return path.with_name(f"{path.name}.requorum-{run}")

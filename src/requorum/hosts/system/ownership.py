@@ -1,12 +1,14 @@
-"""Check that etcd's user can use a member's files, and give the files to that user."""
+"""Read and set the owners of files, and check that etcd's user can use a member's files."""
 
 from __future__ import annotations
 
 import contextlib
+import grp
 import os
 import pwd
 import stat
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 
 from requorum.hosts.system.files import xattr_names
@@ -15,6 +17,41 @@ MAX_REPORTED = 5
 _READ, _WRITE, _ENTER = 4, 2, 1
 _DYNAMIC_UIDS = range(61184, 65520)
 """The IDs that systemd lends to a unit with DynamicUser=. It corrects the owners itself."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Owner:
+    """A file's owner, group and mode. A number stands in for a name that a host lacks, and -1 changes nothing."""
+
+    user: str = ""
+    uid: int = -1
+    group: str = ""
+    gid: int = -1
+    mode: int
+
+
+def read_owner(path: Path) -> Owner:
+    """Return the owner of a file or directory, following links."""
+    info, user, group = path.stat(), "", ""
+    with contextlib.suppress(KeyError):
+        user = pwd.getpwuid(info.st_uid).pw_name
+    with contextlib.suppress(KeyError):
+        group = grp.getgrgid(info.st_gid).gr_name
+    return Owner(user=user, uid=info.st_uid, group=group, gid=info.st_gid, mode=stat.S_IMODE(info.st_mode))
+
+
+def set_owner(path: Path, owner: Owner) -> None:
+    """Durably set the owner of a file or directory. Names come first, because a reinstalled host has other numbers."""
+    uid, gid = (_account(owner.user) or (owner.uid,))[0], owner.gid
+    with contextlib.suppress(KeyError):
+        gid = grp.getgrnam(owner.group).gr_gid
+    fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+    try:
+        os.fchown(fd, uid, gid)
+        os.fchmod(fd, owner.mode)
+        os.fsync(fd)
+    finally:
+        os.close(fd)
 
 
 def find_denied(data_dir: Path, wal_dir: Path, user: str) -> list[str]:

@@ -39,10 +39,16 @@ class Keyring:
 
 def load(path: Path) -> Keyring:
     """Read an EncryptionConfiguration in YAML or JSON. Raises UsageError if it is unreadable or invalid."""
+    with input_files.parsing(path, _HINT):
+        return parse(input_files.read(path), path)
+
+
+def parse(raw: bytes, path: Path) -> Keyring:
+    """Parse the content of the EncryptionConfiguration at ``path``. Raises UsageError if it is invalid."""
     from requorum.inventory import native_yaml
 
     with input_files.parsing(path, _HINT):
-        text = input_files.decode(input_files.read(path))
+        text = input_files.decode(raw)
         try:
             config = native_yaml.value_of(native_yaml.parse(text))
         except OverLimit:

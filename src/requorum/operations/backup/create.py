@@ -165,12 +165,15 @@ class _Attempt:
                 size=self._source.size,
                 archives={role: _archive(collected, role) for role in roles},
                 admit=self._admit,
-                finish=lambda manifest: self._finish(manifest, snapshot),
+                finish=lambda manifest: self._finish(replace(manifest, hosts=collected.result().hosts), snapshot),
             )
         clearing.result()
         if all(published.errors):
             return self._not_stored(stores, published.errors)
         uploads = _uploads(stores, published.errors, draft)
+        if (lacking := published.manifest.lacking) and options.include_secrets and not collected.result().problems:
+            text = f"the backup lacks the files of {join_names(lacking)}, whose hosts are not in this inventory"
+            self._notes.append(Reason(code="host-files-missing", text=text))
         agreed, error = snapshot.result()[1], self._restore_failure(published.verification)
         report = BackupCreate(
             cluster=draft.cluster,

@@ -1,16 +1,15 @@
 """Download a backup, and unpack its files into a private directory that appears whole or not at all."""
 
+import contextlib
 import os
-import shutil
-import tarfile
 from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
 
-from requorum.backups import catalog, spool
+from requorum.backups import catalog, host_archive, key_proofs, spool
 from requorum.backups.catalog import StoredBackup
-from requorum.backups.stores.base import StoreError, is_key
+from requorum.backups.stores.base import StoreError
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts.system import files
 from requorum.operations.backup import listing, verify_copy
@@ -48,6 +47,9 @@ def get(target: Target, name: str, directory: Path, identities: Sequence[Path] =
             failures.append(err)
             continue
         assert copy.manifest
+        if copy.manifest.recipients:
+            with contextlib.suppress(StoreError):  # a reader may have no right to write
+                key_proofs.record(entry, copy.manifest.recipients)
         problems = [failure.message for failure in failures]
         problems += [f"{entry.store.url}: {entry.id}: {copy.problem}"] if copy.problem else []
         warnings += [Reason(code="backup-copy-damaged", subject=entry.id, text=text) for text in problems]
@@ -105,15 +107,16 @@ def _unpack_into(copy: StoredBackup, directory: Path, identities: Sequence[Path]
 
 
 def _extract(archive_path: Path, directory: Path) -> None:
-    """Write an archive's files below ``directory``. Anyone who can write to the store can have made the archive."""
+    """Write an archive's files below ``directory``."""
     try:
-        with tarfile.open(archive_path, "r:") as archive:
-            for member in archive:
-                source = archive.extractfile(member) if member.isreg() and not member.issparse() else None
-                if source is None or not is_key(member.name):
-                    raise BadCopy("restore", f"{archive_path.name} has the invalid entry {member.name[:200]!r}")
-                files.make_dir((path := directory / member.name).parent)
+        with archive_path.open("rb") as file:
+            entries = host_archive.read(file)
+        for name, saved in entries.items():
+            if saved.raw is not None:
+                files.make_dir((path := directory / name).parent)
                 with path.open("xb") as output:
-                    shutil.copyfileobj(source, output)
-    except (tarfile.TarError, FileExistsError) as err:
+                    output.write(saved.raw)
+    except ValueError as err:
+        raise BadCopy("restore", f"{archive_path.name} {err}") from err
+    except FileExistsError as err:
         raise BadCopy("restore", f"{archive_path.name} is not a valid archive") from err

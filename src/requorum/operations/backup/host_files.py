@@ -1,31 +1,26 @@
 """Collect each member's etcd configuration for a backup and, on request, the hosts' keys. Nothing is written to disk."""
 
-import io
+import contextlib
 import os
-import re
-import tarfile
-import time
-from collections.abc import Iterable
 from dataclasses import dataclass, field
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
+from requorum.backups import host_archive
+from requorum.backups.host_archive import MAX_HOST_BYTES, Saved
+from requorum.backups.manifest import BackupHost
 from requorum.backups.redaction import remove_secrets
-from requorum.deployments import kinds
+from requorum.deployments import key_paths, kinds
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.values import Deployment
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
-from requorum.hosts.system import commands, files, systemd
+from requorum.hosts.system import commands, files, ownership, systemd
 from requorum.inventory.inventory import Host
-from requorum.operations.backup import encryption_keys
 from requorum.operations.hosts import ClusterAccess
 from requorum.reasons import Reason
 
 KUBELET = "kubelet.service"
-MAX_HOST_BYTES = 4 << 20
-KUBERNETES_PKI = ("/etc/kubernetes/pki", "/etc/kubernetes/pki/etcd", "/etc/kubernetes/ssl")
-_PKI_SUFFIXES = (".crt", ".key", ".pem", ".pub")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,6 +30,7 @@ class HostFiles:
     config: bytes
     secrets: bytes | None = field(repr=False)
     problems: tuple[Reason, ...]
+    hosts: tuple[BackupHost, ...] = ()
 
 
 def collect(access: ClusterAccess, *, include_secrets: bool = False) -> HostFiles:
@@ -44,9 +40,15 @@ def collect(access: ClusterAccess, *, include_secrets: bool = False) -> HostFile
     parallel_map(lambda reader: reader.read_all(include_secrets=include_secrets), readers)
     if include_secrets and not any(reader.has_api_server for reader in readers):
         access.where.tell("note: no API server was found on the hosts, so the backup has no EncryptionConfiguration")
+    originals = {name: saved for reader in readers for name, saved in reader.originals.items()}
     return HostFiles(
-        config=_tar(entry for reader in readers for entry in reader.redacted.items()),
-        secrets=_tar(entry for reader in readers for entry in reader.originals.items()) if include_secrets else None,
+        config=host_archive.write({name: Saved(raw) for reader in readers for name, raw in reader.redacted.items()}),
+        secrets=host_archive.write(originals) if include_secrets else None,
+        hosts=tuple(
+            BackupHost(name=reader.host.name, member=reader.member, complete=not reader.problems)
+            for reader in readers
+            if reader.originals
+        ),
         problems=tuple(
             Reason(
                 code="host-files-missing",
@@ -68,7 +70,8 @@ def find_member(connection: Connection, host: Host) -> tuple[Deployment, MemberC
 class _Reader:
     def __init__(self, host: Host, connection: Connection) -> None:
         self.host, self._connection = host, connection
-        self.originals: dict[str, bytes] = {}
+        self.member = ""
+        self.originals: dict[str, Saved] = {}
         self.redacted: dict[str, bytes] = {}
         self.problems: list[str] = []
         self.has_api_server = False
@@ -77,13 +80,13 @@ class _Reader:
         try:
             member = find_member(self._connection, self.host) if "etcd" in self.host.roles else None
             if member:
+                self.member = member[1].name
                 self._read_configuration(member[0])
             elif "etcd" in self.host.roles and not self.host.assumed:
                 self.problems.append(kinds.not_found_message(self.host.etcd))
-            if member and include_secrets:
-                self._read_etcd_keys(member[1])
             if include_secrets:
-                self._read_kubernetes_keys()
+                self._read_keys(member[1] if member else None)
+                self._read_owners()
         except (RequorumError, commands.ProgramError, OSError) as err:
             self.problems.append(str(err).removeprefix(f"{self.host.name}: "))
 
@@ -96,46 +99,46 @@ class _Reader:
                 paths.append(unit.program)
         for path in paths:
             self._read(path, optional=bool(names))  # a unit's env files may be optional
-        self.redacted = {name: remove_secrets(raw) for name, raw in self.originals.items()}
+        self.redacted = {name: remove_secrets(saved.raw or b"") for name, saved in self.originals.items()}
 
-    def _read_etcd_keys(self, config: MemberConfig) -> None:
-        for path in (*config.certificates, *config.private_keys, config.ca, config.cert, config.key):
+    def _read_keys(self, config: MemberConfig | None) -> None:
+        paths = key_paths.find(self._connection, config)
+        self.has_api_server = paths.has_api_server
+        for path in paths.etcd:
             self._read(path)
-        for stem in (os.path.splitext(path)[0] for path in config.certificates):
-            for path in (f"{stem}.key", f"{stem}-key.pem"):  # no setting names the CA's key
-                self._read(path, optional=True)
-
-    def _read_kubernetes_keys(self) -> None:
-        if paths := encryption_keys.find_configuration(self._connection):
-            self.has_api_server = True
-            self._read(paths[0], source=paths[1])
-        for directory in KUBERNETES_PKI if paths or self.host.etcd.supervised else ():
+        for path in paths.kubernetes:
+            self._read(path, root=paths.root)
+        for path in paths.ca_keys:
+            self._read(path, optional=True)
+        for directory in key_paths.DIRECTORIES if paths.has_api_server or self.host.etcd.supervised else ():
             for name in self._connection.call(files.list_dir, Path(directory)):
-                if name.endswith(_PKI_SUFFIXES):
+                if name.endswith(key_paths.SUFFIXES):
                     self._read(f"{directory}/{name}")
 
-    def _read(self, path: str, *, source: str = "", optional: bool = False) -> None:
-        name = re.sub(r"^\.|/", "_", self.host.name) + os.path.normpath(f"/{path.lstrip('/')}")
+    def _read_owners(self) -> None:
+        """Add the files' directories, and record every owner. A path in a container has none on the host."""
+        paths = {PurePosixPath("/", name.partition("/")[2]) for name in self.originals}
+        directories = {parent for file in paths for parent in file.parents[:-1]}
+        for path in paths | directories:
+            name = host_archive.entry_name(self.host.name, str(path))
+            with contextlib.suppress(OSError):
+                owner = self._connection.call(ownership.read_owner, Path(path))
+                self.originals[name] = Saved(self.originals[name].raw if path in paths else None, owner)
+
+    def _read(self, path: str, *, root: str = "", optional: bool = False) -> None:
+        name = host_archive.entry_name(self.host.name, os.path.normpath(f"/{path.lstrip('/')}"))
         if not path or name in self.originals:
             return
-        room = MAX_HOST_BYTES - sum(map(len, self.originals.values()))
+        room = MAX_HOST_BYTES - sum(len(saved.raw or b"") for saved in self.originals.values())
         try:
-            raw = self._connection.call(files.read_head, Path(source or path), room + 1)
+            raw = self._connection.call(files.read_head, Path(root + path), room + 1)
         except OSError as err:
             if not (optional and isinstance(err, FileNotFoundError)):
                 self.problems.append(f"cannot read {path}: {err.strerror}")
             return
         if len(raw) > room:
             self.problems.append(f"{path} exceeds the limit of {MAX_HOST_BYTES >> 20} MiB for each host")
+        elif not raw and not optional:
+            self.problems.append(f"{path} is empty")
         else:
-            self.originals[name] = raw
-
-
-def _tar(entries: Iterable[tuple[str, bytes]]) -> bytes:
-    buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w") as archive:
-        for name, raw in sorted(entries):
-            info = tarfile.TarInfo(name)
-            info.size, info.mode, info.mtime = len(raw), 0o600, int(time.time())
-            archive.addfile(info, io.BytesIO(raw))
-    return buffer.getvalue()
+            self.originals[name] = Saved(raw)

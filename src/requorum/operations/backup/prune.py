@@ -38,6 +38,7 @@ _REMARKS: dict[PruneReason, str] = {
     "before-reset": "from before the revision fell: the cluster was wiped or restored, or a clock was wrong",
     "before-gap": "from before a gap that is longer than the time to keep backups, in case a clock jumped",
     "more-keys": f"with over {KEY_LOSS_FACTOR} times the keys of a newer one",
+    "host-files": "with the last copy of a host's configuration or keys",
 }
 
 

@@ -75,6 +75,9 @@ def describe_changes(journal: Journal) -> str:
         return f"no member's data was changed; {journal.plan.lost} {state}"
     moved = registry.data_moved(journal)
     data = "the old data was set aside and none of it is lost" if moved else "no member's data was changed"
+    steps = [step for phase in journal.plan.phases for step in phase.steps if step.id in journal.begun]
+    if hosts := [step.host for step in steps if step.kind == "put back keys"]:
+        data += f"; certificates and keys from the backup may be in place on {', '.join(hosts)}"
     return f"{data}; {_describe_fences(journal)}"
 
 

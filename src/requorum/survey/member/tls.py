@@ -21,14 +21,15 @@ def read(host: Connection, paths: Sequence[str]) -> tuple[Certificate, ...]:
 
 def _read_certificate(host: Connection, path: str) -> Certificate:
     try:
-        return _parse(path, host.call(files.read_file, Path(path)))
+        return parse(path, host.call(files.read_file, Path(path)))
     except OSError as err:
         return Certificate(path=path, fault=err.strerror or str(err))
     except ValueError as err:
         return Certificate(path=path, fault=f"not a valid PEM certificate: {err}")
 
 
-def _parse(path: str, raw: bytes) -> Certificate:
+def parse(path: str, raw: bytes) -> Certificate:
+    """Return the first certificate in a file. Raises ValueError if it has none."""
     certificate = x509.load_pem_x509_certificate(raw)
     return Certificate(
         path=path,
@@ -64,5 +65,5 @@ def kubernetes_certificates(host: Connection) -> tuple[Certificate, ...]:
     for line in result.out.splitlines():
         path, _, text = line.rpartition(" ")
         with contextlib.suppress(ValueError):
-            certificates.append(_parse(path, base64.b64decode(text)))
+            certificates.append(parse(path, base64.b64decode(text)))
     return tuple(certificates)

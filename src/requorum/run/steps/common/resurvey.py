@@ -18,7 +18,7 @@ from requorum.history.rewind.finder import Finder
 from requorum.history.rewind.route import Route
 from requorum.hosts.connection import Connections
 from requorum.inventory.inventory import Host, Inventory
-from requorum.procedures import discarded, effective_plan, names, restore
+from requorum.procedures import discarded, effective_plan, key_files, names, restore
 from requorum.procedures.effective_plan import ResurveyResult
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import holding_run, make_plan
@@ -214,6 +214,7 @@ def replan(
             named=agreed.named and keep_source,
             holding_run_id=holding_run(member.deployment for member in agreed.members),
         )
+    current = key_files.add_to(current, agreed.key_files)
     original_warnings = {
         reason.key: reason for reason in reasons_of(agreed) if reason.code in ("member-off", "member-dropped")
     }
@@ -284,7 +285,7 @@ def survey_again(
     survey = replace(survey, members=members, stores=stores)
     if not (plan.restore or plan.switches or (plan.named and plan.source and not plan.source.salvage)):
         survey = with_salvaged_dbs(survey, files, plan.source.id if plan.source else "")
-    survey = replace(survey, seen_revision=plan.seen_revision)
+    survey = key_files.without_repaired(replace(survey, seen_revision=plan.seen_revision), plan.key_files)
     return mark_read_only(survey, [member.name for member in plan.only_read])
 
 

@@ -1,0 +1,271 @@
+"""Decide which certificates and keys a recovery or restore puts back from a backup.
+
+Files belong to a *trust root*: a CA with what it issued, the service account key pair, or the EncryptionConfiguration.
+
+Invariants:
+
+1. A host that has every file it needs is left alone, unless the operator asks to replace its roots.
+2. No root is mixed with another. If any host has another root than the backup, that root's files are put back on no
+   host, or, on request, on all of them.
+3. A usable file is otherwise replaced only if it does not match the certificate or key that is put back beside it.
+4. A file that could not be read is never replaced.
+"""
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from fnmatch import fnmatchcase
+
+from requorum import shellwords
+from requorum.abridge import abridged
+from requorum.errors import Refused
+from requorum.evidence.key_files import HostKeys, KeyFacts, KeyFile
+from requorum.evidence.model import Survey
+from requorum.grammar import format_count, join_names
+from requorum.procedures import outlines
+from requorum.procedures.model import Plan
+from requorum.reasons import Reason
+
+_ENCRYPTION = "encryption"
+_KUBEADM = re.compile(r"/etc/kubernetes/(?:pki|ssl)/((?:etcd/)?[a-z-]+)\.crt")
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """The paths to put back on each host, and what the operator must still do."""
+
+    paths: dict[str, list[str]]
+    warnings: tuple[Reason, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Repairs:
+    """The files to put back, and the warnings for the plan."""
+
+    files: tuple[KeyFile, ...] = ()
+    warnings: tuple[Reason, ...] = ()
+
+
+def lacking(host: HostKeys) -> list[str]:
+    """Return the files that a host needs, and that are missing or damaged."""
+    return [path for path in host.paths.needed if _is_lost(host, path)]
+
+
+def choose(hosts: Sequence[HostKeys], *, restoring: bool, replace_roots: bool) -> Choice:
+    """Choose the files. ``restoring`` means that the data is the backup's too, and so needs the backup's roots.
+
+    Raises Refused if a member would be left without usable certificates.
+    """
+    changed = {_root_of(host, path) for host in hosts for path in host.saved if _is_other_root(host, path)}
+    needed = {_root_of(host, path) for host in hosts for path in lacking(host) if path in host.saved}
+    # The data does not depend on etcd's own CA, so one that works is never replaced.
+    of_etcd = {_root_of(host, path) for host in hosts for path in _etcd_paths(host)}
+    replaced = changed - (of_etcd - needed) if replace_roots else set()
+    paths = {host.host: _choose_for(host, changed - replaced, replaced) for host in hosts}
+    problems = [problem for host in hosts for problem in _problems(host, paths[host.host], changed - replaced)]
+    if any(problem.blocks for problem in problems):
+        raise _refusal(hosts, problems)
+    warnings = [Reason(code="key-file-unusable", subject=item.host, text=f"{item}; {item.remedy}") for item in problems]
+    if restoring:
+        warnings += _other_root_warnings(hosts, changed - replaced - of_etcd)
+    warnings += _replaced_ca_warnings(hosts, paths)
+    return Choice(paths, tuple(warnings))
+
+
+def _is_lost(host: HostKeys, path: str) -> bool:
+    present, saved = host.present.get(path), host.saved.get(path)
+    if present is None or present.kind == "empty":
+        return True
+    return present.kind == "other" and saved is not None and saved.kind in ("ca", "certificate", "key")
+
+
+def _etcd_paths(host: HostKeys) -> list[str]:
+    return [path for path in (*host.paths.etcd, host.paths.etcd_ca) if path in host.saved]
+
+
+def _root_of(host: HostKeys, path: str) -> str:
+    """Return what identifies the trust root of a saved file. A file without one gets a name of its own."""
+    saved = host.saved[path]
+    if path == host.paths.encryption:
+        return _ENCRYPTION
+    if not saved.keys:
+        return f"{host.host}:{path}"
+    leaf = next(
+        (item for item in host.saved.values() if item.kind == "certificate" and item.keys[0] == saved.keys[0]), None
+    )
+    return saved.keys[0] if leaf is None else leaf.issuer or f"certificate {saved.keys[0]}"
+
+
+def _is_other_root(host: HostKeys, path: str) -> bool:
+    """Return whether the backup has a trust root at ``path``, and the host has another."""
+    saved, present = host.saved[path], host.present.get(path)
+    if present is None or present.kind in ("empty", "unread"):
+        return False
+    if path == host.paths.encryption:
+        return present.sha256 != saved.sha256 and (present.kind == "other" or present.keys != saved.keys)
+    return bool(present.keys) and (_root_of(host, path),) == saved.keys[:1] and saved.keys[0] not in present.keys
+
+
+def _choose_for(host: HostKeys, withheld: set[str], replaced: set[str]) -> list[str]:
+    offered = [path for path in sorted(host.saved) if _root_of(host, path) not in withheld]
+    offered = [path for path in offered if host.saved[path].kind != "empty"]
+    chosen = {path for path in offered if _is_lost(host, path)} if lacking(host) else set()
+    chosen |= {path for path in offered if _root_of(host, path) in replaced}
+    pairs = {host.saved[path].keys[0] for path in chosen if host.saved[path].kind in ("certificate", "key")}
+    for path in offered:
+        saved, present = host.saved[path], host.present.get(path)
+        if present and present.keys and saved.keys and saved.keys[0] in pairs and saved.keys[0] not in present.keys:
+            chosen.add(path)
+    return [path for path in offered if path in chosen and _may_write(host.present.get(path), host.saved[path])]
+
+
+def _may_write(present: KeyFacts | None, saved: KeyFacts) -> bool:
+    return present is None or (present.kind != "unread" and present.sha256 != saved.sha256)
+
+
+@dataclass(frozen=True, slots=True)
+class _Problem:
+    """A file that will not work after the run. It ``blocks`` the run if etcd needs it."""
+
+    host: str
+    path: str
+    why: str
+    blocks: bool
+    withheld: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.host}: {self.path} {self.why}"
+
+    @property
+    def remedy(self) -> str:
+        if self.withheld:
+            return "copy or reissue it with the keys that the hosts have now, or run `requorum restore` with `--replace-keys`"
+        if match := _KUBEADM.fullmatch(self.path):
+            command = f"kubeadm init phase certs {match[1].replace('/', '-')} --config FILE"
+            return (
+                f"on that host, move it and its key away, and run `{command}` with the cluster's kubeadm configuration"
+            )
+        if self.path.startswith("/etc/ssl/etcd/ssl/"):
+            return (
+                "with ca.pem and ca-key.pem in that directory on the first etcd host, run Kubespray's cluster.yml with "
+                "`--tags etcd-secrets`"
+            )
+        return "copy it from another host, or issue a new one"
+
+
+def _problems(host: HostKeys, chosen: Sequence[str], withheld: set[str]) -> Iterator[_Problem]:
+    for path in host.paths.needed:
+        blocks = path in host.paths.etcd
+        if path in chosen:
+            if why := _why_invalid(host, path):
+                yield _Problem(host.host, path, f"must be reissued, because the backup's {why}", blocks)
+        elif _is_lost(host, path) and path in host.saved and _root_of(host, path) in withheld:
+            why = "is missing, and the backup's does not match the CA or keys that the hosts have now"
+            yield _Problem(host.host, path, why, blocks, withheld=True)
+        elif _is_lost(host, path):
+            yield _Problem(host.host, path, "is missing, and no backup has it", blocks)
+
+
+def _why_invalid(host: HostKeys, path: str) -> str:
+    if (certificate := host.saved[path].certificate) is None:
+        return ""
+    if certificate.not_after < host.clock:
+        return "has expired"
+
+    def covers(address: str) -> bool:
+        return any(fnmatchcase(address.lower(), name.lower()) for name in certificate.names)
+
+    required = [host.paths.address] if path == host.paths.serving and host.paths.address else []
+    if path in host.served and any(map(covers, host.old_addresses)):
+        required += host.addresses
+    uncovered = [address for address in required if not covers(address)]
+    return f"is not valid for {join_names(uncovered)}" if uncovered else ""
+
+
+def _refusal(hosts: Sequence[HostKeys], problems: Sequence[_Problem]) -> Refused:
+    blocking = [problem for problem in problems if problem.blocks]
+    certificates = [problem for problem in blocking if not problem.path.endswith((".key", "-key.pem"))] or blocking
+    backup = next(host.backup for host in hosts if host.backup)
+    name, _, backup_id = backup.partition("/")
+    get = shellwords.requorum("backup", "get", backup_id, "DIR", "--cluster", name)
+    steps = (
+        []
+        if all(problem.withheld for problem in blocking)
+        else [f"run `{get}`, and copy the CAs from DIR/secrets to the hosts"]
+    )
+    steps += dict.fromkeys(
+        f"for {problem.path.rpartition('/')[2]}, {problem.remedy}"
+        if _KUBEADM.fullmatch(problem.path) and not problem.withheld
+        else problem.remedy
+        for problem in certificates
+    )
+    return Refused(
+        "etcd would have no usable certificates:\n  " + "\n  ".join(map(str, certificates)),
+        code="certificate-invalid",
+        changed="nothing was changed",
+        hint=f"{'; '.join(steps)}; then rerun this command, which puts back the other files",
+    )
+
+
+def _other_root_warnings(hosts: Sequence[HostKeys], roots: set[str]) -> Iterator[Reason]:
+    for host in hosts:
+        paths = [path for path in host.paths.kubernetes if path in host.saved and _root_of(host, path) in roots]
+        paths = [path for path in paths if _is_other_root(host, path) and not _has_every_key(host, path)]
+        if paths:
+            text = (
+                f"{host.host} has other keys than the backup in {abridged(paths)}, so Kubernetes may reject the old "
+                "kubeconfigs and tokens, or fail to read Secrets; add `--replace-keys` to use the backup's keys"
+            )
+            yield Reason(code="keys-differ", subject=host.host, text=text)
+
+
+def _has_every_key(host: HostKeys, path: str) -> bool:
+    return host.saved[path].kind == "encryption" and set(host.saved[path].keys) <= set(host.present[path].keys)
+
+
+def _replaced_ca_warnings(hosts: Sequence[HostKeys], chosen: dict[str, list[str]]) -> Iterator[Reason]:
+    for host in hosts:
+        root = _root_of(host, host.paths.serving) if host.paths.serving in host.saved else ""
+        if any(_root_of(host, path) == root and _is_other_root(host, path) for path in chosen[host.host]):
+            text = (
+                f"{host.host}: the kubeconfigs are from the CA that is replaced; after the run, move "
+                "/etc/kubernetes/*.conf away there, run `kubeadm init phase kubeconfig all --config FILE`, and restart "
+                "kubelet, the controller manager and the scheduler"
+            )
+            yield Reason(code="kubeconfigs-outdated", subject=host.host, text=text)
+
+
+def add_to(plan: Plan, files: Sequence[KeyFile]) -> Plan:
+    """Return a recovery or restore that also puts back ``files``."""
+    outline = outlines.START if plan.kind == "start as is" else outlines.REBUILD
+    return outlines.with_phases(replace(plan, key_files=tuple(files)), outline) if files else plan
+
+
+def without_repaired(survey: Survey, files: Iterable[KeyFile]) -> Survey:
+    """Return the survey without the faults of the certificates that ``files`` put back."""
+    repaired = {(file.host, f"/{file.entry.partition('/')[2]}") for file in files}
+    members = [
+        replace(
+            member,
+            certificates=tuple(
+                item for item in member.certificates if not (item.fault and (member.host, item.path) in repaired)
+            ),
+        )
+        for member in survey.members
+    ]
+    return replace(survey, members=tuple(members))
+
+
+def notes(plan: Plan) -> Iterator[str]:
+    """Say what the plan puts back on each host."""
+    for host in dict.fromkeys(file.host for file in plan.key_files):
+        files = [file for file in plan.key_files if file.host == host and file.sha256]
+        listed: dict[str, list[str]] = {}
+        for file in files:
+            directory, _, name = file.path.rpartition("/")
+            listed.setdefault(directory, []).append(name)
+        text = f"{host} gets {format_count(len(files), 'file')} from the backup {files[0].backup}: "
+        text += "; ".join(f"{', '.join(names)} in {directory}" for directory, names in listed.items())
+        if replaced := [file.path.rpartition("/")[2] for file in files if file.replaces]:
+            text += f". The host's own {join_names(replaced)} will be set aside as NAME.requorum-{plan.run}"
+        yield text

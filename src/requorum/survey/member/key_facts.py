@@ -1,0 +1,82 @@
+"""Reduce the content of certificates, keys and EncryptionConfigurations to facts that reveal no key."""
+
+import contextlib
+import hashlib
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
+
+from requorum.errors import UsageError
+from requorum.evidence.key_files import KeyFacts, Kind
+from requorum.hosts.connection import Connection
+from requorum.hosts.system import files
+from requorum.kubernetes.storage import encryption
+from requorum.survey.member import tls
+
+_INVALID = (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension)
+
+
+def read(host: Connection, paths: Iterable[str]) -> dict[str, KeyFacts]:
+    """Return the facts of those paths that exist on a host. The files stay in memory."""
+    facts = {}
+    for path in paths:
+        try:
+            facts[path] = parse(path, host.call(files.read_file, Path(path)))
+        except FileNotFoundError:
+            continue
+        except OSError:
+            facts[path] = KeyFacts(kind="unread")
+    return facts
+
+
+def parse_all(contents: Mapping[str, bytes]) -> dict[str, KeyFacts]:
+    """Return the facts of one host's saved files, with the issuer of each certificate."""
+    facts = {path: parse(path, raw) for path, raw in contents.items()}
+    authorities = [
+        authority
+        for path, item in facts.items()
+        if item.kind == "ca"
+        for authority in x509.load_pem_x509_certificates(contents[path])
+    ]
+    for path, item in facts.items():
+        for authority in authorities if item.kind == "certificate" else ():
+            with contextlib.suppress(InvalidSignature, *_INVALID):
+                x509.load_pem_x509_certificate(contents[path]).verify_directly_issued_by(authority)
+                facts[path] = replace(item, issuer=_digest(authority.public_key()))
+    return facts
+
+
+def parse(path: str, raw: bytes) -> KeyFacts:
+    """Return the facts of one file."""
+    other = KeyFacts(sha256=hashlib.sha256(raw).hexdigest(), kind="other" if raw.strip(b"\0 \n") else "empty")
+    with contextlib.suppress(*_INVALID):
+        certificates = x509.load_pem_x509_certificates(raw)
+        keys = tuple(_digest(certificate.public_key()) for certificate in certificates)
+        kind: Kind = "ca" if _is_ca(certificates[0]) else "certificate"
+        return KeyFacts(sha256=other.sha256, kind=kind, keys=keys, certificate=tls.parse(path, raw))
+    with contextlib.suppress(*_INVALID):
+        private = serialization.load_pem_private_key(raw, None, unsafe_skip_rsa_key_validation=True)
+        return replace(other, kind="key", keys=(_digest(private.public_key()),))
+    with contextlib.suppress(*_INVALID):
+        return replace(other, kind="key", keys=(_digest(serialization.load_pem_public_key(raw)),))
+    with contextlib.suppress(UsageError):
+        secrets = (key.prefix + key.secret for key in encryption.parse(raw, Path(path)).keys)
+        return replace(other, kind="encryption", keys=tuple(hashlib.sha256(item).hexdigest() for item in secrets))
+    return other
+
+
+def _is_ca(certificate: x509.Certificate) -> bool:
+    try:
+        return certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
+    except x509.ExtensionNotFound:
+        return certificate.issuer == certificate.subject
+
+
+def _digest(key: PublicKeyTypes) -> str:
+    raw = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    return hashlib.sha256(raw).hexdigest()

@@ -1,0 +1,248 @@
+"""Certificates and keys come back from a stored backup, on a cluster whose peers use TLS."""
+
+import io
+import json
+import os
+import shutil
+import signal
+import tarfile
+from dataclasses import replace
+
+import pytest
+
+from lab import certificates
+from requorum.backups import host_archive, spool
+from requorum.backups.host_archive import Saved
+from requorum.backups.manifest import BackupHost
+from requorum.hosts.system.ownership import Owner
+from requorum.operations.backup import publish
+from tests.backup import recovery_site, stored
+from tests.cli.process import warning_codes
+from tests.rehearsal import killer
+
+pytestmark = [pytest.mark.etcd, pytest.mark.root]
+sites = recovery_site.sites
+NOBODY = 65534
+
+
+def pki(member):
+    return member.directory / "etc/pki"
+
+
+def issue(site, address="127.0.0.1"):
+    """Give every member a certificate from a new CA."""
+    ca = site.cluster.root / "ca"
+    shutil.rmtree(ca, ignore_errors=True)
+    certificates.generate(ca, {member.name: [address] for member in site.cluster.members})
+    for member in site.cluster.members:
+        pki(member).mkdir(parents=True, exist_ok=True)
+        pki(member).chmod(0o750)
+        for source, name in (("ca", "ca"), (f"member-{member.name}", "peer")):
+            for suffix, mode in ((".pem", 0o644), ("-key.pem", 0o640)):
+                shutil.copy(ca / f"{source}{suffix}", pki(member) / f"{name}{suffix}")
+                (pki(member) / f"{name}{suffix}").chmod(mode)
+        for path in (pki(member), pki(member) / "peer-key.pem"):
+            os.chown(path, NOBODY, NOBODY)
+
+
+def state(site):
+    paths = [path for member in site.cluster.members for path in (member.directory / "etc").rglob("*")]
+    return {
+        path: (path.is_file() and path.read_bytes(), path.stat().st_mode, path.stat().st_uid, path.stat().st_gid)
+        for path in paths
+    }
+
+
+def erase(site):
+    for member in site.cluster.members:
+        shutil.rmtree(member.directory / "etc", ignore_errors=True)
+
+
+@pytest.fixture
+def secured(sites, tmp_path):
+    """``secured()`` returns a serving cluster with one backup, and the options that open that backup."""
+
+    def create(size=1):
+        site = sites(size=size, start=False)
+        issue(site)
+        for member in site.cluster.members:
+            for other in site.cluster.members:
+                site.cluster.replace_in_config(member, other.peer_url, other.peer_url.replace("http:", "https:"))
+            names = {"cert-file": "peer.pem", "key-file": "peer-key.pem", "trusted-ca-file": "ca.pem"}
+            lines = "".join(f"\n  {key}: {pki(member) / name}" for key, name in names.items())
+            site.cluster.set(member, peer_transport_security=lines)
+        site.cluster.start()
+        recipient, identity = recovery_site.new_key(tmp_path / "key")
+        site.configure(stores=[tmp_path / "store"], recipients=recipient[1:], include_secrets=True)
+        site.back_up()
+        return site, identity
+
+    return create
+
+
+def test_restore_puts_back_missing_files_and_a_rollback_removes_them(secured):
+    site, identity = secured(2)
+    before = state(site)
+    site.wipe()
+    erase(site)
+    shown = site.requorum("restore", "latest", "--dry-run", *identity, *site.hosts, code=0).out
+    assert "m2 gets 4 files" in shown
+    assert state(site) == {}
+    report = site.json("restore", "latest", *identity, *site.yes)
+    assert (state(site), site.served()) == (before, site.keys)
+    journal = "".join(path.read_text() for path in (site.requorum.state / "runs").rglob("*.json*"))
+    assert "PRIVATE KEY" not in journal + shown
+    site.json("rollback", report["run"], *site.yes)
+    assert state(site) == {}
+
+
+def test_recover_keeps_later_writes_and_replaces_only_what_does_not_match(secured):
+    site, identity = secured()
+    before, member = state(site), site.cluster.first
+    site.write()
+    (pki(member) / "peer.pem").write_bytes(b"")
+    site.fails("nothing-to-recover", "recover", *identity, *site.yes)
+    site.cut()
+    shutil.copy(site.cluster.root / "ca/admin-m1-key.pem", pki(member) / "peer-key.pem")  # as after a renewal
+    damaged = state(site)
+    assert "--identity" in site.fails("certificate-invalid", "recover", *site.yes)
+    site.json("plan", "--save", site.cluster.root / "plan.json", *identity)
+    report = site.json("recover", "--plan", site.cluster.root / "plan.json", *identity, *site.yes)
+    assert (report["verdict"], site.served()) == ("start as is", site.keys)
+    assert before.items() < state(site).items()
+    aside = pki(member) / f"peer-key.pem.requorum-{report['run']}"
+    assert state(site)[aside] == damaged[pki(member) / "peer-key.pem"]
+    site.json("cleanup", report["run"], *site.yes)
+    assert state(site) == before
+
+
+def test_two_cas_are_never_mixed(secured):
+    site, identity = secured(2)
+    before = state(site)
+    site.wipe()
+    issue(site)
+    assert (
+        site.json("restore", "latest", "--dry-run", "--replace-keys", *identity)["key_files"] == []
+    )  # etcd's CA works
+    shutil.rmtree(pki(site.cluster.first))
+    mixed = state(site)
+    assert "--replace-keys" in site.fails("certificate-invalid", "restore", "latest", *identity, *site.yes)
+    report = site.json("restore", "latest", "--replace-keys", *identity, *site.yes)
+    assert before.items() < state(site).items()
+    assert site.served() == site.keys
+    renewed = pki(site.cluster.members[1]) / "ca-key.pem"
+    renewed.write_text("written after the run")
+    site.json("rollback", report["run"], *site.yes)
+    kept = renewed.with_name(f"ca-key.pem.requorum-{report['run']}-rolled-back")
+    assert kept.read_text() == "written after the run"
+    kept.unlink()
+    assert state(site) == mixed
+
+
+def test_a_new_address_names_the_certificate_to_reissue(secured):
+    site, identity = secured()
+    site.wipe()
+    erase(site)
+    member = site.cluster.first
+    site.cluster.replace_in_config(member, "https://127.0.0.1", "https://127.0.0.2")
+    error = site.fails("certificate-invalid", "restore", "latest", *identity, *site.yes)
+    assert f"{pki(member)}/peer.pem must be reissued, because the backup's is not valid for 127.0.0.2" in error
+    assert state(site) == {}
+
+
+def test_each_members_files_come_from_the_last_backup_that_has_them(secured):
+    site, identity = secured(2)
+    before, first = state(site), site.json("backup", "show", "latest")["backup"]["id"]
+    for _ in range(2):
+        site.back_up("--hosts=m1")
+    assert "some or all files of m2" in site.requorum("backup", "show", "latest", *site.hosts, code=0).out
+    site.json("backup", "prune", "--keep-last=1")
+    assert [backup["id"] for backup in site.json("backup", "list")["backups"]][1:] == [first]
+    site.wipe()
+    erase(site)
+    report = site.json("restore", "latest", *identity, *site.yes)
+    assert (state(site), site.served()) == (before, site.keys)
+    assert "key-file-unusable" not in warning_codes(report)
+
+
+@pytest.mark.parametrize("with_owners", [True, False], ids=["forged", "earlier-release"])
+def test_only_the_hosts_own_paths_are_written(secured, tmp_path, with_owners):
+    site, identity = secured()
+    member, outside = site.cluster.first, tmp_path / "authorized_keys.pem"
+    site.json("backup", "get", "latest", tmp_path / "got", *identity)
+    owner = Owner(uid=0, gid=0, mode=0o4777) if with_owners else None
+    entries = {f"m1{path}": Saved(path.read_bytes(), owner) for path in pki(member).iterdir()}
+    entries |= {f"m1{outside}": Saved(b"x", owner)} | ({"m1/etc": Saved(None, owner)} if owner else {})
+    (copy,) = stored.catalog.load_all(stored.catalog.list_entries(stored.directory_store(tmp_path / "store"), "prod"))
+    draft = replace(copy.manifest, hosts=(BackupHost(name="m1", member="m1"),) if with_owners else None)
+    shutil.rmtree(tmp_path / "store/prod")
+    with spool.open_spool(tmp_path) as directory:
+        snapshot, archives = [(tmp_path / "got/snapshot.db").read_bytes()], {"secrets": [host_archive.write(entries)]}
+        publish.publish(snapshot, draft, [copy.entry.store], directory, archives=archives)
+    site.wipe()
+    erase(site)
+    site.json("restore", "latest", *identity, *site.yes)
+    modes = {path.name: path.stat().st_mode & 0o7777 for path in pki(member).iterdir()}
+    assert (modes["peer.pem"], modes["peer-key.pem"]) == ((0o666, 0o666) if with_owners else (0o644, 0o600))
+    assert not outside.exists()
+
+
+def test_damaged_archives_are_rejected_or_read():
+    raw = host_archive.write(
+        {"a/b": Saved(b"x" * 700, Owner(user="é" * 40, uid=1 << 30, gid=0, mode=0o640)), "a": Saved(None)}
+    )
+    assert host_archive.read(io.BytesIO(raw))["a/b"].owner.uid == 1 << 30
+    outcomes = set()
+    for at in range(0, 5 * tarfile.BLOCKSIZE, 3):
+        try:
+            outcomes.add(len(host_archive.read(io.BytesIO(raw[:at] + b"-" + raw[at + 1 :]))))
+        except ValueError:
+            outcomes.add(None)
+    assert {2, None} <= outcomes
+
+
+def killed(site, number, when, *words):
+    """Run a command until its call ``number``. Return whether it was killed, and the calls that it made."""
+    log = site.cluster.root / "calls"
+    args = [str(word) for word in (log, number, when, "kill", *words, *site.hosts, "-o", "json")]
+    child = killer.start(args, site.cluster.root, site.requorum.env)
+    child.join(120)
+    assert child.exitcode in (0, 3, -signal.SIGKILL), (site.cluster.root / "err").read_text()
+    return child.exitcode == -signal.SIGKILL, log.read_text().splitlines()
+
+
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("stride", [13, pytest.param(1, marks=pytest.mark.slow)])
+def test_a_kill_at_any_call_loses_no_file(secured, stride):
+    """The host lacks one file and has a wrong one. Each run is killed, and then resumed or rolled back."""
+    site, identity = secured()
+    before, directory = state(site), pki(site.cluster.first)
+    site.wipe()
+    (directory / "peer.pem").unlink()
+    shutil.copy(site.cluster.root / "ca/admin-m1-key.pem", directory / "peer-key.pem")
+    damaged, yes = state(site), site.yes
+    restore = ("restore", "latest", *identity, *yes)
+
+    def newest_run():
+        return max((site.requorum.state / "runs").iterdir(), key=lambda path: (path / "plan.json").stat().st_mtime).name
+
+    def points(calls):
+        numbers = [number for number, call in enumerate(calls, 1) if str(directory) in call]
+        assert len(numbers) >= 3
+        return [(number, when) for number in numbers for when in ("before", "after")][stride // 2 :: stride]
+
+    calls = killed(site, 0, "before", *restore)[1]
+    undo_calls = killed(site, 0, "before", "rollback", newest_run(), *site.yes)[1]
+    for turn, point in enumerate(points(calls)):
+        assert killed(site, *point, *restore)[0]
+        assert damaged[directory / "peer-key.pem"] in state(site).values()
+        if turn % 2 == 0:
+            site.json("resume", newest_run(), *identity, *yes)
+            assert before.items() < state(site).items()
+        site.json("rollback", newest_run(), *site.yes)
+        assert state(site) == damaged
+    for point in points(undo_calls):
+        run, confirm = json.loads(site.requorum(*restore, *site.hosts, "-o", "json", code=(0, 3)).out)["run"], site.yes
+        if killed(site, *point, "rollback", run, *confirm)[0]:
+            site.json("rollback", run, *site.yes)
+        assert state(site) == damaged

@@ -1,0 +1,117 @@
+"""Kubernetes comes back with only the bucket, the private key and the inventory."""
+
+import base64
+import json
+
+import pytest
+
+from lab import kubeadm, kubespray
+from lab.programs import run
+from tests.backup.recovery_site import new_key
+from tests.cli.process import warning_codes
+
+from .test_backup_schedule import problems, s3_store, schedule, verified
+from .test_backup_verify import CONFIG, encrypt_secrets
+
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(2400), pytest.mark.slow]
+DIRECTORIES = f"/etc/kubernetes/pki {kubespray.CERTIFICATES}"
+
+
+def listing(world):
+    """Return the owner, mode and content of every certificate and key."""
+    script = f"find {DIRECTORIES} -printf '%p %u %g %m\\n' -type f -exec sha256sum {{}} ';' 2>/dev/null | sort"
+    return {host.name: world.lab.ssh(host.name, ["sudo", "sh", "-c", script]) for host in world.hosts}
+
+
+def erase(world):
+    world.lab.cut()
+    for host in world.hosts:
+        for directory in (*DIRECTORIES.split(), f"{kubespray.MAIN.data_dir}/member"):
+            run(["rm", "-rf", host.root / directory[1:]])
+    world.another_machine()
+    world.lab.boot()
+
+
+def read_secret(world, host=""):
+    return base64.b64decode(
+        json.loads(world.lab.kubectl("get", "secret", "kept", "-o", "json", host=host))["data"]["a"]
+    )
+
+
+@pytest.mark.kubeadm
+@pytest.mark.parametrize("options", [{"kubeadm": True}, {"kubespray": True}], ids=["kubeadm", "kubespray"])
+def test_timers_and_a_restore_bring_back_kubernetes(up, monkeypatch, options):
+    world = up(**options)
+    encrypt_secrets(world)
+    world.lab.kubectl("create", "secret", "generic", "kept", "--from-literal=a=hunter2")
+    recipient, identity = new_key(world.folder / "key")
+    before = listing(world)
+    with s3_store(world, monkeypatch, recipients=recipient[1:], include_secrets=True, keep={"last": 1}) as (
+        store,
+        keys,
+    ):
+        assert not problems(schedule(world, "--on", "all", "--env-file", keys))
+
+        def sources():
+            return {json.loads((store / name / "manifest.json").read_text())["source"] for name in verified(store)}
+
+        world.wait(lambda: len(sources()) == len(world.hosts), "every node has a backup", seconds=400)
+        erase(world)
+        for cluster in ("", "--cluster=events")[: 1 + world.lab.options.events]:
+            words = ("restore", "latest", *identity, *filter(None, [cluster]), "-o", "json")
+            name = world.requorum(*words, "--dry-run").answer["cluster"]
+            report = world.requorum(*words, "--yes", "--confirm", name, codes=(0, 3), seconds=900).answer
+            assert "key-file-unusable" not in warning_codes(report)
+        world.lab.wait_api()
+        assert [read_secret(world, host) for host in world.lab.api_hosts] == [b"hunter2"] * len(world.hosts)
+        assert listing(world) == before
+
+
+@pytest.mark.kubeadm
+def test_a_reinstalled_host_gets_the_old_keys_on_request(up):
+    world = up(kubeadm=True, hosts=1)
+    encrypt_secrets(world)
+    world.lab.kubectl("create", "secret", "generic", "kept", "--from-literal=a=hunter2")
+    recipient, identity = new_key(world.folder / "key")
+    world.requorum("backup", "create", *recipient, "--include-secrets", codes=(0, 3))
+    config = (world.hosts[0].root / CONFIG[1:]).read_text()
+    kubeconfigs = f"rm /etc/kubernetes/*.conf && kubeadm init phase kubeconfig all --config {kubeadm.CONFIG}"
+    certs = f"rm -r /etc/kubernetes/pki && kubeadm init phase certs all --config {kubeadm.CONFIG}"
+    world.lab.ssh("node1", f"{certs} && {kubeconfigs} && rm -r /var/lib/kubelet/pki", timeout=300)
+    world.lab.cut()
+    (world.hosts[0].root / CONFIG[1:]).write_text(config.replace("secret: a", "secret: b"))
+    run(["rm", "-r", world.hosts[0].root / f"{kubespray.MAIN.data_dir[1:]}/member"])
+    world.lab.boot()
+    words = ("restore", "latest", *identity, "-o", "json")
+    plan = world.requorum(*words, "--dry-run").answer
+    assert ("keys-differ" in warning_codes(plan), plan["key_files"]) == (True, [])
+    report = world.requorum(*words, "--replace-keys", *world.yes, codes=(3,), seconds=900).answer
+    assert "kubeconfigs-outdated" in warning_codes(report)
+    world.lab.wait_api()
+    assert read_secret(world) == b"hunter2"
+
+    def renewals():
+        leases = json.loads(world.lab.kubectl("get", "leases", "-A", "-o", "json"))["items"]
+        return {lease["spec"]["renewTime"] for lease in leases if not lease["metadata"]["name"].startswith("apiserver")}
+
+    stale = renewals()
+    restart = "systemctl restart kubelet && pkill -x 'kube-controller|kube-scheduler'"
+    world.lab.ssh("node1", f"{kubeconfigs} && rm -r /var/lib/kubelet/pki && {restart}", timeout=300)
+    world.wait(lambda: not renewals() & stale, "kubelet, the controller manager and the scheduler work", seconds=240)
+
+
+def test_hosts_without_python(up):
+    world = up(no_python=("node1", "node2", "node3"))
+    with world.writing(50):
+        pass
+    recipient, identity = new_key(world.folder / "key")
+    options = ("--store", world.folder / "store", *identity)
+    world.requorum("backup", "create", *options[:2], *recipient, "--include-secrets", "--no-verify")
+    before = listing(world)
+    erase(world)
+    erased = listing(world)
+    report = world.requorum("restore", "latest", *options, *world.yes, "-o", "json", codes=(0, 3)).answer
+    world.assert_recovered(report)
+    assert listing(world) == before
+    world.requorum("rollback", report["run"], *world.yes, codes=(0, 3))
+    assert listing(world) == erased
