@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import re
 import sys
 import tempfile
 import threading
@@ -9,15 +10,18 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from requorum.backups import spool
+from requorum.backups import age_program, spool
 from requorum.backups.manifest import BackupFile
 from requorum.backups.stores.base import CHUNK_BYTES
 from requorum.errors import RequorumError, UsageError
+from requorum.inventory import recipients as public_keys
 from requorum.inventory.backups import SECOND_KEY
 
 LEVEL = 1
 """The fastest regular zstd level, because etcd may be running on the same machine."""
 _DIGEST_BYTES = 32
+_FOR_PROGRAM = re.compile(r"age1[a-z0-9._+-]+1|ssh-rsa \S{716}")
+"""The start of a post-quantum key, a plugin's key, or an RSA key of over 4,096 bits."""
 
 
 class Abandoned(RequorumError):
@@ -30,7 +34,7 @@ class PackedFile:
     def __init__(self, directory: Path, role: str, name: str, recipients: Sequence[str]) -> None:
         self.name = f"{name}.zst{'.age' if recipients else ''}"
         self._role, self._directory = role, directory
-        self._keys = parse_recipients(recipients)
+        self._recipients, self._keys = recipients, parse_recipients(recipients)
         self._file = tempfile.TemporaryFile(dir=directory, buffering=0)  # noqa: SIM115 - outlives this call
         self._changed = threading.Condition()
         self._digest, self._plain_digest = hashlib.sha256(), hashlib.sha256()
@@ -40,7 +44,13 @@ class PackedFile:
     def pack(self, blocks: Iterable[bytes]) -> BackupFile:
         """Write the file's content. Raises RequorumError if a snapshot does not end with its own SHA-256."""
         compressed = _compress(self._hashed(blocks))
-        if self._keys:
+        if None in self._keys:
+            try:
+                for block in age_program.encrypt(compressed, self._recipients):
+                    self._append(block)
+            except age_program.AgeFailed as err:
+                raise RequorumError(f"cannot encrypt the backup: {err}") from err
+        elif self._keys:
             _Encryption(compressed, self._append).run(self._keys)
         else:
             for block in compressed:
@@ -115,9 +125,27 @@ def read_blocks(path: Path) -> Iterator[bytes]:
             yield block
 
 
+def expand_recipients(entries: Sequence[str]) -> tuple[str, ...]:
+    """Return the public keys, with those in each recipients file in place of its name. Raises UsageError."""
+    try:
+        lists = [public_keys.from_file(entry.strip(), Path()) or [entry.strip()] for entry in entries]
+    except ValueError as err:
+        raise UsageError(f"--recipient: {err}") from err
+    return tuple(dict.fromkeys(key for keys in lists for key in keys))
+
+
 def require_encryptable(recipients: Sequence[str], *, secrets: bool) -> None:
-    """Raise UsageError if a recipient is invalid, or if a backup with ``secrets`` has none."""
-    if not parse_recipients([text.strip() for text in recipients]) and secrets:
+    """Raise UsageError if this machine cannot encrypt to a recipient, or if a backup with ``secrets`` has none."""
+    texts = [text.strip() for text in recipients]
+    if None in (keys := parse_recipients(texts)):
+        try:
+            b"".join(age_program.encrypt([], texts))
+        except age_program.AgeFailed as err:
+            raise UsageError(
+                f"recipient {keys.index(None) + 1} is of a kind that only the age program can use, and {err}",
+                hint=f"check the key, and {age_program.INSTALL_HINT}",
+            ) from err
+    if not keys and secrets:
         raise UsageError(
             "certificates and keys can be included only in an encrypted backup",
             hint="add `--recipient KEY`, or set `backups.recipients` in the inventory",
@@ -125,8 +153,11 @@ def require_encryptable(recipients: Sequence[str], *, secrets: bool) -> None:
 
 
 def parse_recipients(recipients: Sequence[str]) -> list[Any]:
-    """Parse public keys. Raises UsageError, which never quotes the text, because it may be a private key."""
-    keys = []
+    """Parse public keys. One that only the age program can use becomes None.
+
+    Raises UsageError, which never quotes the text, because it may be a private key.
+    """
+    keys: list[Any] = []
     for number, text in enumerate(recipients, 1):
         import pyrage
 
@@ -137,8 +168,11 @@ def parse_recipients(recipients: Sequence[str]) -> list[Any]:
                 raise pyrage.RecipientError
             keys.append((pyrage.ssh if text.startswith("ssh-") else pyrage.x25519).Recipient.from_str(text))
         except (pyrage.RecipientError, UnicodeError):
+            if public_keys.KEY.fullmatch(text) and _FOR_PROGRAM.match(text) and "AGE-SECRET-KEY-" not in text.upper():
+                keys.append(None)
+                continue
             raise UsageError(
-                f"recipient {number} is not a valid public key",
+                f"recipient {number} is not a valid public key, or a file of them",
                 hint="use an age key (age1...), which `age-keygen -y KEY` prints, or an ssh-ed25519 or ssh-rsa key",
             ) from None
     return keys

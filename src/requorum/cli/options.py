@@ -410,8 +410,21 @@ def identities(func: F) -> F:
         metavar="FILE",
         multiple=True,
         envvar="REQUORUM_IDENTITY",
-        help="The private key that decrypts age-encrypted backups. It never leaves this machine. Can be repeated.",
+        callback=_unlock_identities,
+        help="The private key that decrypts age-encrypted backups. It never leaves this machine. Its passphrase is asked "
+        "for, or read from the file that REQUORUM_IDENTITY_PASSPHRASE_FILE names. Can be repeated.",
     )(func)
+
+
+def _unlock_identities(context: click.Context, _: click.Parameter, paths: tuple[Path, ...]) -> tuple[Path, ...]:
+    """Ask for passphrases now, because a key is first used in a thread, behind a progress display."""
+    if paths and not context.resilient_parsing and sys.stdin and sys.stdin.isatty():
+        from requorum.datafiles.unpacking.identities import ask_for_passphrase
+
+        for path in paths:
+            if not ask_for_passphrase(path, lambda text: str(click.prompt(text, hide_input=True, err=True))):
+                raise click.BadParameter(f"the passphrase does not open {path}")
+    return paths
 
 
 def verify(func: F) -> F:

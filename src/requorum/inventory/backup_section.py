@@ -10,7 +10,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TypeVar
 
-from requorum.inventory import backups, hooks
+from requorum.inventory import backups, hooks, recipients
 from requorum.inventory.backups import BackupSettings, Retention, StoreSettings
 from requorum.inventory.fields import Field, Invalid, WrongType
 
@@ -26,7 +26,6 @@ _COUNTS = ("last", "hourly", "daily", "weekly", "monthly", "yearly")
 _KEEP_ALL = "all"
 _CREDENTIAL_KEY = re.compile(r"access.?key|secret.?key|^secret$|password|token|credential|identity", re.IGNORECASE)
 _PRIVATE_KEY = re.compile(r"AGE-SECRET-KEY-|AGE-PLUGIN-[A-Z0-9]+-1|PRIVATE KEY-", re.IGNORECASE)
-_RECIPIENT = re.compile(r"age1[02-9ac-hj-np-z]{58}|ssh-(?:ed25519|rsa) [A-Za-z0-9+/]+=*(?: .*)?")
 
 
 def parse(section: Field, directory: Path) -> tuple[BackupSettings, list[Invalid]]:
@@ -59,7 +58,7 @@ def parse(section: Field, directory: Path) -> tuple[BackupSettings, list[Invalid
         stores=tuple(stores.values()),
         every=read(_every, section["every"]) or 0.0,
         keep=read(_keep, section["keep"]),
-        recipients=read(lambda field: tuple(map(_recipient, field.entries())), section["recipients"]) or (),
+        recipients=read(lambda field: _recipients(field, directory), section["recipients"]) or (),
         include_secrets=read(Field.boolean, section["include_secrets"]) or False,
         heartbeat=read(_heartbeat, section["heartbeat"]) or (),
     )
@@ -128,7 +127,7 @@ def _without_secrets(field: Field, errors: list[Invalid]) -> object:
 
 
 def _is_secret(text: str) -> bool:
-    return bool(_PRIVATE_KEY.search(text) or (backups.URL_CREDENTIALS.search(text) and not _RECIPIENT.match(text)))
+    return bool(_PRIVATE_KEY.search(text) or (backups.URL_CREDENTIALS.search(text) and not recipients.KEY.match(text)))
 
 
 def _secret_error(field: Field) -> Invalid:
@@ -226,12 +225,22 @@ def _keep(field: Field) -> Retention | None:
     return keep
 
 
+def _recipients(field: Field, directory: Path) -> tuple[str, ...]:
+    return tuple(
+        key
+        for entry in field.entries()
+        for key in recipients.from_file(entry.text().strip(), directory) or [_recipient(entry)]
+    )
+
+
 def _recipient(field: Field) -> str:
     recipient = field.text().strip()
     if backups.SECOND_KEY.search(recipient):
         raise field.invalid("the entry holds more than one key", "separate the keys with commas, or list one per line")
-    if not _RECIPIENT.fullmatch(recipient):  # the value is not quoted, because it may be a passphrase
-        raise field.invalid("expected a complete public key that starts with age1, ssh-ed25519 or ssh-rsa")
+    if not recipients.KEY.fullmatch(recipient):  # the value is not quoted, because it may be a passphrase
+        raise field.invalid(
+            "expected a complete public key that starts with age1, ssh-ed25519 or ssh-rsa, or an existing file of keys"
+        )
     return recipient
 
 

@@ -44,9 +44,10 @@ choices = stack(
     click.option(
         "--recipient",
         "recipients",
-        metavar="KEY",
+        metavar="KEY|FILE",
         multiple=True,
-        help="Encrypt to this age or ssh public key. Can be repeated (default: the inventory's recipients).",
+        help="Encrypt to this age or ssh public key, or to those in a file. Can be repeated "
+        "(default: the inventory's recipients).",
     ),
     click.option(
         "--include-secrets",
@@ -86,4 +87,8 @@ def pop_choices(values: dict[str, Any]) -> "CreateOptions":
 
     names = ("recipients", "include_secrets", "member", "new_cluster", "spool_dir", "prune", "if_due")
     chosen = {name: values.pop(name) for name in names}
+    if chosen["recipients"]:  # a fleet's Jobs cannot read this machine's files
+        from requorum.backups.packing import expand_recipients
+
+        chosen["recipients"] = expand_recipients(chosen["recipients"])
     return CreateOptions(stores=values.get("stores", ()), verify=not values.pop("no_verify"), **chosen)

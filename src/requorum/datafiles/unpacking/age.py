@@ -1,36 +1,37 @@
 """Decrypt age files with the operator's identities. No message includes any part of a key."""
 
-import contextlib
-import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import IO, Any
 
-from requorum import input_files
+from requorum.abridge import abridged
 from requorum.datafiles import failures
 from requorum.datafiles.failures import CannotUnpack
-from requorum.datafiles.workspace import Workspace, head_of
+from requorum.datafiles.unpacking import identities as identity_files
+from requorum.datafiles.unpacking.identities import CHANGE_KEY, Keys
+from requorum.datafiles.workspace import Workspace, blocks_of, head_of
 
-MAX_IDENTITY_BYTES = 1 << 20
+MAX_IDENTITY_BYTES = identity_files.MAX_BYTES
 _COMMAND = "age -d -i KEY -o backup FILE"
 _ADD_KEY = "add `--identity FILE` with the backup's private key"
-_CHANGE_KEY = "change `--identity` to the file that has the backup's private key"
-_KEY = re.compile(r"""["'\u2018\u201c]?(AGE-SECRET-KEY-1[0-9A-Z]+)["'\u2019\u201d]?\s*(?:#.*)?$""")
-"""A line with a key, perhaps in quotes or before a comment."""
 
 
 def decrypt(file: IO[bytes], identities: Sequence[Path], workspace: Workspace) -> IO[bytes]:
     """Return the decrypted file, once all of it has been authenticated. Raises CannotUnpack on failure."""
     import pyrage
 
-    keys = keys_for(head_of(file), identities)
+    keys_for(head_of(file), identities)
+    keys, unusable = _load_all(identities)
     writer = _Writer(workspace)
     file.seek(0)
     try:
-        pyrage.decrypt_io(file, writer, keys)
+        pyrage.decrypt_io(file, writer, keys.library)
     except pyrage.DecryptError as err:
-        problem = f"the age file cannot be decrypted with {', '.join(map(str, identities))} ({err})"
-        writer.error = writer.error or _load_all(identities)[1] or CannotUnpack("wrong-identity", problem, _CHANGE_KEY)
+        problem = f"the age file cannot be decrypted with {', '.join(map(str, identities))}"
+        if keys.program and not writer.error:
+            _decrypt_with_program(file, keys.program, writer, problem)
+        else:
+            writer.error = writer.error or unusable or CannotUnpack("wrong-identity", f"{problem} ({err})", CHANGE_KEY)
     except OSError:
         detail = "the identity matches, but the file is truncated or altered"
         writer.error = writer.error or failures.damaged("age", _COMMAND, detail)
@@ -40,14 +41,29 @@ def decrypt(file: IO[bytes], identities: Sequence[Path], workspace: Workspace) -
     return writer.file
 
 
+def _decrypt_with_program(file: IO[bytes], keys: Sequence[bytes], writer: "_Writer", problem: str) -> None:
+    from requorum.backups import age_program
+
+    file.seek(0)
+    try:
+        for block in age_program.decrypt(blocks_of(file), keys):
+            writer.write(block)
+    except age_program.AgeFailed as err:  # the program does not say reliably whether the key or the file is at fault
+        writer.error = CannotUnpack(
+            "wrong-identity", f"{problem} ({err})", f"{age_program.INSTALL_HINT}, or {CHANGE_KEY}"
+        )
+    except OSError as err:
+        writer.error = writer.error or err
+
+
 def keys_for(head: bytes, identities: Sequence[Path]) -> list[Any]:
-    """Return the keys to try on an age file that starts with ``head``. Raises CannotUnpack if none can work."""
+    """Return the library's keys for an age file that starts with ``head``. Raises CannotUnpack if no key can work."""
     header, end, _ = head.partition(b"\n--- ")
     if not end:
         raise failures.damaged("age", _COMMAND, "the header is incomplete")
     if b"\n-> scrypt " in header:
         raise failures.unsupported("a file that age encrypted with a passphrase", "age -d -o backup FILE")
-    return _load_all(identities)[0]
+    return _load_all(identities)[0].library
 
 
 def require_identity(recipients: Sequence[str], identities: Sequence[Path]) -> None:
@@ -55,28 +71,33 @@ def require_identity(recipients: Sequence[str], identities: Sequence[Path]) -> N
     import pyrage
 
     keys, unusable = _load_all(identities)
+    if keys.program:
+        return  # only the file itself can tell
     try:
         kinds = [pyrage.ssh if text.startswith("ssh-") else pyrage.x25519 for text in recipients]
         public = [kind.Recipient.from_str(text) for kind, text in zip(kinds, recipients, strict=True)]
-        pyrage.decrypt(pyrage.encrypt(b"", public), keys)
+        pyrage.decrypt(pyrage.encrypt(b"", public), keys.library)
     except pyrage.DecryptError as err:
-        problem = f"the backup cannot be decrypted with {', '.join(map(str, identities))}"
-        raise unusable or CannotUnpack("wrong-identity", problem, _CHANGE_KEY) from err
+        needed = abridged([text if len(text) < 200 else f"{text[:60]}..." for text in recipients])
+        problem = f"the backup cannot be decrypted with {', '.join(map(str, identities))}; it is encrypted to {needed}"
+        raise unusable or CannotUnpack("wrong-identity", problem, CHANGE_KEY) from err
     except (pyrage.RecipientError, pyrage.EncryptError):
         pass  # only the file itself can tell
 
 
-def _load_all(identities: Sequence[Path]) -> tuple[list[Any], CannotUnpack | None]:
+def _load_all(identities: Sequence[Path]) -> tuple[Keys, CannotUnpack | None]:
     """Return the usable keys, and the first file's problem if there is one. A bad file must not disable a good key."""
     if not identities:
         raise CannotUnpack("no-identity", "the file is encrypted with age", _ADD_KEY)
-    keys, problems = [], []
+    keys, problems = Keys(), []
     for path in identities:
         try:
-            keys += _load(path)
+            loaded = identity_files.load(path)
         except CannotUnpack as err:
             problems.append(err)
-    if not keys:
+        else:
+            keys = Keys(keys.library + loaded.library, keys.program + loaded.program)
+    if len(problems) == len(identities):
         raise problems[0]
     return keys, next(iter(problems), None)
 
@@ -99,43 +120,3 @@ class _Writer:
 
     def flush(self) -> None:
         """Do nothing, because every write is flushed."""
-
-
-def _load(path: Path) -> list[Any]:
-    import pyrage
-
-    try:
-        raw = input_files.read_secret(path, MAX_IDENTITY_BYTES)
-    except OSError as err:
-        raise CannotUnpack("wrong-identity", f"cannot read the identity {path}: {err.strerror}", _CHANGE_KEY) from None
-    text = raw.decode(input_files.encoding_of(raw), "replace").removeprefix("\ufeff")
-    lines = [line.strip() for line in text.splitlines() if line.strip()]
-    with contextlib.suppress(pyrage.IdentityError):
-        if "PRIVATE KEY-----" in text:
-            begin = next((number for number, line in enumerate(lines) if line.startswith("-----BEGIN")), 0)
-            encrypted = "Proc-Type:" in text  # its headers end at an empty line
-            return [pyrage.ssh.Identity.from_buffer(raw if encrypted else "\n".join([*lines[begin:], ""]).encode())]
-        if keys := [pyrage.x25519.Identity.from_str(match[1]) for line in lines if (match := _KEY.match(line))]:
-            return keys
-    problem, advice = _diagnose(text)
-    raise CannotUnpack("wrong-identity", f"the identity {path} {problem}", advice)
-
-
-def _diagnose(text: str) -> tuple[str, str]:
-    """Return why a file gave no key, and what to do."""
-    by_hand = f"run `{_COMMAND}` {failures.SUPPLY_RESULT}"
-    if not text.strip():
-        return "is empty", _CHANGE_KEY
-    if "\0" in text[:8]:
-        return "is not UTF-8 text, and has no byte order mark", "save it as UTF-8"
-    if text.lstrip().startswith(("age-encryption.org/", "-----BEGIN AGE ENCRYPTED")):
-        return "is itself encrypted", "pass it decrypted, as in `--identity <(age -d KEY)`"
-    if "AGE-PLUGIN-" in text or "AGE-SECRET-KEY-PQ-" in text:
-        return "is a plugin or post-quantum key, which is not supported", by_hand
-    if "AGE-SECRET-KEY-" in text.upper():
-        return "has an age key that is incomplete, mistyped or commented out", "copy the whole key again"
-    if "PRIVATE KEY-----" in text or text.startswith("PuTTY-"):
-        return "is not an ssh-ed25519 or ssh-rsa key in OpenSSH's format without a passphrase", by_hand
-    if re.search(r"age1[0-9a-z]{20}|ssh-[a-z0-9]+ AAAA|PUBLIC KEY", text):
-        return "has only a public key", _CHANGE_KEY
-    return "has no private key", _CHANGE_KEY

@@ -81,7 +81,7 @@ def create(access: ClusterAccess, options: CreateOptions) -> BackupCreate:
 def _with_settings(options: CreateOptions, settings: BackupSettings) -> CreateOptions:
     """Add the inventory's settings to the options. Raises UsageError for an invalid combination."""
     require_valid_settings(settings)  # even with --store, because the settings may ask for encryption
-    recipients = tuple(dict.fromkeys(text.strip() for text in options.recipients or settings.recipients))
+    recipients = packing.expand_recipients(options.recipients or settings.recipients)
     secrets = options.include_secrets or settings.include_secrets
     packing.require_encryptable(recipients, secrets=secrets)
     if (

@@ -18,6 +18,7 @@ from requorum.datafiles.unpacking import age
 from requorum.datafiles.unpacking.compression import Decompression
 from requorum.datafiles.workspace import Workspace
 from requorum.errors import RequorumError
+from requorum.evidence.codes import KEY_CODES
 from requorum.operations.backup import encryption_keys
 from requorum.operations.backup.trial_restore import trial_restore
 from requorum.operations.hosts import ClusterAccess, HostSelection
@@ -79,6 +80,8 @@ def unpack(copy: StoredBackup, file: BackupFile, directory: Path, identities: Se
     Raises BadCopy, or RequorumError if the file cannot be checked.
     """
     try:
+        if identities and copy.manifest and file.name.endswith(".age"):
+            age.require_identity(copy.manifest.recipients, identities)
         spool.require_space(directory, file.size + file.plain_size)
         with contextlib.closing(Workspace(directory)) as workspace:
             packed = workspace.store(_stored_chunks(copy, file), any_content=True)
@@ -94,7 +97,8 @@ def unpack(copy: StoredBackup, file: BackupFile, directory: Path, identities: Se
             raise BadCopy("restore", f"{file.name}: {err.problem}") from err
         if err.code == "no-space":
             raise RequorumError(err.problem, code="no-space", hint=spool.HINT) from err
-        raise RequorumError(f"{file.name}: {err.problem}", code="backup-not-unpacked", hint=err.advice) from err
+        subject = "" if err.code in KEY_CODES else f"{file.name}: "
+        raise RequorumError(subject + err.problem, code="backup-not-unpacked", hint=err.advice) from err
 
 
 def _plain_blocks(packed: IO[bytes], file: BackupFile) -> Iterator[bytes]:
