@@ -132,7 +132,8 @@ def test_signals_at_random_moments(sites, tmp_path, command, count):
         running = child.poll() is None
         _, err = child.communicate(timeout=scaled_timeout(20))
         wait_until(lambda: not is_busy(state), "the workers have ended", 60)
-        assert child.returncode in (0, 3, 4, 7, 130, -number), err
+        before_our_code = err.startswith(("Could not import runpy", "Fatal Python error: init_"))
+        assert child.returncode in (0, 3, 4, 7, 130, -number) or before_our_code, err
         (scratch / "salvaged.db").unlink(missing_ok=True)
         assert not [*plaintext_under(state), *plaintext_under(scratch), *plaintext_under(tmp_path / "store")], err
         return running
