@@ -18,7 +18,7 @@ from requorum.procedures.model import Plan
 from requorum.proof.check import Check
 from requorum.rehearsal.rehearse import Result
 from requorum.reports import power, runs
-from requorum.reports.backup_change import BackupChange, BackupGet
+from requorum.reports.backup_change import BackupChange, BackupGet, BackupProbe
 from requorum.reports.backup_create import BackupCreate
 from requorum.reports.backup_list import BackupList, BackupShow
 from requorum.reports.backup_prune import BackupPrune
@@ -50,6 +50,7 @@ def current_shapes() -> Shapes:
         Plan,
         BackupChange,
         BackupGet,
+        BackupProbe,
         BackupList,
         BackupPrune,
         BackupSchedule,

@@ -7,10 +7,11 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
 
 import pytest
 
-from lab import certificates, minio, network, ups
+from lab import certificates, minio, network, rootfs, ups
 from lab.options import subnet_prefix
 from tests.cli.secured import MARK
 
@@ -31,8 +32,14 @@ def configure(world, **settings):
 
 def install_on_nodes(world, *names):
     """Install requorum alone: the nodes get no inventory and no ssh key."""
-    for name in names:
+    for name in (name for name in names if not (world.lab.host(name).root / "opt/requorum").exists()):
         ups.install_program(world.lab, name, "/usr/local/bin/requorum")
+
+
+def install_unless_copied(world):
+    """Leave the nodes without requorum, unless their Python cannot run a copy of this one."""
+    if not sys.version.startswith(f"{rootfs.PYTHON}."):
+        install_on_nodes(world, *(host.name for host in world.hosts))
 
 
 def schedule(world, *args):
@@ -139,9 +146,14 @@ def test_operator_without_root_schedules_backups_on_a_bastion(up):
 def test_two_nodes_cover_for_each_other(world, monkeypatch):
     login = enable_auth(world)
     install_on_nodes(world, "node1", "node2")
+    install_unless_copied(world)
     with s3_store(world, monkeypatch) as (store, keys):
-        world.fails("failed", "backup", "schedule", "--on", "all", "--env-file", keys, code=1)  # node3 lacks requorum
+        assert problems(schedule(world, "--on", "all", "--dry-run")) == ["credentials-not-saved"]
+        (no_keys := world.folder / "no-keys").write_text("AWS_EC2_METADATA_DISABLED=true\n")
+        world.fails("store-failed", "backup", "schedule", "--on", "all", "--env-file", no_keys, code=1)
+        assert "--env-file" in world.children[-1].err.read_text()
         assert not any((host.root / UNITS / TIMER).exists() for host in world.hosts)
+        assert world.lab.ssh("node3", "ls /opt /run /run/systemd/system | grep requorum- || :") == ""
         report = schedule(world, "--on", "node1,node2", "--env-file", keys, *login)
         assert not problems(report), report["warnings"]
         assert verified(store), report["warnings"]
@@ -169,6 +181,9 @@ def test_missed_run_catches_up_and_retries_until_etcd_starts(up):
     install_on_nodes(world, "node1")
     assert schedule(world, "--on", "all")["warnings"] == []
     world.lab.cut()
+    world.lab.boot()
+    assert column(schedule(world, "--show", "--on", "all"), "outcome") == ["succeeded"]
+    world.lab.cut()
     shutil.rmtree(root / "srv/store")
     stamp = root / f"var/lib/systemd/timers/stamp-{TIMER}"
     os.utime(stamp, (stamp.stat().st_mtime - 86400,) * 2)
@@ -177,7 +192,7 @@ def test_missed_run_catches_up_and_retries_until_etcd_starts(up):
     state = f"systemctl show -p SubState {SERVICE}"
     world.wait(lambda: "auto-restart" in world.lab.ssh("node1", state), "the missed run fails", seconds=120)
     assert problems(schedule(world, "--show", "--on", "all")) == ["run-failed"]
-    assert problems(schedule(world, "--on", "all")) == ["run-failed"]
+    assert problems(schedule(world, "--on", "all")) == ["store-test-warned", "run-failed"]  # its backups are gone
     assert "`requorum survey`" in world.lab.ssh("node1", f"journalctl -u {SERVICE}")  # not with the node's inventory
     world.lab.ssh("node1", "systemctl start etcd")
     wait_for_backup(world, root / "srv/store/lab")
@@ -187,15 +202,25 @@ def test_missed_run_catches_up_and_retries_until_etcd_starts(up):
 def test_hardened_service_test_restores_on_a_node(up, engine):
     world = up(hosts=1, engine=engine)
     root = world.lab.host("node1").root
-    configure(world, stores=["node1:/srv/store"], every="1d")
-    install_on_nodes(world, "node1")
+    configure(world, stores=["node1:/srv/store"], every="1d", at="03:30")
+    install_unless_copied(world)
     report = schedule(world, "--on", "node1")
+    assert report["timers"][0]["message"].startswith("Created backup")
+    assert "03:30:00 UTC" in world.lab.ssh("node1", f"systemctl show -p TimersCalendar {TIMER}")
+    assert column(schedule(world, "--on", "node1"), "change") == ["none"]
     assert report["warnings"] == []
     assert column(report, "outcome") == ["succeeded"]
     assert verified(root / "srv/store/lab")
     assert exposure(world, "node1") < 7
     world.requorum("backup", "schedule", "--remove", "--on", "all")
-    assert [*(root / "etc").rglob("requorum-backup*")] == []
+    assert [*(root / "etc").rglob("requorum-backup*"), *(root / "opt").glob("requorum-*")] == []
+
+
+def test_a_node_that_cannot_run_the_copy_is_told_why(up):
+    world = up(hosts=1, no_python=("node1",))
+    configure(world, stores=["node1:/srv/store"])
+    world.fails("failed", "backup", "schedule", "--on", "all", code=1)
+    assert "which the node lacks" in world.children[-1].err.read_text()
 
 
 @pytest.mark.kubeadm

@@ -85,14 +85,15 @@ def test_restore_on_a_host(up, options):
 def encrypt_secrets(world):
     """Make every API server encrypt Secrets."""
     edit = f"s|- kube-apiserver$|&\\n    - --encryption-provider-config={CONFIG}|"
-    for host in world.hosts:
+    servers = [*map(world.lab.host, world.lab.api_hosts)]
+    for host in servers:
         (host.root / CONFIG[1:]).write_text(
             "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n- resources: [secrets]\n"
             f"  providers:\n  - aescbc:\n      keys:\n      - name: first\n        secret: {MATERIAL}\n  - identity: {{}}\n"
         )
         world.lab.ssh(host.name, ["sed", "-i", edit, "/etc/kubernetes/manifests/kube-apiserver.yaml"])
     write = "pgrep -f 'encryption-provider-confi[g]' && kubectl --kubeconfig /etc/kubernetes/admin.conf create secret generic s$$"
-    for host in world.hosts:
+    for host in servers:
         world.wait(
             lambda name=host.name: "created" in world.lab.ssh(name, write, check=False), "a Secret is encrypted", 400
         )

@@ -10,7 +10,7 @@ from lab.programs import run
 from tests.backup.recovery_site import new_key
 from tests.cli.process import warning_codes
 
-from .test_backup_schedule import problems, s3_store, schedule, verified
+from .test_backup_schedule import TIMER, install_unless_copied, problems, s3_store, schedule, verified
 from .test_backup_verify import CONFIG, encrypt_secrets
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(2400), pytest.mark.slow]
@@ -20,12 +20,12 @@ DIRECTORIES = f"/etc/kubernetes/pki {kubespray.CERTIFICATES}"
 def listing(world):
     """Return the owner, mode and content of every certificate and key."""
     script = f"find {DIRECTORIES} -printf '%p %u %g %m\\n' -type f -exec sha256sum {{}} ';' 2>/dev/null | sort"
-    return {host.name: world.lab.ssh(host.name, ["sudo", "sh", "-c", script]) for host in world.hosts}
+    return {host.name: world.lab.ssh(host.name, ["sudo", "sh", "-c", script]) for host in world.lab.machines}
 
 
 def erase(world):
     world.lab.cut()
-    for host in world.hosts:
+    for host in world.lab.machines:
         for directory in (*DIRECTORIES.split(), f"{kubespray.MAIN.data_dir}/member"):
             run(["rm", "-rf", host.root / directory[1:]])
     world.another_machine()
@@ -39,9 +39,10 @@ def read_secret(world, host=""):
 
 
 @pytest.mark.kubeadm
-@pytest.mark.parametrize("options", [{"kubeadm": True}, {"kubespray": True}], ids=["kubeadm", "kubespray"])
+@pytest.mark.parametrize("options", [{"kubeadm": True}, {"control_host": True}], ids=["kubeadm", "kubespray"])
 def test_timers_and_a_restore_bring_back_kubernetes(up, monkeypatch, options):
     world = up(**options)
+    install_unless_copied(world)
     encrypt_secrets(world)
     world.lab.kubectl("create", "secret", "generic", "kept", "--from-literal=a=hunter2")
     recipient, identity = new_key(world.folder / "key")
@@ -50,20 +51,28 @@ def test_timers_and_a_restore_bring_back_kubernetes(up, monkeypatch, options):
         store,
         keys,
     ):
-        assert not problems(schedule(world, "--on", "all", "--env-file", keys))
+        uncovered = ["host-files-missing"] if world.lab.options.control_host else []
+        assert problems(schedule(world, "--on", "all", "--env-file", keys)) == uncovered
+        if uncovered:
+            world.requorum("backup", "create", codes=(0, 3))
 
-        def sources():
-            return {json.loads((store / name / "manifest.json").read_text())["source"] for name in verified(store)}
+        def saved_hosts():
+            manifests = [json.loads((store / name / "manifest.json").read_text()) for name in verified(store)]
+            return {host["name"] for manifest in manifests for host in manifest["hosts"]}
 
-        world.wait(lambda: len(sources()) == len(world.hosts), "every node has a backup", seconds=400)
+        for host in world.hosts:  # a period's backup is taken by whichever node comes first
+            world.lab.ssh(host.name, f"systemctl stop {TIMER}")
+        for host in world.hosts:
+            world.lab.ssh(host.name, f"systemctl start {TIMER}")
+            world.wait(lambda name=host.name: name in saved_hosts(), "the node's timer takes a backup", seconds=300)
+            world.lab.ssh(host.name, f"systemctl stop {TIMER}")
         erase(world)
-        for cluster in ("", "--cluster=events")[: 1 + world.lab.options.events]:
-            words = ("restore", "latest", *identity, *filter(None, [cluster]), "-o", "json")
-            name = world.requorum(*words, "--dry-run").answer["cluster"]
-            report = world.requorum(*words, "--yes", "--confirm", name, codes=(0, 3), seconds=900).answer
-            assert "key-file-unusable" not in warning_codes(report)
+        report = world.requorum(
+            "restore", "latest", *identity, *world.yes, "-o", "json", codes=(0, 3), seconds=900
+        ).answer
+        assert "key-file-unusable" not in warning_codes(report)
         world.lab.wait_api()
-        assert [read_secret(world, host) for host in world.lab.api_hosts] == [b"hunter2"] * len(world.hosts)
+        assert [read_secret(world, host) for host in world.lab.api_hosts] == [b"hunter2"] * len(world.lab.api_hosts)
         assert listing(world) == before
 
 

@@ -18,6 +18,7 @@ from lab.systems import System
 from release import common, manpages, onefile, packages
 from requorum import __version__
 
+from .test_backup_schedule import configure, verified
 from .world import World, break_all_members, journal_lines
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1800), pytest.mark.slow]
@@ -167,3 +168,14 @@ def test_man_pages_render_without_warnings() -> None:
         rendered[name] = result.stdout
     assert "--powered-off NAME" in rendered["requorum-member-replace.1"]
     assert "stopped partway" in rendered["requorum-exit-codes.7"]
+
+
+def test_the_package_copies_itself_to_a_node_without_python(up, tmp_path):
+    world = up(hosts=1, no_python=("node1",))
+    (wheel,) = build(tmp_path / "dist", "wheel").glob("*.whl")
+    packages.build_tree(wheel, tmp_path / "tree")
+    configure(world, stores=["node1:/srv/store"], every="1d")
+    argv = [packages.python_in(tmp_path / "tree"), "-IB", "-m", "requorum", "backup", "schedule", "--on", "all"]
+    result = world.lab.operator([*argv, "-i", world.inventory], env=world.env, capture_output=True, text=True)
+    assert result.returncode == 0, result.stderr
+    assert verified(world.hosts[0].root / "srv/store/lab")

@@ -45,6 +45,7 @@ COMMANDS = {
         "backup unpin": ("backup", "Let the retention policy apply to a backup again."),
         "backup delete": ("backup", "Delete one backup."),
         "backup prune": ("backup", "Delete the backups that a retention policy does not keep."),
+        "backup probe": ("backup", "Test that every store can be written."),
         "backup schedule": ("backup", "Install, show or remove the timers that take backups."),
     },
     "Undo (CHANGES the hosts)": {

@@ -20,10 +20,11 @@ KEY = "backups"
 ANSIBLE_VARIABLE = "requorum_backups"
 UNUSABLE = "\0"
 """A stand-in that no setting accepts. Removing a value would select its default, such as AWS for ``endpoint``."""
-_KEYS = ("name", "stores", "every", "keep", "recipients", "include_secrets", "heartbeat")
+_KEYS = ("name", "stores", "every", "at", "keep", "recipients", "include_secrets", "heartbeat")
 _OPTIONS = tuple(dict.fromkeys(key for scheme in backups.SCHEMES.values() for key in scheme.options))
 _COUNTS = ("last", "hourly", "daily", "weekly", "monthly", "yearly")
 _KEEP_ALL = "all"
+_DAY = 86400.0
 _CREDENTIAL_KEY = re.compile(r"access.?key|secret.?key|^secret$|password|token|credential|identity", re.IGNORECASE)
 _PRIVATE_KEY = re.compile(r"AGE-SECRET-KEY-|AGE-PLUGIN-[A-Z0-9]+-1|PRIVATE KEY-", re.IGNORECASE)
 
@@ -53,10 +54,16 @@ def parse(section: Field, directory: Path) -> tuple[BackupSettings, list[Invalid
             if (store.url, store.endpoint) in stores:
                 errors.append(entry.invalid("the store is listed twice"))
             stores.setdefault((store.url, store.endpoint), replace(store, sse=sse, sse_kms_key_id=key_id))
+    every, at = read(_every, section["every"]) or 0.0, read(_at, section["at"])
+    if at and every and (every % 3600 or (every % _DAY and _DAY % every)):
+        errors.append(
+            section["at"].invalid("a time of day needs a period of whole days, or of hours that divide a day")
+        )
     settings = BackupSettings(
         name=read(_name, section["name"]) or "",
         stores=tuple(stores.values()),
-        every=read(_every, section["every"]) or 0.0,
+        every=every or (_DAY if at else 0.0),
+        at=at,
         keep=read(_keep, section["keep"]),
         recipients=read(lambda field: _recipients(field, directory), section["recipients"]) or (),
         include_secrets=read(Field.boolean, section["include_secrets"]) or False,
@@ -84,6 +91,7 @@ def to_entry(settings: BackupSettings) -> dict[str, object]:
         "name": settings.name,
         "stores": [store if len(store) > 1 else store["url"] for store in stores],
         "every": settings.every and backups.format_period(settings.every),
+        "at": settings.at and str(settings.at),
         "keep": _keep_entry(settings.keep or Retention()),
         "recipients": [*settings.recipients],
         "include_secrets": settings.include_secrets,
@@ -200,10 +208,18 @@ def _name(field: Field) -> str:
 def _every(field: Field) -> float:
     if field.unset:
         return 0.0
+    if re.match(r"\d+:\d|\S+ \S+ \S+ \S+ \S", field.text()):
+        raise field.invalid("expected a period such as 6h or 1d", "for a time of day, use `at: '03:30'`")
     seconds = backups.parse_period(field.text())
     if not 60 <= seconds <= 365 * 86400:
         raise field.invalid("the time between backups must be between 1m and 1y")
     return seconds
+
+
+def _at(field: Field) -> backups.TimeOfDay | None:
+    if isinstance(field.value, int):  # YAML 1.1 reads 14:30 as a number in base 60
+        raise field.invalid("expected a time of day", "put it in quotes, as in `at: '14:30'`")
+    return None if field.unset else backups.parse_time_of_day(field.text())
 
 
 def _keep(field: Field) -> Retention | None:

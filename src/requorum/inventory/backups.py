@@ -82,12 +82,24 @@ class StoreSettings:
     keep: Retention | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class TimeOfDay:
+    """The minutes after midnight in a time zone, which is "UTC" or an IANA name."""
+
+    minutes: int
+    zone: str = "UTC"
+
+    def __str__(self) -> str:
+        return f"{self.minutes // 60:02}:{self.minutes % 60:02} {self.zone}"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupSettings:
     """Where, when and how to back up a cluster.
 
     - ``name``: the main cluster's directory in each store. If empty, it is the cluster's default name.
     - ``every``: the seconds between scheduled backups, or 0 if there is no schedule.
+    - ``at``: a time at which a period begins. Without it, periods count from the Unix epoch.
     - ``recipients``: the age or ssh public keys to encrypt to.
     - ``include_secrets``: whether to include certificates and the EncryptionConfiguration.
     - ``heartbeat``: the command to run after each successful backup.
@@ -97,6 +109,7 @@ class BackupSettings:
     name: str = ""
     stores: tuple[StoreSettings, ...] = ()
     every: float = 0.0
+    at: TimeOfDay | None = None
     keep: Retention | None = None
     recipients: tuple[str, ...] = ()
     include_secrets: bool = False
@@ -151,6 +164,25 @@ def parse_period(text: str) -> float:
         if seconds := typed.parse_duration(text):
             return seconds
     raise ValueError(f"invalid duration {text[:80]!r}; use a value such as 6h, 1d or 2w")
+
+
+def parse_time_of_day(text: str) -> TimeOfDay:
+    """Parse a time such as ``03:30`` or ``03:30 Europe/Berlin``. Raises ValueError."""
+    import zoneinfo  # slow to import
+
+    if not (
+        match := re.fullmatch(r"([01]?[0-9]|2[0-3]):([0-5][0-9])(?: +([A-Za-z][\w/+-]{0,60}))?", text.strip(), re.ASCII)
+    ):
+        raise ValueError(
+            f"invalid time of day {text[:80]!r}; use a quoted value such as '03:30' or '03:30 Europe/Berlin'"
+        )
+    zone = match[3] if match[3] and match[3].upper() not in ("UTC", "Z") else "UTC"
+    try:
+        return TimeOfDay(int(match[1]) * 60 + int(match[2]), zone if zone == "UTC" else zoneinfo.ZoneInfo(zone).key)
+    except (KeyError, ValueError, OSError):
+        raise ValueError(
+            f"this machine knows no time zone {zone!r}; use a name such as Europe/Berlin, or install tzdata"
+        ) from None
 
 
 def parse_retention_period(text: str) -> float:

@@ -1,4 +1,4 @@
-"""The reports of ``requorum backup pin``, ``unpin``, ``delete``, ``copy`` and ``get``."""
+"""The reports of ``requorum backup pin``, ``unpin``, ``delete``, ``copy``, ``get`` and ``probe``."""
 
 from dataclasses import dataclass
 from typing import Literal
@@ -6,7 +6,7 @@ from typing import Literal
 from requorum.backups.manifest import Manifest
 from requorum.reasons import Reason
 
-__all__ = ["BackupChange", "BackupGet", "ChangedCopy", "Outcome"]
+__all__ = ["BackupChange", "BackupGet", "BackupProbe", "ChangedCopy", "Outcome", "ProbedStore"]
 
 Outcome = Literal["pinned", "unpinned", "deleted", "copied", "present", "failed"]
 
@@ -45,5 +45,26 @@ class BackupGet:
     directory: str
     files: tuple[str, ...]
     manifest: Manifest
+    warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProbedStore:
+    """One store. ``problem`` is why it cannot be written, and ``empty`` means that it has no backup of the cluster."""
+
+    store: str
+    problem: str = ""
+    hint: str = ""
+    empty: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupProbe:
+    """Whether one cluster's stores can be written."""
+
+    schema: Literal["requorum/BackupProbe/v1"] = "requorum/BackupProbe/v1"
+    cluster: str
+    stores: tuple[ProbedStore, ...]
     warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()

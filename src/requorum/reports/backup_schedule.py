@@ -26,7 +26,9 @@ class Timer:
 
     - ``change``: what the command did or, in a dry run, would do
     - ``next_run``, ``last_run``: times as systemd prints them, in UTC. A run takes a backup only if one is due.
-    - ``outcome``: the result of the last run since the machine booted
+    - ``outcome``: the result of the last run
+    - ``message``: what that run said that it did, if it is known
+    - ``copied_program``: the path of the requorum that the command copies to the node, if it does
     - ``variables``: the names of the variables that the command puts in the environment file
     """
 
@@ -41,15 +43,18 @@ class Timer:
     outcome: Outcome = "none"
     files: tuple[ScheduleFile, ...] = ()
     variables: tuple[str, ...] = ()
+    message: str = ""
+    copied_program: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupSchedule:
-    """The timers of a cluster. ``every`` is the inventory's period in seconds."""
+    """The timers of a cluster. ``every`` is the inventory's period in seconds, and ``at`` its time of day."""
 
     schema: str = "requorum/BackupSchedule/v1"
     cluster: str
     every: float
+    at: str = ""
     dry_run: bool = False
     timers: tuple[Timer, ...]
     warnings: tuple[str, ...] = ()

@@ -24,7 +24,7 @@ _OUTCOMES = {"running": "still running", "warnings": "finished with warnings"}
     multiple=True,
     metavar="HOST",
     shell_complete=completion.hosts,
-    help="Use this etcd host, or 'all', instead of this machine. The host needs requorum. Can be repeated.",
+    help="Use this etcd host, or 'all', instead of this machine. requorum is copied there if needed. Can be repeated.",
 )
 @click.option("--show", is_flag=True, help="Show the installed timers and their last runs.")
 @click.option("--remove", is_flag=True, help="Remove the timers and their saved credentials. Backups are kept.")
@@ -45,15 +45,15 @@ _OUTCOMES = {"running": "still running", "warnings": "finished with warnings"}
     "--program",
     default="",
     metavar="PATH",
-    help="The requorum that the service runs (default: this one, or the one on a node's PATH).",
+    help="The requorum that the service runs (default: this one, or the one on a node's PATH, or a copy).",
 )
 @options.output()
 def schedule(where: HostSelection, show: bool, remove: bool, output: str, **values: Any) -> int:
     """Install a systemd timer that takes backups, as set in the inventory.
 
     The timer backs up and prunes every cluster in the inventory. Missed runs catch up, and machines with the same
-    schedule cover for each other. The service runs once right away, to show whether it works. Repeat the command after
-    changing the settings. It calls sudo when it needs to.
+    schedule cover for each other. No timer is installed unless every machine can write to every store. The service then
+    runs once, to show whether it works. Repeat the command after changing the settings. It calls sudo when it needs to.
 
     Exits with 3 if there are warnings, such as a failed run or, with --show, a missing or stopped timer.
     """
@@ -82,7 +82,8 @@ def _print(report: BackupSchedule, *, with_files: bool) -> None:
     from requorum.inventory.backups import format_period
 
     if report.every and any(timer.calendar and timer.change != "removed" for timer in report.timers):
-        console.print_lines(f"The inventory asks for a backup of {report.cluster} every {format_period(report.every)}.")
+        when = format_period(report.every) + (f", at {report.at}" if report.at else "")
+        console.print_lines(f"The inventory asks for a backup of {report.cluster} every {when}.")
     for timer in report.timers:
         console.print_lines(*_describe(timer, dry_run=report.dry_run))
         for file in timer.files if with_files else ():
@@ -99,8 +100,10 @@ def _describe(timer: Timer, *, dry_run: bool) -> list[str]:
     summary = states.get(timer.state, f"is {timer.state}") if timer.change == "none" else change
     facts = {
         "runs as": timer.user,
+        "copy of requorum": timer.copied_program,
         "saved variables": ", ".join(timer.variables),
         "last run": timer.last_run and f"{timer.last_run}, {_OUTCOMES.get(timer.outcome, timer.outcome)}",
+        "it said": timer.message,
         "next check for a due backup": timer.next_run,
     }
     return [f"{timer.machine}: {timer.unit} {summary}", *(f"  {name}: {fact}" for name, fact in facts.items() if fact)]

@@ -2,7 +2,7 @@
 
 import click
 
-from requorum.cli.backup import changes, create, get, listing, prune, schedule, verify
+from requorum.cli.backup import changes, create, get, listing, probe, prune, schedule, verify
 
 
 @click.group()
@@ -24,4 +24,5 @@ backup.add_command(changes.copy)
 backup.add_command(changes.pin)
 backup.add_command(changes.unpin)
 backup.add_command(changes.delete)
+backup.add_command(probe.probe)
 backup.add_command(schedule.schedule)

@@ -6,13 +6,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from requorum.backups import catalog, selection
+from requorum.backups import catalog, periods, selection
 from requorum.backups.manifest import Manifest
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Store
 from requorum.errors import Refused, RequorumError
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import files
+from requorum.inventory.backups import TimeOfDay
 from requorum.operations.backup import describe
 from requorum.operations.backup.members import Member
 from requorum.state import state_directory
@@ -31,9 +32,11 @@ def recent(store: Store, cluster: str) -> list[Backup]:
     return selection.newest_first(catalog.load_all(list(entries.values())))
 
 
-def covering(backups: Sequence[Backup], ours: Manifest, every: float, now: float, *, verified: bool) -> Backup | None:
+def covering(
+    backups: Sequence[Backup], ours: Manifest, every: float, now: float, *, verified: bool, at: TimeOfDay | None = None
+) -> Backup | None:
     """Return a good backup from the current period, if there is one. The store's clock must confirm its date."""
-    start = now - now % every
+    start = periods.start(now, every, at)
     for backup in backups:
         good = backup.copies[0].verified if verified else backup.usable
         in_period = start <= backup.taken <= min(now, backup.stored) + selection.SKEW

@@ -203,8 +203,10 @@ class _Attempt:
         except base.StoreError as err:
             self._down[store] = err
             return None
-        every = self._access.inventory.backups.every
-        backup = admission.covering(backups, self._draft, every, time.time(), verified=self._options.verify)
+        settings, verified = self._access.inventory.backups, self._options.verify
+        backup = admission.covering(
+            backups, self._draft, settings.every, time.time(), verified=verified, at=settings.at
+        )
         return replace(_stored(store, backup.manifest), skipped=True) if backup else None
 
     def _admit(self, store: Store) -> str:

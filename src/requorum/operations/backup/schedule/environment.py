@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from pathlib import Path
 
 from requorum import input_files
@@ -33,6 +33,11 @@ def inherited(environ: Mapping[str, str], *, s3: bool, same_user: bool) -> dict[
     }
     values["PATH"] = ":".join(filter(os.path.isabs, environ.get("PATH", "").split(":")))
     return {name: value for name, value in values.items() if value}
+
+
+def has_aws_login(names: Container[str]) -> bool:
+    """Return whether some variables, or an environment file's text, select AWS credentials."""
+    return "AWS_ACCESS_KEY_ID" in names or "AWS_PROFILE" in names
 
 
 def etcd_login(credentials: Credentials | None) -> dict[str, str]:

@@ -1,6 +1,7 @@
 """The workflows of ``requorum backup schedule``. Each is safe to repeat after an interruption."""
 
 import contextlib
+import os
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -10,7 +11,7 @@ from requorum.errors import RequorumError, UsageError
 from requorum.hosts.parallel import parallel_map
 from requorum.inventory.inventory import Inventory
 from requorum.operations import hosts
-from requorum.operations.backup.schedule import environment, machines, plan, status, units
+from requorum.operations.backup.schedule import environment, machines, plan, program, status, store_test, units
 from requorum.operations.backup.schedule.machines import Machine
 from requorum.operations.backup.schedule.plan import Installation, ScheduleOptions
 from requorum.operations.backup.schedule.units import Paths
@@ -26,7 +27,7 @@ _STAMPS = Path("/var/lib/systemd/timers")
 
 
 def install(at: HostSelection, options: ScheduleOptions) -> BackupSchedule:
-    """Install or update the timers, and run each service once. Every machine is checked before any is changed."""
+    """Install or update the timers, and run each service once. Every machine is tested before any timer is changed."""
     with _open(at) as access:
         inventory = access.inventory
         plan.require_valid(access, options)
@@ -34,9 +35,12 @@ def install(at: HostSelection, options: ScheduleOptions) -> BackupSchedule:
         variables = environment.read_file(options.env_file) if options.env_file else {}
         chosen = machines.select(access, options.on)
         plans = parallel_map(lambda machine: plan.prepare(access, machine, options, variables), chosen)
+        if not options.dry_run:
+            plans = _test_all(plans)
         act = _preview if options.dry_run else _install
         report = _on_each(inventory, chosen, lambda machine: act(plans[chosen.index(machine)]))
-    return replace(report, dry_run=options.dry_run, notes=tuple(_notes(inventory, report)))
+    untested = ["a dry run does not test the stores; the real command does, before it changes a timer"]
+    return replace(report, dry_run=options.dry_run, notes=(*_notes(inventory, report), *untested[: options.dry_run]))
 
 
 def show(at: HostSelection, on: Sequence[str] = ()) -> BackupSchedule:
@@ -86,7 +90,8 @@ def _on_each(inventory: Inventory, chosen: Sequence[Machine], action: Callable[[
         warnings += problems
     if len(errors) == len(chosen):
         raise errors[0]
-    report = BackupSchedule(cluster=inventory.backup_name, every=inventory.backups.every, timers=tuple(timers))
+    every, at = inventory.backups.every, str(inventory.backups.at or "")
+    report = BackupSchedule(cluster=inventory.backup_name, every=every, at=at, timers=tuple(timers))
     return with_warnings(report, dict.fromkeys(warnings))
 
 
@@ -98,6 +103,32 @@ def _changing(machine: Machine) -> Iterator[None]:
         err.changed = f"the schedule on {machine.name} may be partly changed"
         err.hint = err.hint or "fix the cause, then repeat the command"
         raise
+
+
+def _test_all(plans: Sequence[Installation]) -> list[Installation]:
+    """Copy requorum where it is needed, and test the stores. If any machine fails, remove the new copies."""
+    tested, failures = [], []
+    for wanted in plans:  # in turn, because sudo may ask for a password
+        try:
+            if wanted.copy:
+                program.install(wanted.machine, wanted.copy, plan.PROBE)
+            for store in wanted.job.writable:  # the service cannot create them
+                script = '[ -e "$1" ] || install -d -m700 -o "$2" "$1"'
+                wanted.machine.run_as_root("sh", "-c", script, "sh", store, wanted.job.user)
+            tested.append(replace(wanted, problems=(*wanted.problems, *store_test.run(wanted))))
+        except RequorumError as err:
+            failures.append(err)
+    if not failures:
+        return tested
+    for wanted in plans:
+        with contextlib.suppress(RequorumError, OSError):
+            program.remove_unused(wanted.machine, wanted.job.paths)
+    hints = [
+        *dict.fromkeys(hint for err in failures for hint in err.hint.split("; ") if hint),
+        "then repeat the command",
+    ]
+    message = "\n".join(err.message for err in failures)
+    raise RequorumError(message, code=failures[0].code, changed="no timer was changed", hint="; ".join(hints))
 
 
 def _stale_files(wanted: Installation) -> dict[Path, str]:
@@ -122,13 +153,22 @@ def _describe(wanted: Installation, before: Timer, now: Timer, *, stale: bool) -
         calendar=units.calendar(job.every, job.phase),
         files=tuple(ScheduleFile(path=str(path), text=text) for path, text in texts.items()),
         variables=tuple(sorted(wanted.variables)),
+        copied_program=wanted.copy.program if wanted.copy else "",
     )
 
 
 def _preview(wanted: Installation) -> Result:
     before = status.read(wanted.machine, wanted.job.paths)
     stale = before.state == "absent" or bool(_stale_files(wanted))
-    return _describe(wanted, before, before, stale=stale), [*wanted.problems]
+    problems, saved = (
+        [*wanted.problems],
+        wanted.machine.node and wanted.machine.read(wanted.job.paths.environment, private=True),
+    )
+    has_login = environment.has_aws_login(wanted.variables) or environment.has_aws_login(saved or "")
+    if wanted.machine.node and wanted.uses_s3 and environment.has_aws_login(os.environ) and not has_login:
+        text = "the nodes do not get this machine's AWS credentials; unless they have their own, add `--env-file FILE`"
+        problems.append(Reason(code="credentials-not-saved", text=text))
+    return _describe(wanted, before, before, stale=stale), problems
 
 
 def _install(wanted: Installation) -> Result:
@@ -137,18 +177,16 @@ def _install(wanted: Installation) -> Result:
     with _changing(machine):
         machine.run_as_root("install", "-d", "-m755", units.SETTINGS_DIRECTORY)
         machine.run_as_root("install", "-d", "-m700", paths.settings)
-        for store in wanted.job.writable:  # the service cannot create them
-            machine.run_as_root(
-                "sh", "-c", '[ -e "$1" ] || install -d -m700 -o "$2" "$1"', "sh", store, wanted.job.user
-            )
         for path, text in stale.items():
             machine.write(path, text, 0o644 if path in wanted.units else 0o600)
         machine.run_as_root("chmod", "600", paths.environment)
         machine.run_as_root("systemctl", "enable", paths.timer.name)  # also reloads the units
         machine.run_as_root("systemctl", "restart", paths.timer.name)
         outcome = status.run_once(machine, paths)
+        if outcome != "running":  # a run that began before this command may still use an older copy
+            program.remove_unused(machine, paths)
         problems = [*wanted.problems, *status.run_problems(machine, paths, outcome, as_root=True)]
-        now = replace(status.read(machine, paths), outcome=outcome)
+        now = replace(status.read(machine, paths), outcome=outcome, message=status.last_message(machine, paths))
     if outcome in ("running", "none"):
         text = f"{machine.name}: the service is still running; check it with `{plan.command_for(machine, '--show')}`"
         problems.append(Reason(code="run-unfinished", text=text))
@@ -158,6 +196,7 @@ def _install(wanted: Installation) -> Result:
 def _show(machine: Machine, inventory: Inventory) -> Result:
     paths = Paths(inventory.backup_name)
     timer = status.read(machine, paths)
+    timer = replace(timer, message=status.last_message(machine, paths)) if timer.last_run else timer
     problems = [*status.run_problems(machine, paths, timer.outcome)]
     repair = f"run `{plan.command_for(machine)}`"
     if timer.state == "inactive":
@@ -175,7 +214,7 @@ def _show(machine: Machine, inventory: Inventory) -> Result:
 
 def _remove(machine: Machine, paths: Paths, dry_run: bool) -> Result:
     before = status.read(machine, paths)
-    present = [path for path in (paths.timer, paths.service, paths.settings) if machine.exists(path)]
+    present = [path for path in (paths.timer, paths.service, paths.settings, paths.programs) if machine.exists(path)]
     files = tuple(ScheduleFile(path=str(path)) for path in present)
     if dry_run or not present:
         return replace(before, change="removed" if present else "none", files=files), []
@@ -186,7 +225,8 @@ def _remove(machine: Machine, paths: Paths, dry_run: bool) -> Result:
             machine.run_as_root("systemctl", "stop", paths.service.name)
             with contextlib.suppress(RequorumError):  # systemd has unloaded a unit that did not fail
                 machine.run_as_root("systemctl", "reset-failed", paths.service.name)
-        machine.run_as_root("rm", "-f", paths.timer, paths.service, _STAMPS / f"stamp-{paths.timer.name}")
+        machine.run_as_root("rm", "-f", paths.timer, paths.service, paths.result, _STAMPS / f"stamp-{paths.timer.name}")
+        program.remove_unused(machine, paths)
         # Files are removed by name, in case an operator keeps a store or keys in the directory.
         script = f'cd "$1" || exit 0; rm -f {_OWN_FILES} || exit; rmdir "$1" "$2" || :'
         machine.run_as_root("sh", "-c", script, "sh", paths.settings, units.SETTINGS_DIRECTORY)

@@ -5,7 +5,6 @@ import pwd
 import re
 import socket
 import sys
-import zipfile
 import zlib
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
@@ -14,14 +13,14 @@ from pathlib import Path
 from requorum import shellwords
 from requorum.deployments.systemd import exec_line
 from requorum.errors import Refused, RequorumError, UsageError
+from requorum.grammar import join_names
 from requorum.hosts import launchers
 from requorum.hosts.credentials import Credentials
-from requorum.hosts.system import commands
 from requorum.inventory import owners
 from requorum.inventory.backups import scheme_of
 from requorum.inventory.fields import CONTROL_CHARS
 from requorum.inventory.inventory import Host, Inventory
-from requorum.operations.backup.schedule import environment, node_files, units
+from requorum.operations.backup.schedule import environment, node_files, program, units
 from requorum.operations.backup.schedule.machines import Machine
 from requorum.operations.backup.schedule.units import Job, Paths
 from requorum.operations.backup.targets import require_valid_settings
@@ -31,6 +30,7 @@ from requorum.reasons import Reason
 from requorum.state import file_key
 
 _CREATE = ("backup", "create", "--if-due", "--prune", "--cluster", ALL)
+PROBE = ("backup", "probe", "--cluster", ALL)
 _READ_ONLY = ("/etc/", "/usr/", "/boot/")
 
 
@@ -47,7 +47,10 @@ class ScheduleOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Installation:
-    """The schedule for one machine. ``private`` holds the files of the settings directory, by name."""
+    """The schedule for one machine. ``private`` holds the files of the settings directory, by name.
+
+    ``trial`` is the same service with ``backup probe`` as its command, or None if the program lacks that.
+    """
 
     machine: Machine
     job: Job
@@ -55,6 +58,10 @@ class Installation:
     private: Mapping[str, str] = field(default_factory=dict, repr=False)
     units: Mapping[Path, str] = field(default_factory=dict)
     problems: tuple[Reason, ...] = ()
+    copy: program.Copy | None = None
+    trial: "Installation | None" = None
+    uses_s3: bool = False
+    uses_ssh: bool = False
 
 
 def require_valid(access: ClusterAccess, options: ScheduleOptions) -> None:
@@ -83,7 +90,8 @@ def digest(inventory: Inventory, node: Host | None) -> str:
     """Hash the settings that are fixed at installation. This machine's service reads the others at every run."""
     if node:
         return file_key(node_files.inventory_text(inventory, node))
-    return file_key(str(inventory.backups.every), *_writable(inventory))
+    at = [str(inventory.backups.at)] if inventory.backups.at else []
+    return file_key(str(inventory.backups.every), *at, *_writable(inventory))
 
 
 def prepare(
@@ -96,7 +104,15 @@ def prepare(
             f"{machine.name} does not run systemd",
             hint=f"choose other machines with `--on HOST`, or run `{shellwords.requorum(*_CREATE)}` from cron",
         )
-    plan = _for_node(access, machine, machine.node, options) if machine.node else _for_bastion(access, machine, options)
+    paths = Paths(access.inventory.backup_name)
+    start, copy = _program(machine, options, paths)
+
+    def build(paths: Paths, command: tuple[str, ...]) -> Installation:
+        if machine.node:
+            return _for_node(access, machine, machine.node, options, paths, (*start, *command))
+        return _for_bastion(access, machine, options, paths, (*start, *command))
+
+    plan = build(paths, _CREATE)
     job = plan.job
     if any(map(CONTROL_CHARS.search, (*job.argv, job.directory))) or "=" in job.argv[0]:
         raise UsageError("a path cannot be used in a systemd unit", hint="remove its control characters or `=`")
@@ -111,7 +127,28 @@ def prepare(
     texts = {job.paths.service: units.service_text(job, version or sys.maxsize), job.paths.timer: units.timer_text(job)}
     merged = environment.merge(plan.variables, variables)
     warnings = tuple(_warnings(access.inventory, machine, job, merged))
+    trial = None
+    if not options.program or program.has_command(machine, options.program, PROBE):
+        trial = build(replace(paths, trial=True), PROBE)
+        trial = replace(
+            trial, variables=merged, units={trial.job.paths.service: units.service_text(trial.job, version)}
+        )
+    stores = [store.url for store in access.inventory.backups.stores]
+    uses_ssh = any(not (scheme_of(url) or url.startswith(("/", f"{machine.name}:"))) for url in stores)
+    plan = replace(plan, copy=copy, trial=trial, uses_s3=_uses_s3(access.inventory), uses_ssh=uses_ssh)
     return replace(plan, units=texts, variables=merged, problems=warnings)
+
+
+def _program(machine: Machine, options: ScheduleOptions, paths: Paths) -> tuple[tuple[str, ...], program.Copy | None]:
+    """Return the words that start requorum on a machine, and the copy that this needs, if any."""
+    if options.program:
+        return (program.require_named(machine, options.program, _CREATE),), None
+    if machine.connection.local:
+        return program.running(), None
+    if (own := program.installed(machine)) and program.has_command(machine, own, PROBE):
+        return (own,), None
+    copy = program.plan_copy(machine, paths)
+    return (copy.program,), copy
 
 
 def command_for(machine: Machine, *flags: str) -> str:
@@ -119,7 +156,9 @@ def command_for(machine: Machine, *flags: str) -> str:
     return shellwords.requorum("backup", "schedule", *flags, *(("--on", machine.name) if machine.node else ()))
 
 
-def _for_bastion(access: ClusterAccess, machine: Machine, options: ScheduleOptions) -> Installation:
+def _for_bastion(
+    access: ClusterAccess, machine: Machine, options: ScheduleOptions, paths: Paths, argv: tuple[str, ...]
+) -> Installation:
     inventory, origin = access.inventory, access.inventory.after_recovery.origin
     try:
         user = pwd.getpwnam(options.run_as) if options.run_as else pwd.getpwuid(os.geteuid())
@@ -132,12 +171,12 @@ def _for_bastion(access: ClusterAccess, machine: Machine, options: ScheduleOptio
         "--private-key": origin.key,
         "--etcd-dir": str(access.where.etcd_dir.absolute()) if access.where.etcd_dir else "",
     }
-    program = (_installed_program(machine, options.program),) if options.program else _own_program()
     job = Job(
-        paths=Paths(inventory.backup_name),
-        argv=(*program, *_CREATE, *(word for pair in flags.items() if pair[1] for word in pair)),
+        paths=paths,
+        argv=(*argv, *(word for pair in flags.items() if pair[1] for word in pair)),
         inventory=str(inventory.path),
         every=inventory.backups.every,
+        at=inventory.backups.at,
         phase=zlib.crc32(socket.gethostname().encode()) / 2**32,
         digest=digest(inventory, None),
         user=user.pw_name if re.fullmatch(r"[a-z_][a-z0-9_-]*", user.pw_name) else str(user.pw_uid),
@@ -149,19 +188,20 @@ def _for_bastion(access: ClusterAccess, machine: Machine, options: ScheduleOptio
     return Installation(machine=machine, job=job, variables=variables | environment.etcd_login(_credentials(access)))
 
 
-def _for_node(access: ClusterAccess, machine: Machine, node: Host, options: ScheduleOptions) -> Installation:
-    inventory, paths = access.inventory, Paths(access.inventory.backup_name)
-    own = machine.connection.local and not options.program
-    program = _own_program() if own else (_installed_program(machine, options.program),)
+def _for_node(
+    access: ClusterAccess, machine: Machine, node: Host, options: ScheduleOptions, paths: Paths, argv: tuple[str, ...]
+) -> Installation:
+    inventory, own = access.inventory, machine.connection.local and not options.program
     everyone = replace(access.where, hosts="").inventory() if access.where.hosts else inventory
     turns = sorted(host.name for host in everyone.hosts if "etcd" in host.roles)
     job = Job(
         paths=paths,
-        argv=(*program, *_CREATE),
+        argv=argv,
         # With -i, hints in the journal would suggest a restore with this inventory of one host.
         environment=(f"REQUORUM_INVENTORY={paths.inventory}",),
         inventory=str(paths.inventory),
         every=inventory.backups.every,
+        at=inventory.backups.at,
         phase=turns.index(node.name) / len(turns),
         digest=digest(inventory, node),
         writable=_writable(inventory, node.name),
@@ -176,28 +216,6 @@ def _for_node(access: ClusterAccess, machine: Machine, node: Host, options: Sche
     variables = environment.inherited(os.environ, s3=_uses_s3(inventory), same_user=False) if own else {}
     variables |= {"PATH": SEARCH_PATH} | environment.etcd_login(credentials)
     return Installation(machine=machine, job=job, variables=variables, private=private)
-
-
-def _own_program() -> tuple[str, ...]:
-    if zipfile.is_zipfile(sys.argv[0]):
-        return sys.executable, os.path.abspath(sys.argv[0])
-    isolation = "-I" if sys.flags.isolated else "-P"  # never import from the working directory
-    return sys.executable, isolation, *(["-B"] if sys.flags.dont_write_bytecode else []), "-m", "requorum"
-
-
-def _installed_program(machine: Machine, named: str) -> str:
-    hint = (
-        "install this version's deb or rpm there, which includes Python, or name the program with `--program PATH`; "
-        "without `--on`, the timer runs on this machine and the nodes need nothing"
-    )
-    program = named or machine.connection.call(commands.find_executable, "requorum", SEARCH_PATH.split(":"))
-    if not program:
-        raise RequorumError(f"{machine.name}: requorum is not installed in {SEARCH_PATH}", hint=hint)
-    try:
-        machine.run(program, *_CREATE, "--help")
-    except RequorumError as err:
-        raise RequorumError(f"requorum is too old or does not start on {err.message}", hint=hint) from err
-    return str(program)
 
 
 def _credentials(access: ClusterAccess) -> Credentials | None:
@@ -230,5 +248,11 @@ def _warnings(inventory: Inventory, machine: Machine, job: Job, variables: Mappi
             "node, and `requorum restore latest` does not see them from this machine; add an S3 or HOST:/PATH store"
         )
         yield Reason(code="store-on-node", text=text)
+    if settings.include_secrets and (unread := [host.name for host in inventory.hosts if "etcd" not in host.roles]):
+        text = (
+            f"timers on the etcd hosts cannot back up the keys of {join_names(unread)}; run `requorum backup create` on "
+            "this machine now and whenever those keys change, and pruning keeps that backup"
+        )
+        yield Reason(code="host-files-missing", text=text)
     if settings.heartbeat and launchers.launch_error(machine.connection, settings.heartbeat[0], variables["PATH"]):
         yield Reason(code="heartbeat-missing", text=f"{machine.name} lacks the heartbeat's program; install it there")

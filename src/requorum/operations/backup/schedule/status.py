@@ -27,6 +27,11 @@ def read(machine: Machine, paths: Paths) -> Timer:
     service = machine.properties(
         paths.service, "LoadState", "User", "SubState", "Result", "ExecMainStatus", "ExecMainStartTimestamp"
     )
+    if (
+        not service["ExecMainStartTimestamp"]
+        and len(saved := machine.read(paths.result)[:100].strip().split(" ", 2)) == 3
+    ):
+        service |= dict(zip(("Result", "ExecMainStatus", "ExecMainStartTimestamp"), saved, strict=True))
     active = (timer["ActiveState"], timer["UnitFileState"], service["LoadState"]) == ("active", "enabled", "loaded")
     return Timer(
         machine=machine.name,
@@ -76,14 +81,25 @@ def run_once(machine: Machine, paths: Paths) -> Outcome:
     return "running"
 
 
+def _last_output(machine: Machine, paths: Paths, *, as_root: bool = False) -> list[str]:
+    with contextlib.suppress(RequorumError):
+        match = "_SYSTEMD_INVOCATION_ID=" + machine.properties(paths.service, "InvocationID")["InvocationID"]
+        return (machine.run_as_root if as_root else machine.run)("journalctl", "-qn30", "-ocat", match).splitlines()
+    return []
+
+
+def last_message(machine: Machine, paths: Paths) -> str:
+    """Return what the last run said that it did, if the journal has it and this user may read it."""
+    return " ".join(
+        line[:200] for line in _last_output(machine, paths) if line.startswith(("Created backup", "No backup"))
+    )
+
+
 def run_problems(machine: Machine, paths: Paths, outcome: Outcome, *, as_root: bool = False) -> Iterator[Reason]:
     """Yield a problem if the last run failed or had warnings, with the run's own messages if they are readable."""
     if outcome not in ("failed", "warnings"):
         return
-    lines = []
-    with contextlib.suppress(RequorumError):
-        match = "_SYSTEMD_INVOCATION_ID=" + machine.properties(paths.service, "InvocationID")["InvocationID"]
-        lines = (machine.run_as_root if as_root else machine.run)("journalctl", "-qn30", "-ocat", match).splitlines()
+    lines = _last_output(machine, paths, as_root=as_root)
     messages = [line.partition(": ")[2][:400] for line in lines if line.startswith(("error: ", "warning: "))]
     detail = f" ({'; '.join(messages[-3:])})" if messages else ""
     failed = outcome == "failed"

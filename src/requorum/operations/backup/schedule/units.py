@@ -9,13 +9,23 @@ from pathlib import Path
 
 from requorum import errors
 from requorum.deployments.systemd import exec_line
+from requorum.inventory.backups import TimeOfDay
 
 UNIT_DIRECTORY = Path("/etc/systemd/system")
 SETTINGS_DIRECTORY = Path("/etc/requorum-backup")
+PROGRAMS_DIRECTORY = Path("/opt/requorum-backup")
+RESULTS_DIRECTORY = Path("/var/lib/requorum-backup")
+_TRIAL_DIRECTORY = Path("/run/requorum-probe")
+_TRIAL_SECONDS = 100
+_TURNS_SECONDS = 600
+"""The time over which the nodes take their turns after a period with a time of day has begun."""
 INVENTORY_KEY, DIGEST_KEY = "X-Inventory", "X-Settings"
 _INTERVALS = (30, *(60 * n for n in (1, 2, 5, 10, 15, 30)), *(3600 * n for n in (1, 2, 3, 6)))
 _RESTARTS_ONESHOT = 244
 """The first systemd version that accepts ``Restart=`` with ``Type=oneshot``."""
+_REPORTS_RESULT = 232
+"""The first systemd version that tells ``ExecStopPost=`` how the service ended."""
+_RECORD = 'umask 022; mkdir -p "${0%/*}"; echo "$SERVICE_RESULT $EXIT_STATUS $(LC_ALL=C date -u "+%a %F %T UTC")" >"$0"'
 _HEADER = "# Written by `requorum backup schedule`. Put your changes in a drop-in, with `systemctl edit`."
 _HARDENING = (
     # PrivateTmp is left off: a store in /var/tmp would seem to work, and vanish after each run.
@@ -53,14 +63,17 @@ _OVER_SSH = (
 
 @dataclass(frozen=True, slots=True)
 class Paths:
-    """The files of one cluster's schedule. ``cluster`` is its name in the stores."""
+    """The files of one cluster's schedule, or of the ``trial`` that tests it first. ``cluster`` is its name in the stores."""
 
     cluster: str
+    trial: bool = False
 
     @property
     def service(self) -> Path:
         """The service unit."""
         name = "".join(chr(byte) if byte < 128 else f"\\x{byte:02x}" for byte in self.cluster.encode())
+        if self.trial:
+            return Path(f"/run/systemd/system/requorum-probe-{name}.service")
         return UNIT_DIRECTORY / f"requorum-backup-{name}.service"
 
     @property
@@ -71,7 +84,17 @@ class Paths:
     @property
     def settings(self) -> Path:
         """The directory that only root can read."""
-        return SETTINGS_DIRECTORY / self.cluster
+        return (_TRIAL_DIRECTORY if self.trial else SETTINGS_DIRECTORY) / self.cluster
+
+    @property
+    def programs(self) -> Path:
+        """The directory for copies of requorum."""
+        return PROGRAMS_DIRECTORY / self.cluster
+
+    @property
+    def result(self) -> Path:
+        """The trial's output, or the time and result of the last run, which systemd forgets at a reboot."""
+        return (_TRIAL_DIRECTORY if self.trial else RESULTS_DIRECTORY) / f"{self.cluster}.result"
 
     @property
     def environment(self) -> Path:
@@ -106,6 +129,7 @@ class Job:
     environment: tuple[str, ...] = ()
     writable: tuple[str, ...] = ()
     beside_member: bool = False
+    at: TimeOfDay | None = None
 
 
 def interval(every: float) -> int:
@@ -123,11 +147,22 @@ def calendar(every: float, phase: float) -> str:
     return f"*-*-* *:{minute:02}/{step // 60}:{second:02} UTC" if step >= 60 else f"*-*-* *:*:{second:02}/{step} UTC"
 
 
+def _period_starts(job: Job) -> tuple[str, ...]:
+    """Return the setting that fires as each period begins, if the schedule has a time of day."""
+    if job.at is None:
+        return ()
+    first = job.at.minutes * 60 + int(job.phase * _TURNS_SECONDS)
+    hours = sorted({int(first + n * job.every) // 3600 % 24 for n in range(24)})
+    time = f"{','.join(f'{hour:02}' for hour in hours)}:{first // 60 % 60:02}:{first % 60:02}"
+    return (f"OnCalendar=*-*-* {time} {job.at.zone}",)
+
+
 def timer_text(job: Job) -> str:
     """Return the timer unit."""
     lines = (
         *(_HEADER, "[Unit]", f"Description=Check whether etcd cluster {job.paths.cluster} is due for a backup"),
-        *("", "[Timer]", f"OnCalendar={calendar(job.every, job.phase)}", "AccuracySec=1s", "Persistent=true"),
+        *("", "[Timer]", f"OnCalendar={calendar(job.every, job.phase)}", *_period_starts(job)),
+        *("AccuracySec=1s", "Persistent=true"),
         *("", "[Install]", "WantedBy=timers.target"),
     )
     return "\n".join(lines) + "\n"
@@ -136,7 +171,11 @@ def timer_text(job: Job) -> str:
 def service_text(job: Job, systemd_version: int) -> str:
     """Return the service unit."""
     step = interval(job.every)
-    retries = step >= 600 and systemd_version >= _RESTARTS_ONESHOT  # otherwise the timer is the retry
+    trial, argv = job.paths.trial, job.argv
+    retries = step >= 600 and systemd_version >= _RESTARTS_ONESHOT and not trial  # otherwise the timer is the retry
+    if trial:
+        argv = ("sh", "-c", 'exec "$@" >"$0" 2>&1', str(job.paths.result), *argv)
+    record = ("/bin/sh", "-c", _RECORD, str(job.paths.result))
     lines = (
         _HEADER,
         "[Unit]",
@@ -155,10 +194,11 @@ def service_text(job: Job, systemd_version: int) -> str:
         *(f"Environment={exec_line.quote_word(entry, literal=False)}" for entry in job.environment),
         f"EnvironmentFile={job.paths.environment}",
         # Under SELinux, systemd cannot itself start a program in a home directory.
-        f"ExecStart=/usr/bin/env {exec_line.join(job.argv)}",
+        f"ExecStart=/usr/bin/env {exec_line.join(argv)}",
+        *(() if trial or systemd_version < _REPORTS_RESULT else (f"ExecStopPost=-+{exec_line.join(record)}",)),
         "SyslogIdentifier=requorum",
         f"SuccessExitStatus={errors.DONE_WITH_WARNINGS}",
-        f"TimeoutStartSec={min(max(job.every, 3600), 6 * 3600):.0f}",
+        f"TimeoutStartSec={_TRIAL_SECONDS if trial else min(max(job.every, 3600), 6 * 3600):.0f}",
         *(("Restart=on-failure", "RestartSec=60") if retries else ()),
         *_HARDENING,
         *(_BESIDE_MEMBER if job.beside_member else _OVER_SSH),
