@@ -102,7 +102,9 @@ class ShutdownUpload:
         host = source.client.host.name
         remote = next(copy.removeprefix(f"{host}:") for copy in record.snapshots if copy.startswith(f"{host}:"))
         self._download(source, remote, path)
-        manifest, archives = _with_snapshot(draft, record, dbfile.read_facts(str(path))), self._archives.result()
+        collected = self._archives.result()
+        manifest = replace(_with_snapshot(draft, record, dbfile.read_facts(str(path))), hosts=collected.hosts)
+        archives = {"config": [collected.config]} | ({"secrets": [collected.secrets]} if collected.secrets else {})
         with open_stores(admitted, self._access.connections) as stores:
             self._stores = {
                 key: _WatchedStore(store, self._stopped) for key, store in zip(admitted, stores, strict=True)
@@ -143,13 +145,13 @@ class ShutdownUpload:
                 file.write(block)
                 advance(len(block))
 
-    def _collect(self) -> dict[str, list[bytes]]:
+    def _collect(self) -> host_files.HostFiles:
         inventory, reached = self._access.inventory, {host.name for host in self._plan.hosts}
         inventory = replace(inventory, hosts=tuple(host for host in inventory.hosts if host.name in reached))
         secrets = self._settings.include_secrets and bool(self._settings.recipients)
         collected = host_files.collect(replace(self._access, inventory=inventory), include_secrets=secrets)
         self._warnings += collected.problems
-        return {"config": [collected.config]} | ({"secrets": [collected.secrets]} if collected.secrets else {})
+        return collected
 
     def _verify(self, manifest: Manifest, path: Path, copy: tuple[str, Path]) -> publish.Records:
         try:
