@@ -17,6 +17,11 @@ def state_directory() -> Path:
     return Path(base) / "requorum"
 
 
+def default_store_directory() -> Path:
+    """Return the directory that backups go to if no store is configured."""
+    return state_directory().absolute() / "backups"
+
+
 def replace_file(path: Path, content: bytes, *, sync: bool = True) -> None:
     """Write a private file atomically, even if other processes write it at the same time. The last writer wins."""
     part = path.with_name(f".{path.name}.{os.urandom(6).hex()}.part")

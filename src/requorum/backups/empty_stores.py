@@ -15,7 +15,7 @@ from requorum.backups import catalog, readme
 from requorum.backups.stores.base import Store, StoreError
 from requorum.hosts.system import files
 from requorum.reasons import Reason
-from requorum.state import file_key, state_directory
+from requorum.state import default_store_directory, file_key, state_directory
 
 _MAX_CANDIDATES = 5
 _GONE = " gone"
@@ -26,7 +26,7 @@ def observe(store: Store, cluster: str, ids: Collection[str]) -> list[Reason]:
 
     The warning lasts until one of those is back. Otherwise the next backup to an empty mount point would end it.
     """
-    if not cluster or Path(store.url) == state_directory().absolute() / "backups":  # the default store has no mount
+    if not cluster or Path(store.url) == default_store_directory():  # the default store has no mount
         return []
     record, recorded = _record(store, cluster), ""
     with contextlib.suppress(OSError):

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from requorum.backups import catalog, key_proofs
+from requorum.backups import catalog, empty_stores, key_proofs
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import Manifest, format_time
 from requorum.backups.selection import SKEW
@@ -37,6 +37,7 @@ class StoreFreshness:
     - ``failed``: the problem of each damaged backup that was found before reaching ``verified``, by ID.
     - ``foreign``, ``future``: how many backups were skipped for being of another cluster or dated in the future.
     - ``key_opened_at``: when a private key last opened a backup here that has the recipients of ``newest``, if ever.
+    - ``gone``: a description of the backups that this machine saw here and that have disappeared, if any.
     """
 
     store: str
@@ -48,6 +49,7 @@ class StoreFreshness:
     foreign: int = 0
     future: int = 0
     key_opened_at: str = ""
+    gone: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,6 +113,7 @@ def scan(store: Store, cluster: str, is_ours: Callable[[Manifest], bool], now: f
         foreign=foreign,
         future=len(complete) - len(past),
         key_opened_at=key_opened_at,
+        gone="".join(reason.text for reason in empty_stores.observe(store, cluster, [entry.id for entry in complete])),
     )
 
 

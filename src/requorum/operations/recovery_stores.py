@@ -10,7 +10,7 @@ from requorum.evidence.model import Survey
 from requorum.evidence.store_search import StoreSearch
 from requorum.inventory.backups import StoreSettings, parse_store
 from requorum.inventory.inventory import Inventory, other_clusters
-from requorum.state import state_directory
+from requorum.state import default_store_directory
 
 
 def search_for(inventory: Inventory, urls: Sequence[str]) -> StoreSearch:
@@ -60,4 +60,4 @@ def named(configured: Sequence[StoreSettings], urls: Sequence[str]) -> tuple[Sto
 
 def default_store() -> StoreSettings:
     """Return the directory that backups go to if no store is configured."""
-    return StoreSettings(url=str(state_directory().absolute() / "backups"))
+    return StoreSettings(url=str(default_store_directory()))

@@ -64,6 +64,8 @@ def _store_findings(store: StoreFreshness, *, behind: bool) -> Iterator[Finding]
     if store.error:
         text = f"cannot read {store.store}: {store.error}; run `requorum backup list` to retry with a longer timeout"
         yield _warning("backup-store-unreadable", "backup-store", text)
+    elif store.gone:
+        yield _warning("backups-gone", "backup-store", store.gone)
     elif behind:
         text = f"{store.store} has no recent verified backup; run `requorum backup create` to see whether uploads fail"
         yield _warning("backup-store-behind", "backup-store", text)

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.backups import catalog, packing, spool
+from requorum.backups import catalog, empty_stores, packing, spool
 from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.stores.base import CHUNK_BYTES, Denied, Store, StoreError
 from requorum.backups.stores.opening import open_stores
@@ -127,6 +127,8 @@ class ShutdownUpload:
         def check() -> None:
             with open_stores([settings], self._access.connections, quick=True) as (store,):
                 self._reset_times[store.url] = admission.require_own(store, manifest, source, running=False)
+                ids = [entry.id for entry in catalog.list_entries(store, manifest.cluster) if entry.complete]
+                self._warnings += empty_stores.observe(store, manifest.cluster, ids)
 
         try:
             with contextlib.suppress(Denied):  # a writer may lack permission to read
