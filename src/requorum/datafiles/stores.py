@@ -72,7 +72,7 @@ class Client:
         if self.abandoned:
             self.listed = False
             return None
-        began, seconds = time.monotonic(), _wait_seconds()
+        began, seconds = time.monotonic(), wait_seconds()
         try:
             with open_stores([self.settings], self.connections, quick=seconds <= WAIT_SECONDS) as (store,):
                 return call_with_timeout(lambda: request(store), seconds)
@@ -238,7 +238,7 @@ def _fetch(
             age.require_identity(manifest.recipients, identities)
         if client.stalled:
             continue
-        seconds = _wait_seconds() * (LAST_COPY_PATIENCE if client is usable[-1][0] else 1)
+        seconds = wait_seconds() * (LAST_COPY_PATIENCE if client is usable[-1][0] else 1)
         try:
             with contextlib.closing(_chunks(client, copy, role, seconds)) as chunks:
                 file = workspace.store(chunks, any_content=True)
@@ -285,7 +285,8 @@ def _chunks(client: Client, copy: StoredBackup, role: str, seconds: float) -> Ge
             yield chunk
 
 
-def _wait_seconds() -> int:
+def wait_seconds() -> int:
+    """Return how long a command that does not depend on the stores waits for one."""
     text = os.environ.get(WAIT_VARIABLE) or str(WAIT_SECONDS)
     if not (text.isdecimal() and len(text) < 7 and int(text)):
         raise UsageError(f"invalid {WAIT_VARIABLE} {text!r}; use a number of seconds, such as 60")

@@ -9,6 +9,7 @@ from requorum.backups import freshness
 from requorum.backups.freshness import BackupFreshness, StoreFreshness
 from requorum.backups.manifest import Manifest
 from requorum.backups.stores.opening import open_stores
+from requorum.datafiles.stores import WAIT_VARIABLE, wait_seconds
 from requorum.errors import RequorumError, UsageError
 from requorum.evidence.model import Survey
 from requorum.hosts import activity
@@ -52,15 +53,19 @@ def _encryption_problem(settings: BackupSettings) -> str:
 
 
 def _read_store(access: ClusterAccess, settings: StoreSettings, is_ours: Callable[[Manifest], bool]) -> StoreFreshness:
+    seconds = max(STORE_SECONDS, wait_seconds())
+
     def scan() -> StoreFreshness:
-        with open_stores([settings], access.connections, quick=True) as (store,):
+        with open_stores([settings], access.connections, quick=seconds == STORE_SECONDS) as (store,):
             return freshness.scan(store, access.inventory.backup_name, is_ours, time.time())
 
     try:
         with activity.waiting(settings.url, lambda: "list the backups"):
-            found = call_with_timeout(scan, STORE_SECONDS)  # a hung mount has no timeout of its own
+            found = call_with_timeout(scan, seconds)  # a hung mount has no timeout of its own
     except TimeoutError:
-        found = StoreFreshness(store=settings.url, error=f"timed out after {STORE_SECONDS:.0f} s")
+        found = StoreFreshness(
+            store=settings.url, error=f"timed out after {seconds:.0f} s (if it is only slow, set {WAIT_VARIABLE}=60)"
+        )
     except RequorumError as err:
         found = StoreFreshness(store=settings.url, error=err.message.removeprefix(f"{settings.url}: "))
     shared_url = sum(other.url == settings.url for other in access.inventory.backups.stores) > 1
