@@ -90,6 +90,7 @@ def test_restore_puts_back_missing_files_and_a_rollback_removes_them(secured):
     assert state(site) == {}
     report = site.json("restore", "latest", *identity, *site.yes)
     assert (state(site), site.served()) == (before, site.keys)
+    assert len(report["keys_put_back"]) == 8
     journal = "".join(path.read_text() for path in (site.requorum.state / "runs").rglob("*.json*"))
     assert "PRIVATE KEY" not in journal + shown
     site.json("rollback", report["run"], *site.yes)

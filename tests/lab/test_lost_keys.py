@@ -10,7 +10,7 @@ from lab.programs import run
 from tests.backup.recovery_site import new_key
 from tests.cli.process import warning_codes
 
-from .test_backup_schedule import TIMER, install_unless_copied, problems, s3_store, schedule, verified
+from .test_backup_schedule import TIMER, install_unless_copied, problems, s3_store, schedule
 from .test_backup_verify import CONFIG, encrypt_secrets
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(2400), pytest.mark.slow]
@@ -48,7 +48,7 @@ def test_timers_and_a_restore_bring_back_kubernetes(up, monkeypatch, options):
     recipient, identity = new_key(world.folder / "key")
     before = listing(world)
     with s3_store(world, monkeypatch, recipients=recipient[1:], include_secrets=True, keep={"last": 1}) as (
-        store,
+        _,
         keys,
     ):
         uncovered = ["host-files-missing"] if world.lab.options.control_host else []
@@ -57,8 +57,8 @@ def test_timers_and_a_restore_bring_back_kubernetes(up, monkeypatch, options):
             world.requorum("backup", "create", codes=(0, 3))
 
         def saved_hosts():
-            manifests = [json.loads((store / name / "manifest.json").read_text()) for name in verified(store)]
-            return {host["name"] for manifest in manifests for host in manifest["hosts"]}
+            backups = world.requorum("backup", "list", "-o", "json", codes=(0, 3)).answer["backups"]
+            return {host["name"] for backup in backups if backup["restored"] for host in backup["manifest"]["hosts"]}
 
         for host in world.hosts:  # a period's backup is taken by whichever node comes first
             world.lab.ssh(host.name, f"systemctl stop {TIMER}")
@@ -91,6 +91,7 @@ def test_a_reinstalled_host_gets_the_old_keys_on_request(up):
     (world.hosts[0].root / CONFIG[1:]).write_text(config.replace("secret: a", "secret: b"))
     run(["rm", "-r", world.hosts[0].root / f"{kubespray.MAIN.data_dir[1:]}/member"])
     world.lab.boot()
+    world.lab.ssh("node1", "systemctl stop kubelet; pkill -x etcd; :")  # unattended, a restore stops at any surprise
     words = ("restore", "latest", *identity, "-o", "json")
     plan = world.requorum(*words, "--dry-run").answer
     assert ("keys-differ" in warning_codes(plan), plan["key_files"]) == (True, [])

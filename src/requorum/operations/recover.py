@@ -31,11 +31,12 @@ from requorum.reports.plan import PlanReport
 from requorum.reports.runs import LeftFenced, Recovery, Snapshot
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import execute, hints, precheck, runbook
+from requorum.run.history.data_extent import Location
 from requorum.run.hooks import origin
 from requorum.run.state import journal as journals
 from requorum.run.state import lock, takeover
 from requorum.run.state.journal import Journal
-from requorum.run.steps.common import finish_snapshot, pin_images, resurvey, start_services
+from requorum.run.steps.common import finish_snapshot, pin_images, put_back_keys, resurvey, start_services
 from requorum.run.steps.replace import rejoin
 from requorum.run.steps.restore import stage
 from requorum.run.support import live_guard, member_api, space
@@ -452,6 +453,12 @@ def build_report(journal: Journal, verification: Proof) -> Recovery:
         weaker=journal.decision.weaker if journal.decision else (),
         proof=verification,
         restore=restore_run.result(journal),
+        keys_put_back=tuple(
+            Location(host=host.name, path=path)
+            for host in plan.hosts
+            if (result := put_back_keys.STEP.result_in(journal, host.name))
+            for path in result.paths
+        ),
         snapshot=Snapshot(host=saved.host, path=saved.path, size=saved.size) if saved and not saved.failed else None,
         warnings=(),
         left_fenced=tuple(

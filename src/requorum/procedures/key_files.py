@@ -256,6 +256,20 @@ def without_repaired(survey: Survey, files: Iterable[KeyFile]) -> Survey:
     return replace(survey, members=tuple(members))
 
 
+def statement(plan: Plan) -> list[str]:
+    """Return a sentence on the files that the plan puts back, if there are any."""
+    files = [file for file in plan.key_files if file.sha256]
+    hosts, replaced = join_names(dict.fromkeys(file.host for file in files)), sum(file.replaces for file in files)
+    aside = f", and {replaced} of the hosts' own will be set aside" if replaced else ""
+    return (
+        [
+            f"{format_count(len(files), 'certificate or key', 'certificates and keys')} will be put back on {hosts}{aside}."
+        ]
+        if files
+        else []
+    )
+
+
 def notes(plan: Plan) -> Iterator[str]:
     """Say what the plan puts back on each host."""
     for host in dict.fromkeys(file.host for file in plan.key_files):

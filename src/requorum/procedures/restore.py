@@ -13,7 +13,7 @@ from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import DbEvidence, SnapshotEvidence, Survey, Unknown
 from requorum.history.losses.model import suffix
 from requorum.history.rewind.route import Route, Users
-from requorum.procedures import discarded, gates, recover
+from requorum.procedures import discarded, gates, key_files, recover
 from requorum.procedures.model import Plan, Restore
 from requorum.reasons import Reason, add_warnings
 from requorum.verdict.checks import leftovers, packing
@@ -253,6 +253,7 @@ def statement(plan: Plan) -> str:
     )
     places = abridged([*dict.fromkeys(member.place.snap_work or member.place.work for member in plan.started)])
     lines.append(f"The current data will be set aside in {places}, and a rollback puts it back.")
+    lines += key_files.statement(plan)
     return "\n".join(lines)
 
 

@@ -82,6 +82,7 @@ class Recovery:
     - ``rolled_back_writes``: writes that earlier rollbacks set aside; not included in ``predicted_lost_max``
     - ``since``: the bootstrap or restore from which ``predicted_lost_max`` is counted, if the disks began with one
     - ``backup``: the backup that followed a rebuild or a restore, if the inventory has stores
+    - ``keys_put_back``: the certificates and keys that came from a stored backup
     - ``next``: the commands that complete the run. The command line fills it in.
     """
 
@@ -106,6 +107,7 @@ class Recovery:
     since: Origin | None = None
     lost_writes: LostWrites | None = None
     backup: BackupCreate | None = None
+    keys_put_back: tuple[Location, ...] = ()
     next: tuple[Suggestion, ...] = ()
 
     @property

@@ -10,6 +10,7 @@ from requorum.cli.render import common as render
 from requorum.cli.render import power as render_power
 from requorum.cli.render.verdict import print_outcome, print_verdict
 from requorum.cli.terminal import console, current_call
+from requorum.grammar import format_count, join_names
 from requorum.history.losses.model import suffix
 from requorum.procedures import discarded, key_files, restore
 from requorum.procedures.model import Plan
@@ -136,6 +137,11 @@ def _print_recovery(report: Recovery, *, wide: bool) -> None:
         screen.print(
             f"a snapshot {description} is on {snapshot.host}: {snapshot.path} ({render.format_size(snapshot.size)})",
             soft_wrap=True,
+        )
+    if keys := report.keys_put_back:
+        hosts = join_names(dict.fromkeys(file.host for file in keys))
+        console.print_lines(
+            f"put back {format_count(len(keys), 'certificate or key', 'certificates and keys')} on {hosts}"
         )
     if report.lost_writes and not report.restore:
         console.print_lines(f"discarded writes: {report.lost_writes.text}")

@@ -60,6 +60,7 @@ def do(context: Context, _: None) -> ResurveyResult:
     require_reachable(survey)
     verdict = decide_again(agreed, survey)
     changed = f"etcd is fenced on {', '.join(member.name for member in context.members)}; no member's data was changed"
+    changed += "; certificates and keys from the backup are in place" if agreed.key_files else ""
     hint = (
         f"run `requorum rollback {agreed.run}` to lift the fences, then make a new plan from the current state of "
         "the disks"
