@@ -216,3 +216,14 @@ def test_rolled_back_data_does_not_replace_the_wal_that_followed_the_rollback(si
         site.configure()
     site.json("recover", *site.yes)
     assert site.served() == keys
+
+
+def test_after_a_rollback_and_a_wipe_a_recovery_agrees_with_latest(sites, tmp_path):
+    site = sites()
+    site.configure(stores=[tmp_path / "store"])
+    site.back_up()
+    site.json("rollback", site.json("restore", "latest", *site.yes)["run"], *site.yes)
+    path, keys = site.back_up()
+    site.wipe()
+    assert site.json("recover", *site.yes)["source"] == f"snapshot {path}"
+    assert site.served() == keys

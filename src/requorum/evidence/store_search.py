@@ -12,6 +12,7 @@ class StoreSearch:
     - ``automatic``: whether the survey chooses backups itself. A restore reads only the one that it names.
     - ``siblings``: the names of the other clusters on the same hosts.
     - ``problem``: why the inventory's stores are unknown.
+    - ``rolled_back``: the IDs of the clusters that this machine has rolled back. Wiped disks no longer show that.
     """
 
     name: str
@@ -19,3 +20,4 @@ class StoreSearch:
     automatic: bool = True
     siblings: tuple[str, ...] = ()
     problem: str = ""
+    rolled_back: tuple[int, ...] = ()

@@ -10,14 +10,18 @@ from requorum.evidence.model import Survey
 from requorum.evidence.store_search import StoreSearch
 from requorum.inventory.backups import StoreSettings, parse_store
 from requorum.inventory.inventory import Inventory, other_clusters
+from requorum.run.state import journal as journals
+from requorum.run.state import own_restores
 from requorum.state import default_store_directory
 
 
 def search_for(inventory: Inventory, urls: Sequence[str]) -> StoreSearch:
     """Return the search of every known store. Invalid settings are reported in it, because they must not block."""
+    stores = known(inventory.backups.stores, urls)
     return StoreSearch(
         name=inventory.backup_name,
-        stores=known(inventory.backups.stores, urls),
+        stores=stores,
+        rolled_back=tuple(own_restores.rolled_back_clusters(journals.every_run() if stores else ())),
         siblings=tuple(other.backup_name for other in other_clusters(inventory).values()),
         problem=inventory.backups.problem,
     )

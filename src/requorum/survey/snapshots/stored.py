@@ -44,7 +44,7 @@ class StoredBackups:
             return []
         owned = self.owned(disks)
         newest = max((path_of(backup) for backup in owned if backup.usable), default="")
-        undone = {run.rebuilt_cluster_id for run in _rolled_back_runs(disks)} - {0}
+        undone = {*self.search.rolled_back, *(run.rebuilt_cluster_id for run in _rolled_back_runs(disks))} - {0}
         listed = [
             replace(
                 candidate_of(backup), role="rolled back" if parse_id(backup.manifest.cluster_id) in undone else "backup"
