@@ -99,6 +99,8 @@ def _unread_files_hint(survey: Survey) -> str:
         return "first rerun the command with the encrypted backup's private key, as `--identity FILE`"
     if places := stores.unread(survey):
         return f"first rerun the command once every backup store can be read ({'; '.join(places)})"
+    if survey.stores.others and not any(member.readable_db or member.wal for member in survey.members):
+        return "run `requorum backup list` to see whether the backups with another name or other peer URLs are this cluster's"
     unread = [
         member.config.unknown
         for member in survey.members

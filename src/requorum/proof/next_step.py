@@ -67,6 +67,9 @@ def after_verdict(survey: Survey, verdict: Verdict, choices: Choices = NO_CHOICE
         return suggest("recover", *choices.args, "--source", "ID", needs="choice")
     if verdict.kind == model.NOTHING:
         return suggest("recover", *choices.args, "--snapshot", "FILE", needs="snapshot")
+    if not verdict.sources and len(survey.stores.others) == 1:
+        purpose = "if that backup is this cluster's"
+        return suggest("restore", stores.other_backup(survey), "--dry-run", purpose=purpose)
     return _survey(choices, "repair")
 
 

@@ -458,7 +458,7 @@ RULES = (
         letter="L",
         code="disks-not-read",
         outcome=model.UNDECIDED,
-        why="no usable data was found, but some files could not be read",
+        why="no usable data was found, but some files or backups were not read",
         read="not disks",
     ),
     _no_source_rule(

@@ -33,10 +33,17 @@ def gaps(survey: Survey) -> Iterator[tuple[_GapCode, str, str]]:
     for backup in _skipped(survey):
         yield "backup-skipped", backup.subject, f"the backup was skipped: {backup.text}"
     if others := survey.stores.others:
-        # The full NAME/ID would skip the check that protects hosts with data of their own.
-        command = shellwords.requorum("restore", others[0].partition("/")[2] if len(others) == 1 else "NAME/latest")
+        command = shellwords.requorum("restore", other_backup(survey))
         text = f"backups with another name or other peer URLs are not used ({abridged(others)})"
         yield "backup-other-cluster", "cluster", f"{text}; if they are this cluster's, run `{command}`"
+
+
+def other_backup(survey: Survey) -> str:
+    """Return how a restore names the backup with another name or other peer URLs, or "" if there is none."""
+    if not (others := survey.stores.others):
+        return ""
+    # The full NAME/ID would skip the check that protects hosts with data of their own.
+    return others[0].partition("/")[2] if len(others) == 1 else "NAME/latest"
 
 
 def _skipped(survey: Survey) -> list[StoreProblem]:
