@@ -2,6 +2,7 @@
 
 import itertools
 import signal
+import time
 
 import pytest
 
@@ -9,7 +10,7 @@ from requorum.backups import selection
 from requorum.backups.stores.opening import open_stores
 from requorum.inventory.backups import Retention
 from requorum.operations.backup.prune import prune_store
-from tests.backup.stored import SNAPSHOT, directory_store, ids, loaded, manifest, upload, write
+from tests.backup.stored import DAY, NOW, SNAPSHOT, directory_store, ids, loaded, manifest, upload, write
 from tests.cli.process import Requorum
 
 
@@ -138,3 +139,20 @@ def test_a_pin_that_missed_a_store_is_reported_and_copied_later(store, backup, t
     assert "partly pinned" in backup("list", "--store", other.url).out
     backup("copy", "--to", other.url)
     assert loaded(other)[0].entry.pinned
+
+
+def test_an_upload_that_may_be_running_is_listed_once_and_not_deleted(store, backup, tmp_path):
+    other = directory_store(tmp_path / "other")
+    write(store, 1)
+    running = [write(each, (NOW - time.time()) / DAY, 5, without=("manifest",)).name for each in (store, other)]
+    assert backup("list", "--store", other.url, code=(0, 3)).out.count("incomplete") == len(set(running))
+    assert "may still be running" in backup("delete", running[0], code=4).err
+    backup("delete", write(store, 0.5, without=("manifest",)).name)
+
+
+def test_a_copy_leaves_out_another_cluster_of_the_same_name(store, backup, tmp_path):
+    other = directory_store(tmp_path / "other")
+    first, second = write(other, 3).name, write(store, 1).name
+    write(store, 2, url="https://b:2380", cluster_id="c2", kubernetes_uid="x")
+    backup("copy", "--to", other.url, code=(0, 3))
+    assert ids(other) == [second, first]

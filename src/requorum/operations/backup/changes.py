@@ -1,6 +1,7 @@
 """Pin, unpin or delete one named backup in each store that has it."""
 
 import contextlib
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
@@ -17,6 +18,7 @@ from requorum.reports.backup_change import BackupChange, ChangedCopy, Outcome
 __all__ = ["delete", "pin", "unpin"]
 
 _UNCHANGED = "nothing was deleted"
+_UPLOAD_SECONDS = 3600.0
 
 
 def pin(target: Target, name: str) -> BackupChange:
@@ -59,6 +61,7 @@ def delete(target: Target, name: str, *, allow_last: bool = False) -> BackupChan
         )
     for copy in copies:
         _require_unpinned(copy.entry)
+        _require_not_uploading(copy.entry)
         if not allow_last:
             _require_successor(copy)
     hiding = []
@@ -82,6 +85,18 @@ def _require_unpinned(entry: catalog.Entry) -> None:
             code="delete-unsafe",
             changed=_UNCHANGED,
             hint=f"if it is no longer needed, run `{shellwords.requorum('backup', 'unpin', entry.id)}` first",
+        )
+
+
+def _require_not_uploading(entry: catalog.Entry) -> None:
+    """Raise Refused if an upload may still write its manifest, and so report a backup that has no snapshot."""
+    touched = max(stored.modified for stored in entry.objects.values())
+    if not entry.complete and max(touched, catalog.id_time(entry.id)) > time.time() - _UPLOAD_SECONDS:
+        raise Refused(
+            f"{entry.id} is incomplete in {entry.store.url}, and was written to in the last hour",
+            code="delete-unsafe",
+            changed=_UNCHANGED,
+            hint="its upload may still be running; repeat the command in an hour, or leave it to `requorum backup prune`",
         )
 
 

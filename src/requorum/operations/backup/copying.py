@@ -56,7 +56,8 @@ def copy_backups(
             )
         present = {copy.entry.id: copy for copy in catalog.load_all(catalog.list_entries(destination, target.cluster))}
         theirs = selection.newest_first(present.values())
-        _require_same_cluster(verified, theirs, destination)
+        unverified = len({copy.entry.id for copy in copies}) - len(verified)
+        wanted = _of_same_cluster(verified, theirs, destination)
         earlier = [copy.entry.id for copy in present.values() if copy.entry.complete]
         empty_stores.observe(destination, target.cluster, earlier)
         notes = [] if earlier else [f"this starts a new store for {target.cluster} in {destination.url}"]
@@ -65,25 +66,29 @@ def copy_backups(
         ):
             notes.append(nearby)
         results = []
-        for backup in reversed(verified):
+        for backup in reversed(wanted):
             refusal = None if backup.id in earlier else _refuse_to_displace(backup, theirs, destination)
             results.append(refusal or _copy_backup(backup, destination, present.get(backup.id)))
             show(results[-1])
         if stored := [*earlier, *(result.id for result in results if result.result == "copied")]:
             warnings += empty_stores.observe(destination, target.cluster, stored)
-    if left_out := len({copy.entry.id for copy in copies}) - len(verified):
-        notes.append(f"left out {format_count(left_out, 'backup that is', 'backups that are')} not verified")
+    for count, what in ((unverified, "not verified"), (len(verified) - len(wanted), "of another cluster")):
+        if count:
+            notes.append(f"left out {format_count(count, 'backup that is', 'backups that are')} {what}")
     return with_warnings(BackupChange(cluster=target.cluster, copies=tuple(results), notes=tuple(notes)), warnings)
 
 
-def _require_same_cluster(ours: Sequence[Backup], theirs: Sequence[Backup], destination: Store) -> None:
-    if theirs and not any(a.manifest.same_cluster(b.manifest) for a in ours for b in theirs):
+def _of_same_cluster(ours: Sequence[Backup], theirs: Sequence[Backup], destination: Store) -> list[Backup]:
+    """Return the backups whose cluster the destination has, or all if it is empty. Raises Refused if there is none."""
+    same = [a for a in ours if not theirs or any(a.manifest.same_cluster(b.manifest) for b in theirs)]
+    if not same:
         raise Refused(
             f"{destination.url}: the backups named {theirs[0].manifest.cluster} are of another cluster",
             code="store-other-cluster",
             changed=_UNCHANGED,
             hint="copy to another directory or prefix",
         )
+    return same
 
 
 def _refuse_to_displace(backup: Backup, theirs: Sequence[Backup], destination: Store) -> ChangedCopy | None:
@@ -105,7 +110,10 @@ def _copy_backup(backup: Backup, destination: Store, present: StoredBackup | Non
         if present.manifest and present.manifest.files == backup.manifest.files and not present.problem:
             if not pinned or present.entry.pinned:
                 return replace(result, result="present")
-            catalog.write_pin(present.entry)
+            try:
+                catalog.write_pin(present.entry)
+            except StoreError as err:
+                return replace(result, result="failed", problem=err.message, hint=err.hint)
             return replace(result, result="pinned")
         command = shellwords.requorum("backup", "delete", backup.id, "--store", destination.url)
         problem = f"{destination.url} has another copy of {backup.id}: {present.problem or 'its files differ'}"

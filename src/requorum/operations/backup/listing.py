@@ -39,7 +39,10 @@ def list_backups(target: Target) -> BackupList:
     marked = ownership.relations([backup.manifest for backup in ordered], _owner(target, ordered))
     ours = [backup for backup in ordered if marked.get(backup.id) != "other-cluster"]
     backups = [replace(_describe(backup.copies), relation=marked.get(backup.id, "")) for backup in ordered]
-    backups += [_describe([copy]) for copy in copies if copy.manifest is None]
+    bare: dict[str, list[StoredBackup]] = {}
+    for copy in (copy for copy in copies if copy.manifest is None):
+        bare.setdefault(copy.entry.id, []).append(copy)
+    backups += [_describe(sorted(group, key=lambda copy: not copy.entry.complete)) for group in bare.values()]
     warnings += [*_doubts(ours), *_backup_warnings(backups)]
     if ordered and ordered[0] not in ours:
         text = f"the newest backup named {target.cluster}, {ordered[0].id}, is of another cluster than the one on these hosts"
