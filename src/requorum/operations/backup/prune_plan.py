@@ -99,7 +99,7 @@ def _require_good_upload(
         raise Refused(
             f"the upload of {failed[0]} failed or is still running"
             if failed
-            else f"the last upload to {request.failed_store} failed",
+            else f"not pruned, because this machine's last upload failed, to the store {request.failed_store}",
             code="prune-unsafe",
             hint="run `requorum backup create` first; if the store is full, prune with `--ignore-failed-upload`",
         )
