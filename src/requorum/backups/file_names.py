@@ -16,7 +16,8 @@ from requorum.inventory.inventory import Inventory, other_clusters, select_clust
 from requorum.state import file_key
 
 _USUAL_STEMS = ("requorum", "hosts", "inventory")
-_USUAL_DIRECTORIES = (*_USUAL_STEMS, "inventories", "ansible", "kubespray", "mycluster", "sample", "etcd")
+USUAL_DIRECTORIES = (*_USUAL_STEMS, "inventories", "ansible", "kubespray", "mycluster", "sample", "etcd")
+"""Directory names that do not say which cluster an inventory describes."""
 
 
 def for_reading(inventory: Inventory, store: str) -> Inventory:
@@ -52,7 +53,7 @@ def _renamed(inventory: Inventory) -> Inventory | None:
 
 def _site(directory: Path) -> Path:
     """Return the nearest directory whose name says which cluster this is."""
-    return next(path for path in (directory, *directory.parents) if path.name not in _USUAL_DIRECTORIES)
+    return next(path for path in (directory, *directory.parents) if path.name not in USUAL_DIRECTORIES)
 
 
 def _is_shared(path: Path, root: Path) -> bool:

@@ -42,6 +42,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
 
     Exits with 3 if a host was omitted because neither etcd nor an API server was found on it.
     """
+    from requorum.backups.file_names import USUAL_DIRECTORIES
     from requorum.cli.terminal import console
     from requorum.hosts.system import files
     from requorum.inventory import backup_section, entries, hooks, native_yaml
@@ -96,6 +97,11 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
     if not files.create_exclusively(save.absolute(), text.encode()):
         raise UsageError(f"{save} already exists")
     console.console().print(f"wrote {save}: {format_count(len(data['hosts']), 'host')} in cluster {name}")
+    if not cluster and name in USUAL_DIRECTORIES:
+        console.console().print(
+            f"note: the cluster and its backups are named {name}, after a directory; before the first backup, change "
+            f"`cluster` and any `backups.name` in {save} to a name that no other cluster has"
+        )
     for host in omitted:
         console.console().print(
             f"omitted {host}: {surveyed[host].unreachable or 'neither etcd nor an API server was found'}"
