@@ -5,6 +5,7 @@ import io
 import json
 import re
 import shutil
+import signal
 import tarfile
 from dataclasses import replace
 from types import SimpleNamespace
@@ -18,6 +19,7 @@ from tests.backup import single_etcd
 from tests.backup.single_etcd import backup_command
 from tests.backup.stored import directory_store, manifest
 from tests.cli.process import Requorum
+from tests.rehearsal import killer
 
 pytestmark = [pytest.mark.etcd, pytest.mark.root]
 
@@ -98,3 +100,29 @@ def test_an_archive_cannot_write_outside_the_directory(requorum, tmp_path, name,
         )
     assert "invalid entry" in requorum("backup", "get", "latest", tmp_path / "out", "--store", store.url, code=1).err
     assert not list(tmp_path.glob("out*"))
+
+
+def test_a_kill_at_any_call_leaves_the_whole_directory_or_none(taken, requorum, tmp_path):
+    def get(name, number, when):
+        words = "backup", "get", "latest", tmp_path / name, "--store", taken.store, "--identity", taken.key
+        child = killer.start([*map(str, (tmp_path / "calls", number, when, "kill", *words))], tmp_path, requorum.env)
+        child.join(120)
+        found = {
+            path.relative_to(tmp_path / name): path.read_bytes()
+            for path in (tmp_path / name).rglob("*")
+            if path.is_file()
+        }
+        return child.exitcode, found
+
+    backup = {path: path.read_bytes() for path in taken.store.glob("*/2*/*")}
+    get("first", 0, "before")  # later runs find the state directory and the record of the key
+    code, whole = get("whole", 0, "before")
+    calls = len((tmp_path / "calls").read_text().splitlines())
+    assert (code, len(whole), calls > 10) == (0, 4, True)
+    for number in range(1, calls + 1):
+        code, found = get(f"out{number}", number, "before")
+        assert code == -signal.SIGKILL
+        assert found == whole if (tmp_path / f"out{number}").exists() else not found
+    assert get("last", 0, "before") == (0, whole)
+    assert not list(tmp_path.glob("requorum-spool-*"))
+    assert {path: path.read_bytes() for path in backup} == backup
