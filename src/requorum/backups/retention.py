@@ -75,6 +75,10 @@ def decide(backups: Sequence[Backup], keep: Retention, now: float) -> Decision:
     for candidates in filter(None, (verified, usable, current)):  # a worse backup never takes a better one's place
         for times in ([backup.taken for backup in candidates], _corrected_times(candidates)):
             marks += [(candidates[at], reason) for at, reason in _apply(times, keep)]
+        out_of_order = any(newer.taken < older.taken for newer, older in itertools.pairwise(candidates))
+        if out_of_order and (confirmed := [backup for backup in candidates if backup.time_confirmed]):
+            # A misdated backup must not take a period from one whose date the store confirms.
+            marks += [(confirmed[at], reason) for at, reason in _apply([backup.taken for backup in confirmed], keep)]
         marks += [(backup, "more-keys") for backup in _before_key_loss(candidates)]
     marks += [(backup, "last-verified") for backup in verified[:1]]
     kept_so_far = {backup.id for backup, _ in marks}
