@@ -1,11 +1,13 @@
 """What a host's certificates and keys are, and what a backup has of them. No value here reveals a key."""
 
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
-from requorum.deployments.key_paths import KeyPaths
 from requorum.evidence.host import Certificate
 from requorum.hosts.system.ownership import Owner
+
+if TYPE_CHECKING:
+    from requorum.deployments.key_paths import KeyPaths
 
 Kind = Literal["ca", "certificate", "key", "encryption", "empty", "other", "unread"]
 
@@ -53,7 +55,7 @@ class HostKeys:
 
     host: str
     clock: float
-    paths: KeyPaths
+    paths: "KeyPaths"
     present: dict[str, KeyFacts]
     backup: str = ""
     saved: dict[str, KeyFacts] = field(default_factory=dict)

@@ -4,19 +4,23 @@ import os
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from requorum.errors import UsageError
-from requorum.evidence.model import Survey
 from requorum.evidence.store_search import StoreSearch
 from requorum.inventory.backups import StoreSettings, parse_store
 from requorum.inventory.inventory import Inventory, other_clusters
-from requorum.run.state import journal as journals
-from requorum.run.state import own_restores
 from requorum.state import default_store_directory
+
+if TYPE_CHECKING:
+    from requorum.evidence.model import Survey
 
 
 def search_for(inventory: Inventory, urls: Sequence[str]) -> StoreSearch:
     """Return the search of every known store. Invalid settings are reported in it, because they must not block."""
+    from requorum.run.state import journal as journals  # these are slow to import
+    from requorum.run.state import own_restores
+
     stores = known(inventory.backups.stores, urls)
     return StoreSearch(
         name=inventory.backup_name,
@@ -33,7 +37,7 @@ def search_to_name(inventory: Inventory | None, urls: Sequence[str], cluster: st
     return replace(search, stores=named(search.stores, urls) or search.stores, automatic=False)
 
 
-def note_skipped(survey: Survey, inventory: Inventory) -> Survey:
+def note_skipped(survey: "Survey", inventory: Inventory) -> "Survey":
     """Record in a survey that it left out the stores, if there are any."""
     if survey.stores.searched or not (inventory.backups.problem or known(inventory.backups.stores, ())):
         return survey

@@ -4,7 +4,7 @@ Two hashes are comparable only if they cover the same revisions: from the same c
 """
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from requorum.errors import Refused, RequorumError
@@ -46,12 +46,19 @@ _LACKS_REVISION = _Hash(-1, -1, -1)
 
 
 def check(
-    source: Member, running: Sequence[Member], peers: Sequence[Peer], revision: int, compacted: int, *, chosen: bool
+    source: Member,
+    running: Sequence[Member],
+    peers: Sequence[Peer],
+    revision: int,
+    compacted: int,
+    *,
+    chosen: bool,
+    bad_pages: Mapping[Member, str] | None = None,
 ) -> Agreement:
     """Compare the members at a snapshot's revision. Raises Refused if members differ and the source has no majority.
 
     ``running`` must have been queried before the source caught up. A source that is ``chosen`` by the operator is
-    refused only if a majority differs from it.
+    refused only if a majority differs from it. ``bad_pages`` is the result of :func:`find_bad_pages`, if that has run.
     """
     voters = {voter.id for voter in peers if not voter.learner} | {m.id for m in running if not m.learner}
     others = [member for member in running if member.id != source.id and member.leader and not member.learner]
@@ -59,7 +66,9 @@ def check(
     votes = {member: False for member in others if member.revision > revision}
     if (len(others) + 1) * 2 <= len(voters):
         others += _through_source(source, [p for p in peers if p.id in voters - {member.id for member in running}])
-    damaged = _with_bad_pages(source, [member for member in others if member in running])
+    damaged = find_bad_pages(source, running) if bad_pages is None else bad_pages
+    if source in damaged:
+        raise Refused(damaged[source], code="member-db-damaged", hint=members.SURVEY_HINT)
     others = [member for member in others if member not in damaged]
     keys = Task(lambda: _count_keys(source, revision), daemon=True)
     own, compared = _compare(source, [member for member in others if member not in votes], revision, compacted)
@@ -86,14 +95,11 @@ def check(
     return Agreement(hash=value, keys=keys.result(), agreeing=tuple(agreeing), problems=tuple(warnings))
 
 
-def _with_bad_pages(source: Member, others: Sequence[Member]) -> dict[Member, str]:
-    """Describe the members that a hash request would crash. Raises Refused if the source is one of them."""
-    asked = [source, *others]
+def find_bad_pages(source: Member, running: Sequence[Member]) -> dict[Member, str]:
+    """Describe each member that :func:`check` would ask for a hash, and that this request would crash."""
+    asked = [member for member in running if member is source or (member.leader and not member.learner)]
     pages = parallel_map(lambda member: member.client.find_bad_page(), asked, abandon=True)
-    damaged = {member: f"{member.name} {page}" for member, page in zip(asked, pages, strict=True) if page}
-    if source in damaged:
-        raise Refused(damaged[source], code="member-db-damaged", hint=members.SURVEY_HINT)
-    return damaged
+    return {member: f"{member.name} {page}" for member, page in zip(asked, pages, strict=True) if page}
 
 
 def _compare(

@@ -150,8 +150,9 @@ class _Attempt:
 
     def _back_up(self, stores: Sequence[Store], directory: Path) -> BackupCreate:
         options, draft = self._options, self._draft
+        pages = Task(lambda: agreement.find_bad_pages(self._source, self._found.running), daemon=True)
         with (
-            capture(self._source, directory, options.spool_dir, self._examine) as snapshot,
+            capture(self._source, directory, options.spool_dir, lambda facts: self._examine(facts, pages)) as snapshot,
             contextlib.closing(snapshot.blocks()) as blocks,
         ):
             clearing = Task(lambda: clear_hosts(self._access, self._found.running, options.spool_dir), daemon=True)
@@ -223,14 +224,20 @@ class _Attempt:
 
         return host_files.collect(self._access, include_secrets=self._options.include_secrets)
 
-    def _examine(self, facts: DbFacts) -> Agreement:
+    def _examine(self, facts: DbFacts, pages: Task[dict[Member, str]]) -> Agreement:
         source, chosen = self._source, bool(self._options.member)
         if facts.revision < self._draft.revision:
             raise RequorumError(
                 f"{source.name}: its snapshot ends at revision {facts.revision}, but it served {self._draft.revision}"
             )
         return agreement.check(
-            source, self._found.running, self._peers, facts.revision, facts.compact_revision, chosen=chosen
+            source,
+            self._found.running,
+            self._peers,
+            facts.revision,
+            facts.compact_revision,
+            chosen=chosen,
+            bad_pages=pages.result(),
         )
 
     def _finish(self, manifest: Manifest, snapshot: Capture[Agreement]) -> publish.Records:
