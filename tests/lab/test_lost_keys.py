@@ -10,7 +10,7 @@ from lab.programs import run
 from tests.backup.recovery_site import new_key
 from tests.cli.process import warning_codes
 
-from .test_backup_schedule import TIMER, install_unless_copied, problems, s3_store, schedule
+from .test_backup_schedule import TIMER, install_unless_copied, problems, s3_store, schedule, verified
 from .test_backup_verify import CONFIG, encrypt_secrets
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(2400), pytest.mark.slow]
@@ -48,7 +48,7 @@ def test_timers_and_a_restore_bring_back_kubernetes(up, monkeypatch, options):
     recipient, identity = new_key(world.folder / "key")
     before = listing(world)
     with s3_store(world, monkeypatch, recipients=recipient[1:], include_secrets=True, keep={"last": 1}) as (
-        _,
+        store,
         keys,
     ):
         uncovered = ["host-files-missing"] if world.lab.options.control_host else []
@@ -56,16 +56,13 @@ def test_timers_and_a_restore_bring_back_kubernetes(up, monkeypatch, options):
         if uncovered:
             world.requorum("backup", "create", codes=(0, 3))
 
-        def saved_hosts():
-            backups = world.requorum("backup", "list", "-o", "json", codes=(0, 3)).answer["backups"]
-            return {host["name"] for backup in backups if backup["restored"] for host in backup["manifest"]["hosts"]}
-
-        for host in world.hosts:  # a period's backup is taken by whichever node comes first
-            world.lab.ssh(host.name, f"systemctl stop {TIMER}")
+        backups = world.requorum("backup", "list", "-o", "json", codes=(0, 3)).answer["backups"]
+        saved = {host["name"] for backup in backups if backup["restored"] for host in backup["manifest"]["hosts"]}
+        assert saved == {host.name for host in world.lab.machines}
+        known = verified(store)
+        world.wait(lambda: verified(store) - known, "a timer takes a backup, and prunes", seconds=300)
         for host in world.hosts:
-            world.lab.ssh(host.name, f"systemctl start {TIMER}")
-            world.wait(lambda name=host.name: name in saved_hosts(), "the node's timer takes a backup", seconds=300)
-            world.lab.ssh(host.name, f"systemctl stop {TIMER}")
+            world.lab.ssh(host.name, f"systemctl disable --now {TIMER}")
         erase(world)
         report = world.requorum(
             "restore", "latest", *identity, *world.yes, "-o", "json", codes=(0, 3), seconds=900

@@ -22,6 +22,9 @@ if TYPE_CHECKING:
     from requorum.procedures.model import Plan
 
 RECENT = 5
+KEYS_SECONDS = 7 * 86400.0
+"""How long a backup of a member's keys counts, unless the period is longer."""
+_MAX_READS = 50
 
 
 def recent(store: Store, cluster: str) -> list[Backup]:
@@ -44,6 +47,21 @@ def covering(
         if good and in_period and same and backup.manifest.revision <= ours.revision:
             return backup
     return None
+
+
+def has_keys_of(store: Store, ours: Manifest, every: float, now: float) -> bool:
+    """Return whether a recent backup has the keys of the member ``ours.source``. Raises StoreError.
+
+    A node saves only its own keys, and another node may take the backup of every period.
+    """
+    since = now - max(KEYS_SECONDS, every)
+    entries = [entry for entry in catalog.list_entries(store, ours.cluster) if entry.complete and entry.date > since]
+    for backup in map(catalog.load, entries[:_MAX_READS]):
+        manifest = None if backup.problem else backup.manifest
+        hosts = manifest.saved_hosts if manifest and manifest.has_secrets and manifest.same_cluster(ours) else ()
+        if any(host.member == ours.source for host in hosts):
+            return True
+    return False
 
 
 def require_own(

@@ -173,7 +173,7 @@ class _Attempt:
             return self._not_stored(stores, published.errors)
         uploads = _uploads(stores, published.errors, draft)
         if (lacking := published.manifest.lacking) and options.include_secrets and not collected.result().problems:
-            text = f"the backup lacks the files of {join_names(lacking)}, whose hosts are not in this inventory"
+            text = f"the backup lacks the files of {join_names(lacking)}; a restore looks for them in other backups"
             self._notes.append(Reason(code="host-files-missing", text=text))
         agreed, error = snapshot.result()[1], self._restore_failure(published.verification)
         report = BackupCreate(
@@ -197,14 +197,18 @@ class _Attempt:
         return add_warnings(report, *self._store_warnings(uploads[1:]))
 
     def _find_covering(self, store: Store) -> BackupUpload | None:
+        settings, verified = self._access.inventory.backups, self._options.verify
         try:
             backups = admission.recent(store, self._draft.cluster)
+            if self._options.include_secrets and not admission.has_keys_of(
+                store, self._draft, settings.every, time.time()
+            ):
+                return None
         except base.Denied:
             return None
         except base.StoreError as err:
             self._down[store] = err
             return None
-        settings, verified = self._access.inventory.backups, self._options.verify
         backup = admission.covering(
             backups, self._draft, settings.every, time.time(), verified=verified, at=settings.at
         )
