@@ -40,8 +40,12 @@ def probe(where: HostSelection, stores: tuple[str, ...], output: str) -> int:
             if store.problem:
                 failures.print_error("store-failed", store.problem, "", store.hint)
             elif not options.is_machine_readable(output):
-                empty = f"; it has no backups of {report.cluster or 'any cluster'} yet" if store.empty else ""
-                console.print_lines(f"{store.store} can be written{empty}")
+                console.print_lines(f"{store.store} can be written")
+            if store.empty:
+                name = report.cluster or "any cluster"
+                console.print_lines(
+                    f"note: {store.store} has no backups of {name}, so the first starts a new store", err=True
+                )
         for warning in report.warnings:
             console.print_lines(f"warning: {warning}", err=True)
     if any(store.problem for report in reports for store in report.stores):

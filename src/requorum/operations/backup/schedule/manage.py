@@ -39,8 +39,10 @@ def install(at: HostSelection, options: ScheduleOptions) -> BackupSchedule:
             plans = _test_all(plans)
         act = _preview if options.dry_run else _install
         report = _on_each(inventory, chosen, lambda machine: act(plans[chosen.index(machine)]))
-    untested = ["a dry run does not test the stores; the real command does, before it changes a timer"]
-    return replace(report, dry_run=options.dry_run, notes=(*_notes(inventory, report), *untested[: options.dry_run]))
+    notes = [*_notes(inventory, report), *dict.fromkeys(note for wanted in plans for note in wanted.notes)]
+    if options.dry_run:
+        notes.append("a dry run does not test the stores; the real command does, before it changes a timer")
+    return replace(report, dry_run=options.dry_run, notes=tuple(notes))
 
 
 def show(at: HostSelection, on: Sequence[str] = ()) -> BackupSchedule:
@@ -115,7 +117,7 @@ def _test_all(plans: Sequence[Installation]) -> list[Installation]:
             for store in wanted.job.writable:  # the service cannot create them
                 script = '[ -e "$1" ] || install -d -m700 -o "$2" "$1"'
                 wanted.machine.run_as_root("sh", "-c", script, "sh", store, wanted.job.user)
-            tested.append(replace(wanted, problems=(*wanted.problems, *store_test.run(wanted))))
+            tested.append(store_test.run(wanted))
         except RequorumError as err:
             failures.append(err)
     if not failures:
@@ -127,7 +129,7 @@ def _test_all(plans: Sequence[Installation]) -> list[Installation]:
         *dict.fromkeys(hint for err in failures for hint in err.hint.split("; ") if hint),
         "then repeat the command",
     ]
-    message = "\n".join(err.message for err in failures)
+    message = "; ".join(err.message for err in failures)
     raise RequorumError(message, code=failures[0].code, changed="no timer was changed", hint="; ".join(hints))
 
 

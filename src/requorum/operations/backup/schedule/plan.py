@@ -58,6 +58,7 @@ class Installation:
     private: Mapping[str, str] = field(default_factory=dict, repr=False)
     units: Mapping[Path, str] = field(default_factory=dict)
     problems: tuple[Reason, ...] = ()
+    notes: tuple[str, ...] = ()
     copy: program.Copy | None = None
     trial: "Installation | None" = None
     uses_s3: bool = False

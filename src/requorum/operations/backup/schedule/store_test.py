@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import Iterator
+from dataclasses import replace
 
 from requorum.errors import RequorumError
 from requorum.hosts import activity
@@ -12,12 +13,12 @@ from requorum.reasons import Reason
 _MAX_TEXT = 600
 
 
-def run(wanted: Installation) -> list[Reason]:
-    """Return the test's warnings. Raises RequorumError if it fails. An installed schedule is not changed."""
+def run(wanted: Installation) -> Installation:
+    """Return the installation with the test's warnings and notes. Raises RequorumError if it fails."""
     machine, trial = wanted.machine, wanted.trial
     if trial is None:
         text = f"{machine.name}: the stores were not tested, because that requorum has no `backup probe`"
-        return [Reason(code="store-not-checked", text=text)]
+        return replace(wanted, problems=(*wanted.problems, Reason(code="store-not-checked", text=text)))
     paths = trial.job.paths
     variables = environment.updated_text(machine.read(wanted.job.paths.environment, private=True), trial.variables)
     with _temporary(trial), activity.waiting(machine.name, lambda: "test the stores"):
@@ -27,6 +28,8 @@ def run(wanted: Installation) -> list[Reason]:
         for name, text in {**trial.private, paths.environment.name: variables}.items():
             machine.write(paths.settings / name, text, 0o600)
         machine.write(paths.service, trial.units[paths.service], 0o644)
+        script = '[ ! -d "$1.d" ] || cp -RL "$1.d/." "$2.d"'  # the operator's drop-ins
+        machine.run_as_root("sh", "-c", script, "sh", wanted.job.paths.service, paths.service)
         machine.run_as_root("systemctl", "daemon-reload")
         failure = ""
         try:
@@ -34,7 +37,7 @@ def run(wanted: Installation) -> list[Reason]:
         except RequorumError as err:
             failure = err.message.removeprefix(f"{machine.name}: ")
         lines = machine.read(paths.result, private=True).splitlines()[-200:]
-    said = {kind: [*_texts(lines, kind)] for kind in ("error", "hint", "warning")}
+    said = {kind: [*_texts(lines, kind)] for kind in ("error", "hint", "warning", "note")}
     if failure:
         reasons = "; ".join(said["error"] or [line[:_MAX_TEXT] for line in lines[-1:]] or [failure])
         raise RequorumError(
@@ -43,7 +46,8 @@ def run(wanted: Installation) -> list[Reason]:
             changed="no timer was changed",
             hint="; ".join([*said["hint"], *_advice(wanted, variables)]),
         )
-    return [Reason(code="store-test-warned", text=f"{machine.name}: {text}") for text in said["warning"]]
+    warnings = [Reason(code="store-test-warned", text=f"{machine.name}: {text}") for text in said["warning"]]
+    return replace(wanted, problems=(*wanted.problems, *warnings), notes=tuple(said["note"]))
 
 
 def _texts(lines: list[str], kind: str) -> Iterator[str]:
@@ -62,7 +66,7 @@ def _temporary(trial: Installation) -> Iterator[None]:
     """Remove the test's unit and credentials afterward. They are under /run, so a reboot removes them too."""
     machine, paths = trial.machine, trial.job.paths
     script = (
-        'systemctl stop "${1##*/}"; systemctl reset-failed "${1##*/}"; rm -rf "$1" "$2" "$3" || exit; '
+        'systemctl stop "${1##*/}"; systemctl reset-failed "${1##*/}"; rm -rf "$1" "$1.d" "$2" "$3" || exit; '
         'rmdir "${2%/*}"; systemctl daemon-reload'
     )
     try:
