@@ -82,7 +82,9 @@ def decide(backups: Sequence[Backup], keep: Retention, now: float) -> Decision:
         marks += [(backup, "more-keys") for backup in _before_key_loss(candidates)]
     marks += [(backup, "last-verified") for backup in verified[:1]]
     kept_so_far = {backup.id for backup, _ in marks}
-    marks += [(backup, "host-files") for backup in _last_host_files(usable) if backup.id not in kept_so_far]
+    marks += [
+        (backup, "host-files") for backup in _last_host_files(usable, kept_so_far) if backup.id not in kept_so_far
+    ]
     marks += [(backup, "unreadable") for backup in current if backup.copies[0].unreadable_check]
     kept: dict[str, tuple[PruneReason, ...]] = {}
     for backup, reason in marks:
@@ -111,12 +113,12 @@ def _before_key_loss(backups: Sequence[Backup]) -> list[Backup]:
     return [b for b in backups if keys is not None and (b.manifest.keys or 0) > keys * KEY_LOSS_FACTOR][:1]
 
 
-def _last_host_files(backups: Sequence[Backup]) -> Iterator[Backup]:
+def _last_host_files(backups: Sequence[Backup], kept: set[str]) -> Iterator[Backup]:
     """Yield the newest backup with each host's configuration, and the newest with its keys.
 
-    An incomplete copy does not take the place of a complete one. A member that has left the cluster needs none.
+    An incomplete copy does not take the place of a complete one. A member that no ``kept`` backup lists needs none.
     """
-    members = {member.name for backup in backups[:1] for member in backup.manifest.members}
+    members = {member.name for backup in backups if backup.id in kept for member in backup.manifest.members}
     covered: set[tuple[str, bool, bool]] = set()
     for backup in backups:
         held = {
