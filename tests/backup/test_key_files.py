@@ -247,3 +247,48 @@ def test_a_kill_at_any_call_loses_no_file(secured, stride):
         if killed(site, *point, "rollback", run, *confirm)[0]:
             site.json("rollback", run, *site.yes)
         assert state(site) == damaged
+
+
+def test_an_older_copy_of_a_hosts_files_does_not_bring_back_an_older_ca(secured):
+    site, identity = secured(2)
+    first, second = site.cluster.members
+    site.cluster.replace_in_config(
+        second, f"{pki(second)}/ca.pem", f"{pki(first)}/ca.pem"
+    )  # one path, as on real hosts
+    site.back_up()
+    site.cut()
+    issue(site)
+    site.cluster.start()
+    site.back_up("--hosts=m1")
+    rotated = state(site)
+    assert site.json("restore", "latest", "--dry-run", "--replace-keys", *identity)["key_files"] == []
+    site.wipe()
+    shutil.rmtree(pki(first))
+    plan = site.json("restore", "latest", "--dry-run", *identity)
+    assert len({file["sha256"] for file in plan["key_files"] if file["path"].endswith("/ca.pem")}) == 1
+    site.json("restore", "latest", *identity, *site.yes)
+    assert rotated.items() <= state(site).items()
+    assert site.served() == site.keys
+
+
+def test_a_file_that_appears_after_planning_is_left_alone(secured):
+    site, identity = secured()
+    site.cut()
+    directory, plan = pki(site.cluster.first), site.cluster.root / "plan.json"
+    (directory / "ca.pem").rename(directory / "moved")
+    (directory / "ca-key.pem").unlink()
+    site.json("plan", "--save", plan, *identity)
+    (directory / "moved").rename(directory / "ca.pem")
+    (directory / "ca-key.pem").write_text("another key")
+    before = state(site)
+    assert "another file" in site.requorum("recover", "--plan", plan, *identity, *site.yes, *site.hosts, code=7).err
+    site.json("rollback", json.loads(plan.read_text())["run"], *site.yes)
+    assert state(site) == before
+    (directory / "ca-key.pem").unlink()
+    (directory / "ca.pem").rename(directory / "moved")
+    site.json("plan", "--save", plan.with_name("second.json"), *identity)
+    (directory / "moved").rename(directory / "ca.pem")
+    before = state(site)
+    run = site.json("recover", "--plan", plan.with_name("second.json"), *identity, *site.yes)["run"]
+    site.json("rollback", run, *site.yes)
+    assert state(site) == before

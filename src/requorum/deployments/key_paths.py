@@ -49,9 +49,9 @@ class KeyPaths:
         return tuple(dict.fromkeys((*self.etcd, *self.kubernetes)))
 
     def allows(self, path: str) -> bool:
-        """Return whether ``path`` is a certificate or key of this host."""
+        """Return whether ``path`` is a certificate or key that a run may write. It can stop only static pods."""
         listed = os.path.dirname(path) in DIRECTORIES and path.endswith(SUFFIXES)
-        return listed or path in (*self.needed, *self.ca_keys)
+        return (listed and not self.root) or path in (*self.needed, *self.ca_keys)
 
 
 def find(host: Connection, config: MemberConfig | None) -> KeyPaths:

@@ -474,8 +474,8 @@ def _prompt_lines(approved: _Approved) -> list[str]:
         else "the etcd data from before the run"
     )
     contents = "its directories on the hosts" if plan.switches else contents
-    if any(file.replaces for file in plan.key_files) and not approved.rolled_back:
-        contents += ", and the certificates and keys that it replaced"
+    if any(file.replaces for file in plan.key_files):
+        contents += f", and any certificates and keys that are set aside as *.requorum-{plan.run}*"
     return [
         f"Cleaning up run {plan.run} will permanently delete its snapshots and {contents}.",
         *_newer_data_lines(approved.newer),

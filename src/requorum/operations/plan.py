@@ -129,8 +129,9 @@ def plan_from_verdict(
     off = expand_powered_off(world, judged.survey, powered_off)
     require_powered_off(world, judged.survey, off)
     search = recovery_stores.search_for(world.inventory, world.where.stores)
-    judged, repairs = with_key_files(world, judged, search if judged.survey.stores.searched else None, without)
     try:
+        is_down = judged.survey.stores.searched and not gates.members_with_leader(judged.survey)
+        judged, repairs = with_key_files(world, judged, search if is_down else None, without)
         plan = recover.make_plan(
             judged.survey,
             judged.verdict,
@@ -147,7 +148,7 @@ def plan_from_verdict(
             if item.kind == "unfinished-run":  # any other command would be refused until the run has ended
                 err.next = (item.suggestion or suggest("status"),)
         raise
-    plan = add_warnings(key_files.add_to(plan, repairs.files), *repairs.warnings)
+    plan = add_warnings(key_files.add_to(plan, repairs.files), *repairs.problems)
     if judged.survey.stores.searched:
         files_of(world.connections).stores(search.stores)  # the survey may have used other connections
     return complete(world, judged, replace(plan, stores=search if judged.survey.stores.searched else None))

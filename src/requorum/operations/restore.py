@@ -163,7 +163,7 @@ def plan_restore(
     plan = add_warnings(plan, *_unused_wal(world, snapshot, plan, survey)) if snapshot and not at else plan
     assert plan.restore
     plan = key_files.add_to(replace(plan, restore=replace(plan.restore, replace_keys=replace_keys)), repairs.files)
-    plan = add_warnings(plan, *repairs.warnings)
+    plan = add_warnings(plan, *repairs.problems)
     if stored:
         plan = add_warnings(replace(plan, stores=stored.search), *stored.caveats)
     return plans.complete(world, judged, access.check_for_recovery(plan, survey, world.connections))

@@ -1,7 +1,7 @@
 """Compare the hosts' certificates and keys with those in the stored backups, and list the files to put back."""
 
-from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
 from urllib.parse import urlsplit
 
@@ -11,12 +11,13 @@ from requorum.datafiles.files import DataFiles
 from requorum.deployments import key_paths
 from requorum.errors import RequorumError, UsageError
 from requorum.evidence.key_files import HostKeys, KeyFile
-from requorum.evidence.model import HostEvidence, MemberEvidence, Survey
+from requorum.evidence.model import MemberEvidence, Survey
 from requorum.evidence.store_search import StoreSearch
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files as host_files
 from requorum.hosts.system import net
+from requorum.hosts.system.commands import ProgramError
 from requorum.hosts.system.ownership import Owner
 from requorum.procedures import key_files
 from requorum.procedures.key_files import Repairs
@@ -24,6 +25,8 @@ from requorum.reasons import Reason
 from requorum.survey.member import key_facts
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.stored import StoredBackups
+
+_MAX_FAILURES = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,12 +44,11 @@ class _Origin:
 
 @dataclass(frozen=True, slots=True)
 class _Host:
-    """A host, with the entries that a backup has for it, by path."""
+    """A host, and the entries that the backups have for it, by path."""
 
     keys: HostKeys
     member: MemberEvidence | None
-    name_in_backup: str = ""
-    entries: dict[str, Saved] | None = None
+    entries: Mapping[str, tuple[_Origin, Saved]] = field(default_factory=dict)
 
 
 def find(
@@ -58,62 +60,72 @@ def find(
     restored: str = "",
     replace_roots: bool = False,
 ) -> Repairs:
-    """Plan the repairs. Nothing is put back without a private key, or on the hosts of the members in ``without``.
+    """Plan the repairs. The hosts of the members in ``without`` are left alone.
 
     ``restored`` is the ``NAME/ID`` of the backup that a restore uses. Its files come first, and then the newest.
-    Raises Refused if a member would be left without usable certificates.
+    Raises Refused if a member would be left without usable certificates. A fault that affects only Kubernetes causes a
+    warning, because it must not hold up etcd's recovery.
     """
     members = {member.host: member for member in survey.members}
-    skipped = {member.host for member in survey.members if member.name in without}
-    reachable = [host for host in survey.hosts if not host.unreachable and host.name not in skipped]
-    hosts = parallel_map(
-        lambda host: _read_host(files, host, members.get(host.name)), reachable if files.identities else []
-    )
-    hosts = [host for host in hosts if host.keys.paths.needed]
+    skipped = {host.name: "it is unreachable" for host in survey.hosts if host.unreachable}
+    skipped |= {member.host: "it is excluded" for member in survey.members if member.name in without}
+    names = [host.name for host in survey.hosts if host.name not in skipped]
+    read = dict(zip(names, parallel_map(lambda name: _read_host(files, name, members.get(name)), names), strict=True))
+    hosts = [host for host in read.values() if isinstance(host, _Host) and host.keys.paths.needed]
+    unread = {name: why for name, why in read.items() if isinstance(why, str)} | (skipped if replace_roots else {})
     in_need = [host for host in hosts if key_files.lacking(host.keys)]
-    if not restored and any(map(_may_be_serving, in_need)):
-        return Repairs()  # without its certificates, nothing shows whether it has a leader
-    manifests = (
-        _manifests(files, survey, search, restored, every=bool(in_need)) if in_need or (restored and hosts) else []
-    )
+    wanted = in_need or (restored and hosts)
+    manifests = _manifests(files, survey, search, restored, every=bool(in_need)) if wanted else []
     if not manifests:
         if replace_roots:
-            hint = "name a stored backup that was taken with `include_secrets`, and add `--identity FILE`"
+            hint = "name a stored backup that was taken with `include_secrets`"
             raise UsageError("--replace-keys found no keys to compare", changed="nothing was changed", hint=hint)
         return Repairs()
+    if not restored and (running := {host.keys.host for host in in_need if _may_be_serving(host)}):
+        why = "etcd is running there, and may have a leader; run `requorum fence` first"
+        return Repairs(problems=_not_compared(dict.fromkeys(sorted(running), why)))
     try:
-        hosts = [_with_saved(files, host, _origins(host, manifests)) for host in hosts]
+        hosts = _with_same_roots(files, [_with_saved(files, host, manifests) for host in hosts], manifests)
     except RequorumError as err:
-        if in_need or replace_roots:
+        if replace_roots or any(set(key_files.lacking(host.keys)) & set(host.keys.paths.etcd) for host in hosts):
             raise
-        return Repairs(
-            warnings=(Reason(code="keys-not-compared", text=f"the hosts' keys were not checked: {err.message}"),)
-        )
+        return Repairs(problems=_not_compared({"the hosts": err.message}))
     choice = key_files.choose([host.keys for host in hosts], restoring=bool(restored), replace_roots=replace_roots)
     chosen = [file for host in hosts for file in _files(files.host(host.keys.host), host, choice.paths[host.keys.host])]
-    return Repairs(tuple({(file.host, file.path): file for file in chosen}.values()), choice.warnings)
+    unique = {(file.host, file.path): file for file in chosen}
+    return Repairs(tuple(unique.values()), (*choice.warnings, *_not_compared(unread)))
+
+
+def _not_compared(reasons: Mapping[str, str]) -> tuple[Reason, ...]:
+    return tuple(
+        Reason(code="keys-not-compared", subject=name, text=f"the keys on {name} are left as they are: {why}")
+        for name, why in reasons.items()
+    )
 
 
 def _may_be_serving(host: _Host) -> bool:
-    member = host.member
-    return (
-        member is not None and member.known_process is not None and member.known_process.running and not member.status
-    )
+    """Return whether etcd runs, but cannot be asked. Without its certificates, nothing shows whether it has a leader."""
+    process = host.member.known_process if host.member else None
+    return host.member is not None and process is not None and process.running and not host.member.status
 
 
-def _read_host(files: DataFiles, host: HostEvidence, member: MemberEvidence | None) -> _Host:
-    connection, config = files.host(host.name), member.known_config if member else None
-    paths = key_paths.find(connection, config)
-    if paths.root:  # the run does not stop this API server, and its paths may be a container's
-        paths = key_paths.KeyPaths(etcd=paths.etcd, ca_keys=paths.ca_keys)
-    keys = HostKeys(
-        host=host.name,
-        clock=connection.call(net.read_clock),
-        paths=paths,
-        present=key_facts.read(connection, paths.needed),
-        served=config.certificates if config else (),
-        addresses=_addresses(config.peer_urls if config else ()),
-    )
+def _read_host(files: DataFiles, name: str, member: MemberEvidence | None) -> _Host | str:
+    """Return a host's needed files, or why they cannot be read."""
+    connection, config = files.host(name), member.known_config if member else None
+    try:
+        paths = key_paths.find(connection, config)
+        if paths.root:  # the run does not stop this API server, and its paths may be a container's
+            paths = key_paths.KeyPaths(etcd=paths.etcd, ca_keys=paths.ca_keys, root=paths.root)
+        keys = HostKeys(
+            host=name,
+            clock=connection.call(net.read_clock),
+            paths=paths,
+            present=key_facts.read(connection, paths.needed),
+            served=config.certificates if config else (),
+            addresses=_addresses(config.peer_urls if config else ()),
+        )
+    except (RequorumError, ProgramError, OSError) as err:
+        return str(err).removeprefix(f"{name}: ")
     return _Host(keys, member)
 
 
@@ -143,41 +155,82 @@ def _origins(host: _Host, manifests: Sequence[Manifest]) -> list[_Origin]:
         for saved in manifest.saved_hosts:
             own = saved.member in names or (saved.name == host.keys.host and not same_urls)
             origins.append(_Origin(manifest, saved, own))
+        if manifest.hosts is None:  # such a manifest names only the members that were running
+            origins.append(_Origin(manifest, BackupHost(name=host.keys.host, complete=False), own=True))
     has_member = host.member is not None
     return sorted(origins, key=lambda it: (not it.own, not it.host.complete, bool(it.host.member) != has_member))
 
 
-def _with_saved(files: DataFiles, host: _Host, origins: Sequence[_Origin]) -> _Host:
-    """Add the files of the first origin that can be opened. Raises the first error if none can."""
-    failures = []
-    for origin in origins[:3]:
+def _entries(files: DataFiles, origin: _Origin, host: _Host) -> dict[str, tuple[_Origin, Saved]]:
+    """Return an origin's directories, and those of its files that may be written on ``host``."""
+    prefix = entry_name(origin.host.name, "/")
+    entries = {
+        name[len(prefix) - 1 :]: it for name, it in files.secrets(origin.backup).items() if name.startswith(prefix)
+    }
+    return {path: (origin, it) for path, it in entries.items() if it.raw is None or host.keys.paths.allows(path)}
+
+
+def _with_entries(files: DataFiles, host: _Host, entries: Mapping[str, tuple[_Origin, Saved]]) -> _Host:
+    saved = key_facts.parse_all({path: item.raw for path, (_, item) in entries.items() if item.raw is not None})
+    present = host.keys.present | key_facts.read(files.host(host.keys.host), saved.keys() - host.keys.present.keys())
+    return _Host(replace(host.keys, saved=saved, present=present), host.member, entries)
+
+
+def _with_saved(files: DataFiles, host: _Host, manifests: Sequence[Manifest]) -> _Host:
+    """Add the files of the best origin that has any. Raises the first error if that origin cannot be opened."""
+    failures: list[RequorumError] = []
+    for origin in _origins(host, manifests):
         try:
-            archive = files.secrets(origin.backup)
+            entries = _entries(files, origin, host)
         except RequorumError as err:
-            failures.append(err)
+            if len(failures := [*failures, err]) == _MAX_FAILURES:
+                break
             continue
-        prefix, paths = entry_name(origin.host.name, "/"), host.keys.paths
-        entries = {name[len(prefix) - 1 :]: saved for name, saved in archive.items() if name.startswith(prefix)}
-        saved = key_facts.parse_all(
-            {path: item.raw for path, item in entries.items() if item.raw is not None and paths.allows(path)}
-        )
-        saved = {path: facts for path, facts in saved.items() if origin.own or path in paths.needed}
-        old_urls = [
-            url for item in origin.manifest.members if item.name == origin.host.member for url in item.peer_urls
-        ]
-        present = host.keys.present | key_facts.read(files.host(host.keys.host), saved.keys() - set(paths.needed))
-        keys = replace(
-            host.keys, backup=origin.backup, saved=saved, present=present, old_addresses=_addresses(old_urls)
-        )
-        return _Host(keys, host.member, origin.host.name, entries)
+        entries = {
+            path: it
+            for path, it in entries.items()
+            if origin.own or it[1].raw is None or path in host.keys.paths.needed
+        }
+        if any(item.raw for _, item in entries.values()):
+            urls = [
+                url for item in origin.manifest.members if item.name == origin.host.member for url in item.peer_urls
+            ]
+            keys = replace(host.keys, backup=origin.backup, old_addresses=_addresses(urls))
+            return _with_entries(files, replace(host, keys=keys), entries)
     if failures:
         raise failures[0]
     return host
 
 
+def _with_same_roots(files: DataFiles, hosts: Sequence[_Host], manifests: Sequence[Manifest]) -> list[_Host]:
+    """Give every host the trust roots of the most preferred backup. Its own copy may be from before a rotation."""
+    used = {f"{manifests[0].cluster}/{manifests[0].id}", *(host.keys.backup for host in hosts)}
+    rank = [*dict.fromkeys(f"{manifest.cluster}/{manifest.id}" for manifest in manifests)]
+    result = []
+    for host in hosts:
+        better = used.intersection(rank[: rank.index(host.keys.backup)]) if host.keys.backup else set()
+        origins = [origin for origin in _origins(host, manifests) if origin.backup in better]
+        newer: dict[str, tuple[_Origin, Saved]] = {}
+        for origin in sorted(origins, key=lambda origin: rank.index(origin.backup)):
+            newer = _entries(files, origin, host) | newer
+        roots = {path: newer[path] for path in key_files.root_paths(host.keys) if path in newer and newer[path][1].raw}
+        updated = _with_entries(files, host, {**host.entries, **roots}) if roots else host
+        # What a superseded CA issued is of no use. The newer backup may have the same certificate from the new CA.
+        stale = {
+            old.keys[0] for path, old in host.keys.saved.items() if old.issuer and not updated.keys.saved[path].issuer
+        }
+        paths = {path for path, old in host.keys.saved.items() if stale.intersection(old.keys[:1])}
+        entries = {path: it for path, it in updated.entries.items() if path not in paths}
+        entries |= {path: newer[path] for path in paths if path in newer}
+        urls = [url for path in paths & newer.keys() for it in newer[path][0].manifest.members for url in it.peer_urls]
+        keys = replace(host.keys, old_addresses=(*host.keys.old_addresses, *_addresses(urls)))
+        result.append(_with_entries(files, replace(host, keys=keys), entries) if paths else updated)
+    return result
+
+
 def _files(connection: Connection, host: _Host, paths: Sequence[str]) -> Iterator[KeyFile]:
     """Yield the files to write, each after its missing directories. A link, even a dangling one, is followed."""
-    keys, entries = host.keys, host.entries or {}
+    keys, entries = host.keys, host.entries
     checked = set()
     for path in paths:
         target = connection.call(host_files.resolve, Path(path))
@@ -185,15 +238,16 @@ def _files(connection: Connection, host: _Host, paths: Sequence[str]) -> Iterato
         for directory in reversed([parent for parent in target.parents if parent not in checked]):
             checked.add(directory)
             if not connection.call(host_files.check_exists, directory):
-                saved = entries.get(str(saved_parents.get(directory)))
+                _, saved = entries.get(str(saved_parents.get(directory)), (None, None))
                 owner = saved.owner if saved and saved.owner else Owner(mode=0o755)
                 yield KeyFile(host=keys.host, path=str(directory), owner=owner)
+        origin, saved = entries[path]
         yield KeyFile(
             host=keys.host,
             path=str(target),
-            owner=entries[path].owner or _likely_owner(host, path),
-            backup=keys.backup,
-            entry=entry_name(host.name_in_backup, path),
+            owner=saved.owner or _likely_owner(host, path),
+            backup=origin.backup,
+            entry=entry_name(origin.host.name, path),
             sha256=keys.saved[path].sha256,
             replaces=path in keys.present,
         )

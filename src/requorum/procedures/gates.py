@@ -287,18 +287,18 @@ def _check_members(survey: Survey, without: Sequence[str]) -> None:
                 raise Refused(
                     f"{member.host}: {finding.text}; this would prevent etcd from serving after a recovery",
                     code="certificate-invalid",
-                    hint=_certificate_hint(member, finding),
+                    hint=_certificate_hint(survey, finding),
                 )
 
 
-def _certificate_hint(member: MemberEvidence, finding: Finding) -> str:
+def _certificate_hint(survey: Survey, finding: Finding) -> str:
     if finding.code != "certificate-unreadable":
         return "renew the certificate or correct the clock first; doing so does not affect etcd's data"
     hint = (
         "put the file back first. If a stored backup was taken with `include_secrets`, `requorum recover` and "
         "`requorum restore latest` do that when you add `--identity FILE`"
     )
-    running = member.known_process is not None and member.known_process.running
+    running = any(member.known_process and member.known_process.running for member in survey.members)
     return hint + ("; etcd is still running, so a recovery needs `requorum fence` first" if running else "")
 
 

@@ -43,7 +43,7 @@ class Repairs:
     """The files to put back, and the warnings for the plan."""
 
     files: tuple[KeyFile, ...] = ()
-    warnings: tuple[Reason, ...] = ()
+    problems: tuple[Reason, ...] = ()
 
 
 def lacking(host: HostKeys) -> list[str]:
@@ -64,7 +64,7 @@ def choose(hosts: Sequence[HostKeys], *, restoring: bool, replace_roots: bool) -
     paths = {host.host: _choose_for(host, changed - replaced, replaced) for host in hosts}
     problems = [problem for host in hosts for problem in _problems(host, paths[host.host], changed - replaced)]
     if any(problem.blocks for problem in problems):
-        raise _refusal(hosts, problems)
+        raise _refusal(hosts, problems, restoring=restoring)
     warnings = [Reason(code="key-file-unusable", subject=item.host, text=f"{item}; {item.remedy}") for item in problems]
     if restoring:
         warnings += _other_root_warnings(hosts, changed - replaced - of_etcd)
@@ -94,6 +94,16 @@ def _root_of(host: HostKeys, path: str) -> str:
         (item for item in host.saved.values() if item.kind == "certificate" and item.keys[0] == saved.keys[0]), None
     )
     return saved.keys[0] if leaf is None else leaf.issuer or f"certificate {saved.keys[0]}"
+
+
+def root_paths(host: HostKeys) -> list[str]:
+    """Return the saved files that are trust roots. A self-signed certificate that etcd presents is the host's own."""
+    own = {host.saved[path].keys for path in _etcd_paths(host) if host.saved[path].kind == "key"}
+    return [
+        path
+        for path, saved in host.saved.items()
+        if path == host.paths.encryption or ((_root_of(host, path),) == saved.keys[:1] and saved.keys not in own)
+    ]
 
 
 def _is_other_root(host: HostKeys, path: str) -> bool:
@@ -139,7 +149,7 @@ class _Problem:
     @property
     def remedy(self) -> str:
         if self.withheld:
-            return "copy or reissue it with the keys that the hosts have now, or run `requorum restore` with `--replace-keys`"
+            return "copy or reissue it with the keys that the hosts have now"
         if match := _KUBEADM.fullmatch(self.path):
             command = f"kubeadm init phase certs {match[1].replace('/', '-')} --config FILE"
             return (
@@ -182,7 +192,7 @@ def _why_invalid(host: HostKeys, path: str) -> str:
     return f"is not valid for {join_names(uncovered)}" if uncovered else ""
 
 
-def _refusal(hosts: Sequence[HostKeys], problems: Sequence[_Problem]) -> Refused:
+def _refusal(hosts: Sequence[HostKeys], problems: Sequence[_Problem], *, restoring: bool) -> Refused:
     blocking = [problem for problem in problems if problem.blocks]
     certificates = [problem for problem in blocking if not problem.path.endswith((".key", "-key.pem"))] or blocking
     backup = next(host.backup for host in hosts if host.backup)
@@ -199,11 +209,12 @@ def _refusal(hosts: Sequence[HostKeys], problems: Sequence[_Problem]) -> Refused
         else problem.remedy
         for problem in certificates
     )
+    other = "; or add `--replace-keys`" if restoring and any(problem.withheld for problem in blocking) else ""
     return Refused(
-        "etcd would have no usable certificates:\n  " + "\n  ".join(map(str, certificates)),
+        "etcd would have no usable certificates: " + "; ".join(map(str, certificates)),
         code="certificate-invalid",
         changed="nothing was changed",
-        hint=f"{'; '.join(steps)}; then rerun this command, which puts back the other files",
+        hint=f"{'; '.join(steps)}; then rerun this command, which puts back the other files{other}",
     )
 
 
@@ -278,7 +289,7 @@ def notes(plan: Plan) -> Iterator[str]:
         for file in files:
             directory, _, name = file.path.rpartition("/")
             listed.setdefault(directory, []).append(name)
-        text = f"{host} gets {format_count(len(files), 'file')} from the backup {files[0].backup}: "
+        text = f"{host} gets {format_count(len(files), 'file')} from {join_names(dict.fromkeys(file.backup for file in files))}: "
         text += "; ".join(f"{', '.join(names)} in {directory}" for directory, names in listed.items())
         if replaced := [file.path.rpartition("/")[2] for file in files if file.replaces]:
             text += f". The host's own {join_names(replaced)} will be set aside as NAME.requorum-{plan.run}"

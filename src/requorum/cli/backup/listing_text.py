@@ -122,7 +122,12 @@ def _facts(manifest: Manifest) -> list[tuple[str, str]]:
 
 def _host_facts(manifest: Manifest) -> list[tuple[str, str]]:
     if manifest.hosts is None:
-        return [("host files", "not recorded; `requorum backup get` lists them" if len(manifest.files) > 1 else "none")]
+        return [
+            (
+                "host files",
+                "not recorded; `requorum backup get ID DIR` lists them" if len(manifest.files) > 1 else "none",
+            )
+        ]
     contents = "configuration, certificates and keys" if manifest.has_secrets else "configuration"
     return [
         (

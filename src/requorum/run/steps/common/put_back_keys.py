@@ -31,9 +31,12 @@ def _files_of(plan: Plan, host: str) -> list[KeyFile]:
 
 
 def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
-    name, _, backup_id = next(file.backup for file in _files_of(plan, host.name) if file.backup).partition("/")
-    get = shellwords.requorum("backup", "get", backup_id, "backup", "--cluster", name)
-    lines = [comment(f"run `{get}` on your machine, and copy backup/secrets to this host")]
+    lines = []
+    for name, _, backup_id in dict.fromkeys(
+        file.backup.partition("/") for file in _files_of(plan, host.name) if file.backup
+    ):
+        get = shellwords.requorum("backup", "get", backup_id, backup_id, "--cluster", name)
+        lines.append(comment(f"run `{get}` on your machine, and copy {backup_id}/secrets to this host"))
     for file in _files_of(plan, host.name):
         owner = file.owner
         options = ["-m", f"{owner.mode:o}"]
@@ -41,19 +44,36 @@ def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
         options += ["-g", owner.group or str(owner.gid)] if owner.group or owner.gid >= 0 else []
         if file.replaces:
             lines.append(line("mv", "-n", file.path, files.aside_path(Path(file.path), plan.run)))
-        lines.append(line("install", *options, f"secrets/{file.entry}" if file.sha256 else "-d", file.path))
+        lines.append(
+            line(
+                "install",
+                *options,
+                f"{file.backup.partition('/')[2]}/secrets/{file.entry}" if file.sha256 else "-d",
+                file.path,
+            )
+        )
     return tuple(lines)
 
 
 def do(context: Context, host: PlanHost) -> KeysPutBack:
     """Create the directories and write the files. The backup is opened only if a file is not in place yet."""
     connection, run, planned = context.connections[host.name], context.plan.run, _files_of(context.plan, host.name)
+    for file in planned if context.fresh else ():  # after a resume, an earlier attempt may have written the file
+        if file.sha256 and _digest(connection, Path(file.path)) == file.sha256:
+            connection.call(files.keep_original, Path(file.path), run)  # someone else did, so a rollback leaves it
     for file in planned:
         path = Path(file.path)
         if not file.sha256:
             connection.call(files.make_dir, path)
             connection.call(ownership.set_owner, path, file.owner)
-        elif _digest(connection, path) != file.sha256:
+        elif (current := _digest(connection, path)) == file.sha256:
+            continue
+        elif current and not file.replaces:
+            raise RequorumError(
+                f"{path} was missing when the run was planned, and is now another file than the backup's",
+                hint="to use the backup's, move that file away and resume; to keep it, roll back and start again",
+            )
+        else:
             staged = _staged_path(path, run)
             connection.call(files.write_durably, staged, _content(context, file))
             connection.call(ownership.set_owner, staged, file.owner)
