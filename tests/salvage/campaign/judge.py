@@ -1,10 +1,13 @@
 """Compare a salvaged snapshot and its report with the undamaged files."""
 
+import contextlib
 import functools
 from collections import Counter, defaultdict
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.etcdfiles.faults import EtcdFileError
+from requorum.history import reading
 from requorum.salvage.combine import Combined
 from tests.damage import rawdisk
 from tests.salvage.campaign import contents
@@ -217,10 +220,24 @@ class Judgment:
                 and number(key) <= self.first_revision
             ):
                 self.failures["left in a complete WAL"].append(label(key))
+            elif "WAL" in self.scene.company and key in self.expected.values() and self._is_extracted(key, record):
+                self.failures["left in a WAL from which extract gets it"].append(label(key))
             elif donors:
                 self.excused["in a db that shares no later put"] += 1
             elif self._in_wal(record):
-                self.excused["in a WAL with a hole or without a base"] += 1
+                role = "last value" if key in self.expected.values() else "older value"
+                self.excused[f"{role} in a WAL with a hole or without a base"] += 1
+
+    @functools.cached_property
+    def _history(self):
+        with contextlib.suppress(EtcdFileError):
+            return reading.read(self.scene.db, self.scene.wals[0]).versions
+        return {}
+
+    def _is_extracted(self, key: bytes, record: bytes) -> bool:
+        """Return whether ``extract`` finds a put, at its revision, in the same files."""
+        versions = self._history.get(field(record, NAME), ())
+        return any((version.revision, version.value) == (number(key), field(record, VALUE)) for version in versions)
 
     def _is_replaced_by_the_wal(self, record: bytes) -> bool:
         later = (value for key, value in self.result["key"].items() if number(key) > contents.revision(self.truth))

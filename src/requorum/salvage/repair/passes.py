@@ -306,8 +306,11 @@ class Repair:
 
     def _deduce_gaps(self) -> None:
         db = self.db
-        anchors = self.log.anchors(db) if db.gaps and db.states["meta"].exact else []
-        if anchors and any(gap.last and gap.last >= anchors[0].revision - 1 for gap in db.gaps):
+        anchors = self.log.anchors(db) if db.gaps else []
+        if anchors and not db.states["meta"].exact:
+            with contextlib.suppress(EtcdFileError):
+                self._uncounted = past.last_puts(db, self.path, self.log, anchors[-1].revision, anchors[-1].entry)
+        elif anchors and any(gap.last and gap.last >= anchors[0].revision - 1 for gap in db.gaps):
             with contextlib.suppress(EtcdFileError):
                 exact, self._uncounted = past.deduce(db, self.path, self.log)
                 self._fill(WAL, exact, db.revision)

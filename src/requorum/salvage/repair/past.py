@@ -49,6 +49,23 @@ def deduce(db: Remains, path: Path, log: RaftLog) -> tuple[Replayed, list[Record
     return exact, uncounted
 
 
+def last_puts(db: Remains, path: Path, log: RaftLog, revision: int, index: int) -> list[Record]:
+    """Return each key's last put up to ``revision``, which entry ``index`` wrote, if it lies in a gap.
+
+    This needs neither the db's consistent index nor its compact revision, and closes no gap. Raises EtcdFileError.
+    """
+    found = changes.reconstruct(str(path), str(log.dirs[0]), committed=index)
+    last = index if revision == db.revision else max(log.entries)  # otherwise any later entry may have been applied
+    readable, puts = range(log.last_unreadable(last) + 1, last + 1), []
+    for changed in found.versions.values():
+        history = [change for change in changed if change.revision <= db.revision]
+        for put in history[-1:]:
+            is_lost = put.origin == versions.WAL and not put.deleted and put.revision <= revision
+            if is_lost and _was_not_deleted(put, found.indexes.get(put.revision, 0), readable, log):
+                puts.append(_recounted(put, history))
+    return puts
+
+
 def later_revisions(db: Remains, path: Path, log: RaftLog) -> dict[int, int]:
     """Return the revisions that the entries after the db at ``path`` are deduced to have written, by entry index."""
     try:
