@@ -418,6 +418,14 @@ def _check_can_join(
             code="layout-obstacle",
             hint=target.place.remedy,
         )
+    if unreadable := [certificate for certificate in target.certificates if certificate.fault]:
+        raise Refused(
+            f"{target.host} cannot run the new member: certificate {unreadable[0].path}: {unreadable[0].fault}",
+            code="certificate-invalid",
+            changed="nothing was changed",
+            hint="put the certificates and keys back, and start etcd, which may need no replacement then; if a stored "
+            f"backup has them, `requorum backup get latest DIR --identity FILE` writes them to DIR/secrets/{target.host}",
+        )
     if target.place.wal_fixed:
         raise Refused(
             f"{target.host} cannot run the new member: the WAL dir {target.place.wal_dir} is a symlink or a "
