@@ -275,6 +275,8 @@ def open_run(run: str, at: HostSelection, without: Sequence[str] = ()) -> Iterat
     plan = journals.load_plan(run)
     excluded = resolve_hosts(plan, without)
     with hosts.connect_to_plan_hosts(plan, at, excluded) as connections:
+        if stores := run_hosts.default_stores(plan, at):
+            files_of(connections).stores(stores)
         yield journals.load(run, connections, hosts.unavailable_hosts(connections, excluded))
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from requorum.deployments.systemd.values import UnitSpec
 from requorum.errors import RequorumError
 from requorum.inventory import find
+from requorum.inventory.backups import StoreSettings
 from requorum.inventory.inventory import Host, Inventory
 from requorum.operations import hosts
 from requorum.operations.hosts import ClusterAccess, HostSelection
@@ -32,6 +33,14 @@ def selection_for_run(run: str, at: HostSelection) -> HostSelection:
     if at.given or journals.exists_locally(run) or recorded or not has_inventory(at):
         return at
     return replace(at, inventory_path=at.inventory().path)
+
+
+def default_stores(plan: Plan, at: HostSelection) -> tuple[StoreSettings, ...]:
+    """Return the stores of the inventory in the current directory, if it matches. A plan from a host names no server."""
+    with contextlib.suppress(RequorumError):
+        if plan.stores and not at.given and has_inventory(at) and _matches_plan(inventory := at.inventory(), plan):
+            return inventory.backups.stores
+    return ()
 
 
 def make_context(journal: Journal, at: HostSelection) -> Context:
