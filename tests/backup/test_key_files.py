@@ -14,6 +14,7 @@ from lab import certificates
 from requorum.backups import host_archive, spool
 from requorum.backups.host_archive import Saved
 from requorum.backups.manifest import BackupHost
+from requorum.hosts.system import processes
 from requorum.hosts.system.ownership import Owner
 from requorum.operations.backup import publish
 from tests.backup import recovery_site, stored
@@ -292,3 +293,23 @@ def test_a_file_that_appears_after_planning_is_left_alone(secured):
     run = site.json("recover", "--plan", plan.with_name("second.json"), *identity, *site.yes)["run"]
     site.json("rollback", run, *site.yes)
     assert state(site) == before
+
+
+def test_a_member_without_certificates_is_not_replaced(secured):
+    site, identity = secured(3)
+    member = site.cluster.members[2]
+    processes.stop_holders([member.data_dir])
+    shutil.rmtree(pki(member))
+    assert "backup get" in site.fails("certificate-invalid", "member", "replace", member.name, *identity, *site.yes)
+
+
+def test_the_key_of_a_replaced_ca_is_reported(secured):
+    site, identity = secured()
+    directory = pki(site.cluster.first)
+    (directory / "ca-key.pem").unlink()
+    site.back_up()
+    site.wipe()
+    issue(site)
+    (directory / "peer.pem").unlink()
+    plan = site.json("restore", "latest", "--dry-run", "--replace-keys", *identity)
+    assert any("ca-key.pem is the key of a CA that is replaced" in text for text in plan["warnings"])

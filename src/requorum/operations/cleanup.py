@@ -523,7 +523,12 @@ def _delete(approved: _Approved, options: _Options) -> Cleaned:
     mirrors.remove(plan)
     records.archive(journal)
     return Cleaned(
-        run=plan.run, rolled_back=approved.rolled_back, kept=kept, left=approved.without, newer=approved.newer
+        run=plan.run,
+        rolled_back=approved.rolled_back,
+        kept=kept,
+        left=approved.without,
+        newer=approved.newer,
+        deleted_keys=any(file.replaces for file in plan.key_files) and not approved.rolled_back,
     )
 
 

@@ -120,7 +120,7 @@ def _read_host(files: DataFiles, name: str, member: MemberEvidence | None) -> _H
             host=name,
             clock=connection.call(net.read_clock),
             paths=paths,
-            present=key_facts.read(connection, paths.needed),
+            present=key_facts.read(connection, (*paths.needed, *paths.ca_keys)),
             served=config.certificates if config else (),
             addresses=_addresses(config.peer_urls if config else ()),
         )

@@ -294,12 +294,11 @@ def _check_members(survey: Survey, without: Sequence[str]) -> None:
 def _certificate_hint(survey: Survey, finding: Finding) -> str:
     if finding.code != "certificate-unreadable":
         return "renew the certificate or correct the clock first; doing so does not affect etcd's data"
-    hint = (
-        "put the file back first. If a stored backup was taken with `include_secrets`, `requorum recover` and "
-        "`requorum restore latest` do that when you add `--identity FILE`"
-    )
-    running = any(member.known_process and member.known_process.running for member in survey.members)
-    return hint + ("; etcd is still running, so a recovery needs `requorum fence` first" if running else "")
+    hints = ["put the file back first; requorum does that if a stored backup has it, and you pass `--identity FILE`"]
+    hints += [f"the store {store.subject} cannot be read: {store.text}" for store in survey.stores.failures]
+    if running := [member.name for member in survey.members if member.known_process and member.known_process.running]:
+        hints.append(f"etcd is still running on {', '.join(running)}, so run `requorum fence` first")
+    return "; ".join(hints)
 
 
 def _require_voters_surveyed(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> None:

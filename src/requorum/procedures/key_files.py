@@ -12,7 +12,7 @@ Invariants:
 """
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 
@@ -56,13 +56,20 @@ def choose(hosts: Sequence[HostKeys], *, restoring: bool, replace_roots: bool) -
 
     Raises Refused if a member would be left without usable certificates.
     """
-    changed = {_root_of(host, path) for host in hosts for path in host.saved if _is_other_root(host, path)}
+    others = {
+        _root_of(host, path): f"{path} on {host.host}"
+        for host in hosts
+        for path in sorted(host.saved, reverse=True)
+        if _is_other_root(host, path)
+    }
+    changed = set(others)
     needed = {_root_of(host, path) for host in hosts for path in lacking(host) if path in host.saved}
     # The data does not depend on etcd's own CA, so one that works is never replaced.
     of_etcd = {_root_of(host, path) for host in hosts for path in _etcd_paths(host)}
     replaced = changed - (of_etcd - needed) if replace_roots else set()
     paths = {host.host: _choose_for(host, changed - replaced, replaced) for host in hosts}
-    problems = [problem for host in hosts for problem in _problems(host, paths[host.host], changed - replaced)]
+    withheld = {root: others[root] for root in changed - replaced}
+    problems = [problem for host in hosts for problem in _problems(host, paths[host.host], withheld)]
     if any(problem.blocks for problem in problems):
         raise _refusal(hosts, problems, restoring=restoring)
     warnings = [Reason(code="key-file-unusable", subject=item.host, text=f"{item}; {item.remedy}") for item in problems]
@@ -142,14 +149,17 @@ class _Problem:
     why: str
     blocks: bool
     withheld: bool = False
+    stray: bool = False
 
     def __str__(self) -> str:
         return f"{self.host}: {self.path} {self.why}"
 
     @property
     def remedy(self) -> str:
+        if self.stray:
+            return "move it away, because the backup has no key to take its place"
         if self.withheld:
-            return "copy or reissue it with the keys that the hosts have now"
+            return "make the hosts agree, by copying or reissuing that file"
         if match := _KUBEADM.fullmatch(self.path):
             command = f"kubeadm init phase certs {match[1].replace('/', '-')} --config FILE"
             return (
@@ -163,14 +173,19 @@ class _Problem:
         return "copy it from another host, or issue a new one"
 
 
-def _problems(host: HostKeys, chosen: Sequence[str], withheld: set[str]) -> Iterator[_Problem]:
+def _problems(host: HostKeys, chosen: Sequence[str], withheld: Mapping[str, str]) -> Iterator[_Problem]:
+    """Yield a host's problems. ``withheld`` has the place of a differing file for each root that is not put back."""
+    replaced = {host.present[path].keys[0] for path in chosen if _is_other_root(host, path) and host.present[path].keys}
+    for path, present in host.present.items():
+        if present.kind == "key" and present.keys[0] in replaced and path not in chosen:
+            yield _Problem(host.host, path, "is the key of a CA that is replaced", blocks=False, stray=True)
     for path in host.paths.needed:
         blocks = path in host.paths.etcd
         if path in chosen:
             if why := _why_invalid(host, path):
                 yield _Problem(host.host, path, f"must be reissued, because the backup's {why}", blocks)
         elif _is_lost(host, path) and path in host.saved and _root_of(host, path) in withheld:
-            why = "is missing, and the backup's does not match the CA or keys that the hosts have now"
+            why = f"is missing, and {withheld[_root_of(host, path)]} differs from the backup's"
             yield _Problem(host.host, path, why, blocks, withheld=True)
         elif _is_lost(host, path):
             yield _Problem(host.host, path, "is missing, and no backup has it", blocks)

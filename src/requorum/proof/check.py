@@ -144,6 +144,8 @@ def evaluate(
 def _remedy(finding: Finding, survey: Survey) -> str:
     if finding.name == "clocks" or finding.code == "certificate-not-yet-valid":
         return CLOCK_HINT
+    if finding.code == "certificate-unreadable":
+        return f" ({renewal.MISSING})"
     for member in survey.members if finding.name == "certificates" else ():
         for certificate in member.certificates:
             if finding in certificate_findings(replace(member, certificates=(certificate,))):

@@ -16,6 +16,7 @@ EMBEDDED = (
     "kubeadm does not renew this certificate; point kubelet.conf at /var/lib/kubelet/pki/kubelet-client-current.pem"
 )
 OTHER = "kubeadm does not manage this certificate; renew it with the tool that issued it"
+MISSING = "put the file back; a backup that was taken with `include_secrets` has it"
 
 _BY_NAME = {
     r"(.*[-_])?ca\.(crt|pem)": AUTHORITY,

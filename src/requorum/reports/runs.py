@@ -218,6 +218,7 @@ class Cleaned:
     - ``left``: the hosts that were skipped
     - ``newer``: the deleted data that may be missing from the cluster
     - ``only_on``: for a repeated cleanup, the hosts that had missed the first one
+    - ``deleted_keys``: whether certificates or keys that the run had set aside were deleted too
     """
 
     schema: str = "requorum/Cleaned/v1"
@@ -227,6 +228,7 @@ class Cleaned:
     left: tuple[str, ...] = ()
     newer: NewerData | None = None
     only_on: tuple[str, ...] = ()
+    deleted_keys: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

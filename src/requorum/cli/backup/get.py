@@ -48,6 +48,9 @@ def get(backup: str, directory: Path, where: HostSelection, stores: tuple[str, .
             "The files are not encrypted, and hold every Secret. When you are done, run "
             f"`{shellwords.join(['rm', '-r', report.directory])}`.",
         )
+    if report.manifest.has_secrets and report.manifest.hosts is not None and (lacking := report.manifest.lacking):
+        note = f"note: this backup lacks some or all files of {', '.join(lacking)}"
+        console.print_lines(f"{note}; `requorum backup list` shows the others", err=True)
     if report.warnings:
         console.print_lines(*(f"warning: {warning}" for warning in report.warnings), err=True)
     return errors.DONE_WITH_WARNINGS if report.warnings else errors.DONE

@@ -129,11 +129,9 @@ def _host_facts(manifest: Manifest) -> list[tuple[str, str]]:
             )
         ]
     contents = "configuration, certificates and keys" if manifest.has_secrets else "configuration"
+    complete = [host.member or host.name for host in manifest.hosts if host.complete]
     return [
-        (
-            "host files",
-            f"{contents} of {join_names(host.name for host in manifest.hosts)}" if manifest.hosts else "none",
-        ),
+        ("host files", f"{contents} of {join_names(complete)}" if complete else "" if manifest.hosts else "none"),
         ("lacks", f"some or all files of {join_names(manifest.lacking)}" if manifest.lacking else ""),
     ]
 

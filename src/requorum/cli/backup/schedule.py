@@ -101,7 +101,7 @@ def _describe(timer: Timer, *, dry_run: bool) -> list[str]:
     facts = {
         "runs as": timer.user,
         "copy of requorum": timer.copied_program,
-        "saved variables": ", ".join(timer.variables),
+        "variables that this command sets": ", ".join(timer.variables),
         "last run": timer.last_run and f"{timer.last_run}, {_OUTCOMES.get(timer.outcome, timer.outcome)}",
         "it said": timer.message,
         "next check for a due backup": timer.next_run,

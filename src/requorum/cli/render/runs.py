@@ -49,6 +49,8 @@ def print_cleanup(report: Cleaned, host_args: Sequence[str]) -> None:
         )
     else:
         console.print_lines(f"run {report.run} is cleaned up: {deleted} was deleted, along with the run's snapshots")
+    if report.deleted_keys:
+        console.print_lines("the certificates and keys that the run had replaced were deleted too")
     if report.newer is not None:
         console.print_lines(f"the deleted data may have contained writes that the cluster lacks: {report.newer.why}")
         console.print_lines(*(f"  {location}" for location in report.newer.locations))

@@ -32,11 +32,13 @@ def _files_of(plan: Plan, host: str) -> list[KeyFile]:
 
 def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
     lines = []
-    for name, _, backup_id in dict.fromkeys(
-        file.backup.partition("/") for file in _files_of(plan, host.name) if file.backup
-    ):
+    origins = [(file.backup, file.entry.partition("/")[0]) for file in _files_of(plan, host.name) if file.backup]
+    for backup, saved_host in dict.fromkeys(origins):
+        name, _, backup_id = backup.partition("/")
         get = shellwords.requorum("backup", "get", backup_id, backup_id, "--cluster", name)
-        lines.append(comment(f"run `{get}` on your machine, and copy {backup_id}/secrets to this host"))
+        lines.append(
+            comment(f"run `{get}` on your machine, and copy only {backup_id}/secrets/{saved_host} to this host")
+        )
     for file in _files_of(plan, host.name):
         owner = file.owner
         options = ["-m", f"{owner.mode:o}"]
