@@ -20,7 +20,8 @@ DIRECTORIES = f"/etc/kubernetes/pki {kubespray.CERTIFICATES}"
 def listing(world):
     """Return the owner, mode and content of every certificate and key."""
     script = f"find {DIRECTORIES} -printf '%p %u %g %m\\n' -type f -exec sha256sum {{}} ';' 2>/dev/null | sort"
-    return {host.name: world.lab.ssh(host.name, ["sudo", "sh", "-c", script]) for host in world.lab.machines}
+    outputs = {host.name: world.lab.ssh(host.name, ["sudo", "sh", "-c", script]) for host in world.lab.machines}
+    return {(name, line) for name, output in outputs.items() for line in output.splitlines()}
 
 
 def erase(world):

@@ -10,7 +10,7 @@ from requorum.backups.manifest import BackupHost, Manifest
 from requorum.datafiles.files import DataFiles
 from requorum.deployments import key_paths
 from requorum.errors import RequorumError, UsageError
-from requorum.evidence.key_files import HostKeys, KeyFile
+from requorum.evidence.key_files import HostKeys, KeyFacts, KeyFile
 from requorum.evidence.model import MemberEvidence, Survey
 from requorum.evidence.store_search import StoreSearch
 from requorum.hosts.connection import Connection
@@ -213,7 +213,11 @@ def _with_same_roots(files: DataFiles, hosts: Sequence[_Host], manifests: Sequen
         newer: dict[str, tuple[_Origin, Saved]] = {}
         for origin in sorted(origins, key=lambda origin: rank.index(origin.backup)):
             newer = _entries(files, origin, host) | newer
-        roots = {path: newer[path] for path in key_files.root_paths(host.keys) if path in newer and newer[path][1].raw}
+        roots = {
+            path: newer[path]
+            for path in key_files.root_paths(host.keys)
+            if path in newer and _is_rotated(host.keys.saved[path], key_facts.parse(path, newer[path][1].raw or b""))
+        }
         updated = _with_entries(files, host, {**host.entries, **roots}) if roots else host
         # What a superseded CA issued is of no use. The newer backup may have the same certificate from the new CA.
         stale = {
@@ -226,6 +230,13 @@ def _with_same_roots(files: DataFiles, hosts: Sequence[_Host], manifests: Sequen
         keys = replace(host.keys, old_addresses=(*host.keys.old_addresses, *_addresses(urls)))
         result.append(_with_entries(files, replace(host, keys=keys), entries) if paths else updated)
     return result
+
+
+def _is_rotated(old: KeyFacts, new: KeyFacts) -> bool:
+    """Return whether a root has changed. If only its encoding differs, the host's own copy and mode are better."""
+    if new.kind == "empty" or old.sha256 == new.sha256:
+        return False
+    return old.kind != "key" or old.keys != new.keys
 
 
 def _files(connection: Connection, host: _Host, paths: Sequence[str]) -> Iterator[KeyFile]:
