@@ -174,7 +174,7 @@ def test_the_package_copies_itself_to_a_node_without_python(up, tmp_path):
     world = up(hosts=1, no_python=("node1",))
     (wheel,) = build(tmp_path / "dist", "wheel").glob("*.whl")
     packages.build_tree(wheel, tmp_path / "tree")
-    configure(world, stores=["node1:/srv/store"], every="1d")
+    configure(world, stores=["node1:/srv/store"], every="1d", at="03:30 Europe/Berlin")
     argv = [packages.python_in(tmp_path / "tree"), "-IB", "-m", "requorum", "backup", "schedule", "--on", "all"]
     result = world.lab.operator([*argv, "-i", world.inventory], env=world.env, capture_output=True, text=True)
     assert result.returncode == 0, result.stderr

@@ -1,9 +1,8 @@
 """Divide time into the periods of a schedule, each of which gets one backup."""
 
 import datetime
-import zoneinfo
 
-from requorum.inventory.backups import TimeOfDay
+from requorum.inventory.backups import TimeOfDay, time_zone
 
 _EPOCH = datetime.datetime(1970, 1, 1)  # noqa: DTZ001 - a wall-clock time
 
@@ -15,7 +14,7 @@ def start(now: float, every: float, at: TimeOfDay | None) -> float:
     """
     if at is None:
         return now - now % every
-    zone = zoneinfo.ZoneInfo(at.zone) if at.zone != "UTC" else datetime.UTC
+    zone = time_zone(at.zone)
     wall = (datetime.datetime.fromtimestamp(now, zone).replace(tzinfo=None) - _EPOCH).total_seconds()
     last = round(wall - (wall - at.minutes * 60) % every)
     # Clocks that go back repeat an hour, in which the next period may already have begun.

@@ -1,6 +1,7 @@
 """The inventory's ``backups`` settings."""
 
 import contextlib
+import datetime
 import os
 import re
 from dataclasses import dataclass
@@ -13,6 +14,7 @@ URL_CREDENTIALS = re.compile(r"://[^/]*@|://[^/:]*:.*@|^[^/:@]*:(?!/).*@|://.*\?
 """A pattern for a password or a query in a URL. An AWS secret key can contain slashes."""
 SECOND_KEY = re.compile(r"[\s,;](?:age1[0-9a-z]{20}|ssh-[a-z0-9]+\s+AAAA)", re.IGNORECASE)
 """A pattern for a public key that follows another. After an ssh key, it would be taken for that key's comment."""
+_SYSTEM_ZONES = "/usr/share/zoneinfo"
 _SSH = re.compile(r"((?:\w[\w.@-]*@)?(?:\w[\w.-]*|\[[0-9A-Fa-f:.]+\])):(/.*)")
 
 
@@ -166,10 +168,17 @@ def parse_period(text: str) -> float:
     raise ValueError(f"invalid duration {text[:80]!r}; use a value such as 6h, 1d or 2w")
 
 
-def parse_time_of_day(text: str) -> TimeOfDay:
-    """Parse a time such as ``03:30`` or ``03:30 Europe/Berlin``. Raises ValueError."""
+def time_zone(name: str) -> datetime.tzinfo:
+    """Return "UTC" or an IANA time zone. Raises KeyError, ValueError or OSError if this machine lacks it."""
     import zoneinfo  # slow to import
 
+    if _SYSTEM_ZONES not in zoneinfo.TZPATH:  # the Python in the deb and rpm looks only in its own directory
+        zoneinfo.reset_tzpath([*zoneinfo.TZPATH, _SYSTEM_ZONES])
+    return datetime.UTC if name == "UTC" else zoneinfo.ZoneInfo(name)
+
+
+def parse_time_of_day(text: str) -> TimeOfDay:
+    """Parse a time such as ``03:30`` or ``03:30 Europe/Berlin``. Raises ValueError."""
     if not (
         match := re.fullmatch(r"([01]?[0-9]|2[0-3]):([0-5][0-9])(?: +([A-Za-z][\w/+-]{0,60}))?", text.strip(), re.ASCII)
     ):
@@ -178,7 +187,7 @@ def parse_time_of_day(text: str) -> TimeOfDay:
         )
     zone = match[3] if match[3] and match[3].upper() not in ("UTC", "Z") else "UTC"
     try:
-        return TimeOfDay(int(match[1]) * 60 + int(match[2]), zone if zone == "UTC" else zoneinfo.ZoneInfo(zone).key)
+        return TimeOfDay(int(match[1]) * 60 + int(match[2]), str(time_zone(zone)))
     except (KeyError, ValueError, OSError):
         raise ValueError(
             f"this machine knows no time zone {zone!r}; use a name such as Europe/Berlin, or install tzdata"
