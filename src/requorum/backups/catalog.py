@@ -12,10 +12,11 @@ CLUSTER/wal/                         see archive.layout
 """
 
 import datetime
+import hashlib
 import re
 import secrets
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
@@ -24,6 +25,7 @@ import msgspec
 from requorum.backups import records
 from requorum.backups.manifest import BackupFile, Manifest, Verification, timestamp
 from requorum.backups.stores.base import Archived, Denied, Missing, Store, StoredObject, StoreError, take
+from requorum.hosts import activity
 from requorum.hosts.parallel import parallel_map
 
 T = TypeVar("T")
@@ -313,3 +315,33 @@ def read_record(entry: Entry, name: str) -> bytes | None:
         return take(entry.store.get(entry.key(name)), records.MAX_BYTES)
     except Missing:
         return None
+
+
+class Altered(StoreError):
+    """A stored file differs from its description in the manifest."""
+
+
+def checked_chunks(backup: StoredBackup, file: BackupFile) -> Iterator[bytes]:
+    """Yield a file's stored bytes, which can be trusted only once the iteration ends. Raises StoreError."""
+    store, key = backup.entry.store, backup.entry.key(file.name)
+    digest, size = hashlib.sha256(), 0
+    with activity.transferring(f"download from {store.url}", file.size) as advance:
+        for chunk in store.get(key):
+            digest.update(chunk)
+            size += len(chunk)
+            if size > file.size:
+                break
+            yield chunk
+            advance(len(chunk))
+    if (size, digest.hexdigest()) != (file.size, file.sha256):
+        raise Altered(
+            f"{store.url}: {key} was altered: its SHA-256 does not match the manifest",
+            hint="run `requorum backup list` to find another copy or another backup",
+        )
+
+
+def check_all_files(backup: StoredBackup, manifest: Manifest) -> None:
+    """Read all of a backup's files. Raises Missing or Altered if one is damaged, or another StoreError."""
+    for file in manifest.files:
+        for _ in checked_chunks(backup, file):
+            pass

@@ -12,7 +12,7 @@ from pathlib import Path
 from requorum.backups.archive import layout, shipments
 from requorum.backups.archive.layout import Piece, Timeline
 from requorum.backups.archive.shipments import Archived, Shipment
-from requorum.backups.download import Altered
+from requorum.backups.catalog import Altered
 from requorum.backups.identity import parse_id
 from requorum.backups.manifest import Manifest
 from requorum.backups.stores.base import Missing, Store, StoreError

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, TypeVar
 
-from requorum.backups import catalog, download
+from requorum.backups import catalog
 from requorum.backups.archive import layout
 from requorum.backups.archive.layout import Piece, Span
 from requorum.backups.catalog import Entry, StoredBackup
@@ -305,7 +305,7 @@ def _fetch(
         try:
             with contextlib.closing(_chunks(client, copy, role, seconds)) as chunks:
                 file = workspace.store(chunks, any_content=True)
-        except (Missing, download.Altered) as err:
+        except (Missing, catalog.Altered) as err:
             damage.append(err.message)
         except (RequorumError, TimeoutError) as err:
             client.stalled = isinstance(err, TimeoutError)
@@ -342,7 +342,7 @@ def _chunks(client: Client, copy: StoredBackup, role: str, seconds: float) -> Ge
         activity.transferring(f"download {entry.id}", file.size if file else entry.objects[name].size) as advance,
     ):
         opened = replace(copy, entry=replace(entry, store=store))
-        chunks = download.checked_chunks(opened, file) if file else iter(store.get(entry.key(name)))
+        chunks = catalog.checked_chunks(opened, file) if file else iter(store.get(entry.key(name)))
         while (chunk := call_with_timeout(lambda: next(chunks, None), seconds)) is not None:
             advance(len(chunk))
             yield chunk

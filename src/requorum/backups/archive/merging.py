@@ -10,7 +10,7 @@ from dataclasses import replace
 from requorum.backups.archive import layout, shipments
 from requorum.backups.archive.layout import Piece, Span
 from requorum.backups.archive.shipments import Shipment
-from requorum.backups.download import Altered
+from requorum.backups.catalog import Altered
 from requorum.backups.stores.base import Missing, Store, put_retrying
 from requorum.hosts.parallel import parallel_map
 

@@ -15,7 +15,7 @@ import msgspec
 from requorum import decoding
 from requorum.backups import packing
 from requorum.backups.archive.layout import Piece, Timeline
-from requorum.backups.download import Altered
+from requorum.backups.catalog import Altered
 from requorum.backups.stores.base import Store
 from requorum.etcdfiles.wal.waldir import SEGMENT_NAME
 

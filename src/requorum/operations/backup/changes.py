@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from requorum import shellwords
-from requorum.backups import catalog, download, empty_stores, unfinished
+from requorum.backups import catalog, empty_stores, unfinished
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.stores.base import Missing, StoreError
 from requorum.errors import Refused, UsageError
@@ -109,8 +109,8 @@ def _require_successor(copy: StoredBackup) -> None:
     for other in catalog.load_all(others):
         is_as_good = other.verified if copy.verified else not other.problem
         if is_as_good and other.manifest and other.manifest.same_cluster(manifest or other.manifest):
-            with contextlib.suppress(Missing, download.Altered):
-                download.check_all(other, other.manifest)
+            with contextlib.suppress(Missing, catalog.Altered):
+                catalog.check_all_files(other, other.manifest)
                 return
     raise Refused(
         f"{entry.id} is its cluster's last {'verified' if copy.verified else 'usable'} backup in {entry.store.url}",

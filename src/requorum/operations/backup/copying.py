@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from requorum import shellwords
-from requorum.backups import catalog, download, empty_stores, selection
+from requorum.backups import catalog, empty_stores, selection
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Missing, Store, StoreError, put_retrying
@@ -137,8 +137,8 @@ def _copy_files(source: StoredBackup, destination: Store, *, pinned: bool) -> No
     records = {name: catalog.read_record(source.entry, name) for name in names}  # with any fields of a newer requorum
     publish.ensure_readme(destination)
     for file in source.manifest.files:
-        put_retrying(destination, entry.key(file.name), functools.partial(download.checked_chunks, source, file))
-    download.check_all(replace(source, entry=entry), source.manifest)
+        put_retrying(destination, entry.key(file.name), functools.partial(catalog.checked_chunks, source, file))
+    catalog.check_all_files(replace(source, entry=entry), source.manifest)
     catalog.write_sums(entry, source.manifest)
     catalog.write_arrival(entry, source.entry)
     if pinned:

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
-from requorum.backups import catalog, download, failed_uploads, selection, unfinished
+from requorum.backups import catalog, failed_uploads, selection, unfinished
 from requorum.backups.archive import expiry, layout
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import Manifest, Verification, format_time
@@ -198,8 +198,8 @@ def _require_intact(anchor: Backup, *, record: bool) -> None:
     """Read a backup's stored bytes. If they are damaged, record that and raise Refused."""
     copy, started = anchor.copies[0], time.monotonic()
     try:
-        download.check_all(copy, anchor.manifest)
-    except (Missing, download.Altered) as err:
+        catalog.check_all_files(copy, anchor.manifest)
+    except (Missing, catalog.Altered) as err:
         if not catalog.refresh(copy.entry).complete:
             return  # another prune is ahead of this one, which will delete nothing
         problem = err.message.removeprefix(f"{copy.entry.store.url}: ")

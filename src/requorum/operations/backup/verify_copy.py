@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import IO, Literal
 
-from requorum.backups import download, spool
+from requorum.backups import catalog, spool
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import BackupFile, Manifest, Verification, format_time
 from requorum.backups.stores.base import Missing
@@ -67,10 +67,10 @@ def check_copy(
 
 def _stored_chunks(copy: StoredBackup, file: BackupFile) -> Iterator[bytes]:
     try:
-        yield from download.checked_chunks(copy, file)
+        yield from catalog.checked_chunks(copy, file)
     except Missing as err:
         raise BadCopy("digest", f"{file.name} is missing") from err
-    except download.Altered as err:
+    except catalog.Altered as err:
         raise BadCopy("digest", f"{file.name} was altered: its SHA-256 does not match the manifest") from err
 
 

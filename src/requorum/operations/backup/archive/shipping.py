@@ -17,7 +17,7 @@ from requorum.backups import catalog, empty_stores
 from requorum.backups.archive import layout, merging, shipments
 from requorum.backups.archive.layout import Span, Timeline
 from requorum.backups.archive.shipments import Anchor, Header
-from requorum.backups.download import Altered
+from requorum.backups.catalog import Altered
 from requorum.backups.manifest import Manifest, format_time
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Denied, Missing, Store, StoreError, put_retrying
