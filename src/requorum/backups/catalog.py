@@ -22,8 +22,15 @@ from typing import TypeVar
 
 import msgspec
 
-from requorum.backups import records
-from requorum.backups.manifest import BackupFile, Manifest, Verification, timestamp
+from requorum.backups.manifest import (
+    MAX_RECORD_BYTES,
+    BackupFile,
+    Manifest,
+    Verification,
+    parse_manifest,
+    parse_verification,
+    timestamp,
+)
 from requorum.backups.stores.base import Archived, Denied, Missing, Store, StoredObject, StoreError, take
 from requorum.hosts import activity
 from requorum.hosts.parallel import parallel_map
@@ -221,7 +228,7 @@ def load(entry: Entry) -> StoredBackup:
         rest = replace(entry, objects={name: stored for name, stored in entry.objects.items() if name != MANIFEST})
         return StoredBackup(entry=rest, manifest=None, problem="no manifest: an upload or a deletion has not finished")
     try:
-        manifest = records.parse_manifest(raw, entry.id)
+        manifest = parse_manifest(raw, entry.id)
     except ValueError as err:
         return StoredBackup(entry=entry, manifest=None, problem=f"the manifest {err}")
     checks, unreadable = _read_checks(entry, manifest)
@@ -272,7 +279,7 @@ def _read_checks(entry: Entry, manifest: Manifest) -> tuple[tuple[Verification, 
     names = filter(is_verification, entry.objects)
     for name in sorted(names, key=lambda name: (_check_time(name), entry.objects[name].modified)):
         try:
-            check = records.parse_verification(read_record(entry, name) or b"", manifest)
+            check = parse_verification(read_record(entry, name) or b"", manifest)
         except (ValueError, Archived, Denied):
             unreadable = True
             continue
@@ -312,7 +319,7 @@ def _write(entry: Entry, name: str, record: object) -> None:
 def read_record(entry: Entry, name: str) -> bytes | None:
     """Return a record's bytes, or None if it is gone. Stop reading once it is too large to be valid."""
     try:
-        return take(entry.store.get(entry.key(name)), records.MAX_BYTES)
+        return take(entry.store.get(entry.key(name)), MAX_RECORD_BYTES)
     except Missing:
         return None
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import msgspec
 
 from requorum import decoding
-from requorum.backups import records
+from requorum.backups import manifest
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import format_time, timestamp
 from requorum.backups.stores.base import Archived, Denied, Missing, take
@@ -41,7 +41,7 @@ def last_opened(backup: StoredBackup) -> str:
     restores = (check for check in backup.verifications if (check.method, check.subject) == ("restore", "store"))
     times = [timestamp(check.time) for check in restores if check.passed]
     with contextlib.suppress(Missing, Denied, Archived, ValueError, *decoding.ERRORS):
-        proof = decoding.from_json(take(entry.store.get(_key(entry, recipients)), records.MAX_BYTES), KeyProof)
+        proof = decoding.from_json(take(entry.store.get(_key(entry, recipients)), manifest.MAX_RECORD_BYTES), KeyProof)
         if proof.recipients == canonical(recipients):
             times.append(timestamp(proof.time))
     return format_time(max(times)) if times else ""

@@ -6,8 +6,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from requorum import shellwords
-from requorum.backups import catalog, records, spool
-from requorum.backups.manifest import Manifest
+from requorum.backups import catalog, spool
+from requorum.backups.manifest import MAX_RECORD_BYTES, Manifest, parse_manifest
 from requorum.datafiles.files import DataFiles
 from requorum.errors import UsageError
 from requorum.etcdfiles.faults import EtcdFileError
@@ -65,7 +65,7 @@ def _fetch(path: Path, target: Path, at: HostSelection) -> None:
 
 def _manifest_beside(path: Path) -> Manifest | None:
     with contextlib.suppress(OSError, ValueError):
-        return records.parse_manifest(files.read_head(path.with_name(catalog.MANIFEST), records.MAX_BYTES + 1))
+        return parse_manifest(files.read_head(path.with_name(catalog.MANIFEST), MAX_RECORD_BYTES + 1))
     return None
 
 
