@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from requorum.backups import catalog, periods, selection
+from requorum.backups import catalog, selection
 from requorum.backups.archive import layout
 from requorum.backups.manifest import Manifest
 from requorum.backups.selection import Backup
@@ -22,6 +22,11 @@ from requorum.state import state_directory
 if TYPE_CHECKING:
     from requorum.procedures.model import Plan
 
+import datetime
+
+from requorum.inventory.backups import time_zone
+
+_EPOCH = datetime.datetime(1970, 1, 1)  # noqa: DTZ001 - a wall-clock time
 RECENT = 5
 KEYS_SECONDS = 7 * 86400.0
 """How long a backup of a member's keys counts, unless the period is longer."""
@@ -45,7 +50,7 @@ def covering(
     backups: Sequence[Backup], ours: Manifest, every: float, now: float, *, verified: bool, at: TimeOfDay | None = None
 ) -> Backup | None:
     """Return a good backup from the current period, if there is one. The store's clock must confirm its date."""
-    start = periods.start(now, every, at)
+    start = period_start(now, every, at)
     for backup in backups:
         good = backup.copies[0].verified if verified else backup.usable
         in_period = start <= backup.taken <= min(now, backup.stored) + selection.SKEW
@@ -151,3 +156,20 @@ def _plans(source: Member) -> Iterator["Plan"]:
             for run in host.call(files.list_dir, directory):
                 with contextlib.suppress(RequorumError, OSError):
                     yield codec.decode(host.call(files.read_file, directory / run / "plan.json"), Plan)
+
+
+def period_start(now: float, every: float, at: TimeOfDay | None) -> float:
+    """Return the Unix time at which the period that contains ``now`` began.
+
+    With ``at``, periods follow the clocks of its time zone, so one is longer or shorter when those change.
+    """
+    if at is None:
+        return now - now % every
+    zone = time_zone(at.zone)
+    wall = (datetime.datetime.fromtimestamp(now, zone).replace(tzinfo=None) - _EPOCH).total_seconds()
+    last = round(wall - (wall - at.minutes * 60) % every)
+    # Clocks that go back repeat an hour, in which the next period may already have begun.
+    starts = (
+        (_EPOCH + datetime.timedelta(seconds=last + n * every)).replace(tzinfo=zone).timestamp() for n in (1, 0, -1)
+    )
+    return max((moment for moment in starts if moment <= now), default=now - every)
