@@ -7,7 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.cli.fleet import rows, table
+from requorum.cli.fleet import rows
+from requorum.cli.fleet.output import print_table
 from requorum.cli.terminal import console, text
 
 from .sample_reports import NOW, hostile, report, row
@@ -23,7 +24,7 @@ def printed(monkeypatch):
         monkeypatch.setenv("TERM", "dumb")
         monkeypatch.setenv("COLUMNS", str(columns or 80))
         monkeypatch.setattr(sys, "stdout", stream)
-        table.print_report(fleet_report, wide=wide)
+        print_table(fleet_report, wide=wide)
         return stream.getvalue()
 
     return run

@@ -1,16 +1,24 @@
-"""Print a fleet report in the requested format."""
+"""Print a fleet report in the requested format. In a table, each next command has its own line, so it can be copied."""
 
+from collections.abc import Sequence
 from dataclasses import replace
 
+from requorum.abridge import abridged
 from requorum.cli import options
-from requorum.cli.fleet import metrics, page, table
+from requorum.cli.fleet import metrics, page, rows
 from requorum.cli.fleet.scope import Values
-from requorum.cli.terminal import console
+from requorum.cli.terminal import console, text
 from requorum.cli.terminal.current_call import CallOptions
 from requorum.fleet.engine import Scope
 from requorum.fleet.model import Cluster
+from requorum.grammar import format_count, format_duration
 from requorum.reports.fleet import FleetReport, FleetRow
 
+_SCREEN_ROWS = 20
+"""The number of rows after which a terminal omits the clusters that are ok."""
+_MAX_CELL_COLUMNS = 40
+_MIN_SUMMARY_COLUMNS = 30
+_GAP = "  "
 _DOCUMENTS = {"prometheus": metrics.render, "html": page.render}
 
 
@@ -26,7 +34,7 @@ def report(result: FleetReport, scope: Scope, values: Values) -> int:
 
         render.print_data(result, how)
     else:
-        table.print_report(result, wide=how == "wide")
+        print_table(result, wide=how == "wide")
     return result.exit_code
 
 
@@ -51,3 +59,86 @@ def _complete(row: FleetRow, cluster: Cluster, scope: Scope) -> FleetRow:
     return replace(
         row, summary=complete(row.summary), backup_problem=problem, next=steps, next_command=command, results=results
     )
+
+
+def print_table(report: FleetReport, *, wide: bool) -> None:
+    """Print the table, the notes and the totals. ``wide`` adds each cluster's labels and details."""
+    screen = console.console()
+    _print_table(screen, report, wide=wide, advice=True)
+    screen.print()
+    for note in report.notes:
+        screen.print(f"note: {note}")
+    states = [row.state for row in report.clusters]
+    totals = f"fleet {report.fleet}, {format_count(len(states), 'cluster')}: {rows.format_states(states)}"
+    if (down := sum(row.down for row in report.clusters)) > states.count("down"):
+        totals += f" ({down} down in all)"
+    screen.print(console.styled((totals, "bold")))
+    if len(states) > _SCREEN_ROWS and report.exit_code:  # the first rows may have scrolled away
+        screen.print(f"{states[0]}: {abridged([row.name for row in report.clusters if row.state == states[0]])}")
+
+
+def print_preview(report: FleetReport) -> None:
+    """Print the plans to standard error, ahead of the prompt."""
+    screen = console.console(err=True)
+    screen.print()
+    _print_table(screen, report, wide=False, advice=False)
+    for note in report.notes:
+        screen.print(f"note: {note}")
+
+
+def _print_table(screen: console.Screen, report: FleetReport, *, wide: bool, advice: bool) -> None:
+    limit = _SCREEN_ROWS if screen.is_terminal and not wide else len(report.clusters)
+    shown = [row for number, row in enumerate(report.clusters) if number < limit or row.state != "ok"]
+    header = ["cluster", "state", *(("check", "backup") if report.command == "status" else ())]
+    cells = [
+        [text.printable(row.name), row.state, rows.age(row.last_check, report.at), rows.age(row.last_backup, report.at)]
+        for row in shown
+    ]
+    if any(row.archive_lag is not None for row in shown):
+        for line, row in zip(cells, shown, strict=True):
+            line.insert(len(header), "-" if row.archive_lag is None else format_duration(row.archive_lag))
+        header.append("archive lag")
+    widths = [
+        max(width for width in map(text.width, column) if width <= _MAX_CELL_COLUMNS)
+        for column in zip(header, *cells, strict=False)
+    ]
+    _print_row(screen, console.styled(("".join(_padded(header, widths)), "bold")), console.styled(("summary", "bold")))
+    for row, line in zip(shown, cells, strict=True):
+        name, state, *ages = _padded(line, widths)
+        _print_row(screen, console.styled(name, (state, rows.style(row.state)), *ages), console.styled(row.summary))
+        for label, value in _extra_lines(row, report, wide=wide) if advice else ():
+            screen.print(console.styled((f"{_GAP}{label}:", "cyan" if label == "next" else "dim"), f" {value}"))
+    if omitted := len(report.clusters) - len(shown):
+        screen.print(f"... and {omitted} more in state ok; -o wide lists them")
+
+
+def _padded(cells: Sequence[str], widths: Sequence[int]) -> list[str]:
+    return [cell + " " * (width - text.width(cell)) + _GAP for cell, width in zip(cells, widths, strict=False)]
+
+
+def _print_row(screen: console.Screen, cells: console.StyledText, summary: console.StyledText) -> None:
+    """Print a row. On a terminal, wrap the summary in its column, or put it below if that is too narrow."""
+    room = screen.columns() - cells.cell_len
+    if not screen.is_terminal or summary.cell_len <= room:
+        lines = [cells + summary]
+    elif room < _MIN_SUMMARY_COLUMNS:
+        lines = [cells, console.styled(_GAP) + summary]
+    else:
+        first, *rest = summary.wrap(screen, room)
+        lines = [cells + first, *(console.styled(" " * cells.cell_len) + line for line in rest)]
+    for line in lines:
+        line.rstrip()
+        screen.print(line)
+
+
+def _extra_lines(row: FleetRow, report: FleetReport, *, wide: bool) -> list[tuple[str, str]]:
+    lines = []
+    if wide:
+        labels = ",".join(f"{key}={value}" for key, value in row.labels.items())
+        lines = [("labels", labels), ("priority", str(row.priority or "")), *rows.details(row, report)]
+    elif row.exit_code and report.command != "status":  # a recovery cannot be repeated to see its warnings
+        notes = (detail for result in row.results if result.operation == "recover" for detail in result.details)
+        lines = rows.without_repeats(row, (("note", detail) for detail in notes))
+    hint = rows.hint(row) if wide or row.exit_code or len(report.clusters) == 1 else ""
+    command = row.next[0].line if row.next else row.next_command
+    return [line for line in (*rows.facts(row), *lines, ("hint", hint), ("next", command)) if line[1]]

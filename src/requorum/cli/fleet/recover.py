@@ -37,7 +37,8 @@ def recover(timeout: float, wait: float, restart: bool, dry_run: bool, yes: bool
     After an interruption, the same command continues. --timeout never stops a recovery that has begun. Exits with the
     code of the worst cluster: 4 if it needs approval, and 7 if its run stopped partway.
     """
-    from requorum.cli.fleet import output, scope, table
+    from requorum.cli.fleet import output, scope
+    from requorum.cli.fleet.output import print_preview
     from requorum.fleet.workflows import recover as workflow
 
     operator = replace(
@@ -47,7 +48,7 @@ def recover(timeout: float, wait: float, restart: bool, dry_run: bool, yes: bool
         report = workflow.recover(
             selected,
             operator,
-            show=lambda plans: None if yes else table.print_preview(output.with_options(plans, selected)),
+            show=lambda plans: None if yes else print_preview(output.with_options(plans, selected)),
             timeout=timeout,
             wait=wait,
             restart=restart,
