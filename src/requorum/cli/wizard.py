@@ -9,8 +9,7 @@ import click
 
 from requorum import errors, shellwords
 from requorum.cli import confirm, options
-from requorum.cli.render import repeats
-from requorum.cli.render.verdict import print_verdict
+from requorum.cli.render.verdict import print_verdict, without_repeats
 from requorum.cli.terminal import console
 from requorum.deployments.run_names import is_power_run
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
@@ -53,7 +52,7 @@ def run_wizard(where: HostSelection) -> int:
     """Guide the operator through survey, decision, action and final check, and return the exit code."""
     _print("Nothing is changed until you confirm. Press Enter for the safe default.")
     answers = _Answers(_ask_for_hosts(where))
-    with repeats.suppressed():
+    with without_repeats():
         args = _ask_about_unfinished_runs(answers)
         if not args:
             _heading("1/4 Survey the disks")

@@ -1,14 +1,16 @@
 """Print the verdict screen: the headline, the members, the findings and the recovery sources."""
 
+import contextlib
 import enum
 import math
-from collections.abc import Sequence
+from collections.abc import Hashable, Iterator, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
 
 from rich.cells import cell_len
 from rich.table import Table
 
-from requorum.cli.render import finding_groups, repeats
+from requorum.cli.render import finding_groups
 from requorum.cli.render.common import new_table
 from requorum.cli.terminal import console
 from requorum.evidence.model import SHORT_END, DbEvidence, MemberEvidence, Survey, Unknown
@@ -24,6 +26,7 @@ from requorum.verdict.explain.summary import Headline, describe_tie, summarize
 from requorum.verdict.model import Finding, Source, Verdict
 from requorum.verdict.rules import describe_facts, rule_reason
 
+_SHOWN: ContextVar[dict[Hashable, object] | None] = ContextVar("shown", default=None)
 MAX_SOURCES = 3
 """The number of recovery sources to list when the verdict recommends one and ``--explain`` is not given."""
 MAX_ROWS = 23
@@ -136,7 +139,7 @@ class _VerdictPage:
 
     def _height(self, omit: _Detail) -> int:
         # A trial needs its own record of repeats, or its output would count as already printed.
-        with repeats.suppressed(), self.screen.capture() as capture:
+        with without_repeats(), self.screen.capture() as capture:
             self.print(omit)
         lines = console.strip_styles(capture.get()).splitlines()
         return sum(math.ceil(cell_len(line) / self.screen.width) or 1 for line in lines)
@@ -155,7 +158,7 @@ class _VerdictPage:
             rule = f"{verdict.rule} ({verdict.rule_code})" if verdict.rule_code else verdict.rule
             for line in (f"rule {rule}: {rule_reason(verdict.rule_code)}", *verdict.proof):
                 self.screen.item("- ", line)
-        elif (omitted or verdict.proof) and repeats.should_print("footer"):
+        elif (omitted or verdict.proof) and _should_print("footer"):
             self._separate(omit)
             self.screen.print(f"add --explain to see {', '.join(omitted) or 'the reasoning'}")
 
@@ -184,7 +187,7 @@ class _VerdictPage:
     def _print_headline(self, omit: _Detail) -> list[str]:
         screen, verdict, headline = self.screen, self.verdict, self.headline
         reason, omitted = headline.reason, []
-        if not repeats.should_print(
+        if not _should_print(
             "verdict", (verdict.kind, headline.description, headline.loss, headline.confidence, reason)
         ):
             screen.print("The verdict is unchanged.")
@@ -216,7 +219,7 @@ class _VerdictPage:
     def _print_members(self, omit: _Detail) -> list[str]:
         survey, omitted = self.survey, []
         changed = [
-            repeats.should_print(("member", member.name), (member.status is not None, _file_state(survey, member)))
+            _should_print(("member", member.name), (member.status is not None, _file_state(survey, member)))
             for member in survey.members
         ]
         if _Detail.MEMBER_TABLE in omit:
@@ -229,21 +232,19 @@ class _VerdictPage:
         for snapshot in survey.snapshots:
             state = snapshot.db.unknown if isinstance(snapshot.db, Unknown) else f"revision {snapshot.db.revision}"
             name = f"{snapshot.name} (found)" if snapshot.found and snapshot.host else snapshot.name
-            if repeats.should_print(("snapshot", name), state):
+            if _should_print(("snapshot", name), state):
                 self.screen.print(f"{name}: {state}")
         newest = None if _Detail.SNAPSHOT_LIST in omit else survey.stores.newest
-        if newest and all(file.path != newest.path for file in survey.snapshots) and repeats.should_print(newest):
+        if newest and all(file.path != newest.path for file in survey.snapshots) and _should_print(newest):
             self.screen.print(f"snapshot {newest.path}: revision {newest.revision} (stored, not downloaded)")
-        if survey.snapshots and survey.other_backups and repeats.should_print(("other backups", survey.other_backups)):
+        if survey.snapshots and survey.other_backups and _should_print(("other backups", survey.other_backups)):
             others = format_count(survey.other_backups, "other backup")
             self.screen.print(f"{others} not considered; to use one, recover with `--source 'snapshot FILE'`")
         return omitted
 
     def _print_findings(self, omit: _Detail) -> list[str]:
         reported = [self._finding_about(item) for item in self.unfinished]
-        complete = [
-            finding for finding in self.verdict.findings if finding not in reported and repeats.should_print(finding)
-        ]
+        complete = [finding for finding in self.verdict.findings if finding not in reported and _should_print(finding)]
         if not self.explain:
             complete = finding_groups.generalize_paths(self.survey, complete)
         shown = complete
@@ -262,7 +263,7 @@ class _VerdictPage:
         shown: Sequence[Source] = verdict.sources
         if verdict.has_quorum or (verdict.start and not self.explain):
             return []
-        if not repeats.should_print("sources", [(source.id, source.revision, source.loss) for source in shown]):
+        if not _should_print("sources", [(source.id, source.revision, source.loss) for source in shown]):
             return []
         if verdict.kind == model.UNDECIDED:
             shown = without_redundant(shown) if _Detail.EXTRA_SOURCES in omit else shown
@@ -368,3 +369,26 @@ def _format_loss(source: Source) -> str:
         return "unknown (last resort)" if source.last_resort else "unknown"
     count = str(loss.at_most) if loss.exact or not loss.at_most else f"at most {loss.at_most}"
     return count + (" (unproven)" if loss.unproven else "")
+
+
+@contextlib.contextmanager
+def without_repeats() -> Iterator[None]:
+    """Suppress repeated output for the duration of the ``with`` block."""
+    token = _SHOWN.set({})
+    try:
+        yield
+    finally:
+        _SHOWN.reset(token)
+
+
+def _should_print(part: Hashable, content: object = None) -> bool:
+    """Return whether to print the report section ``part``, and remember its ``content``.
+
+    The result is False only if :func:`without_repeats` is active and the content is unchanged since it was last printed.
+    """
+    shown = _SHOWN.get()
+    if shown is None:
+        return True
+    changed = part not in shown or shown[part] != content
+    shown[part] = content
+    return changed
