@@ -83,7 +83,7 @@ def rollback(
     from requorum.cli.render import common as render
     from requorum.cli.render import power as render_power
     from requorum.cli.render import recovery as render_recovery
-    from requorum.cli.render import rollback as render_rollback
+    from requorum.cli.render import runs
     from requorum.deployments.run_names import SHUTDOWN
     from requorum.operations import rollback as operation
     from requorum.operations import startup
@@ -100,7 +100,7 @@ def rollback(
         if options.is_machine_readable(output):
             render.print_data(preview, output)
         else:
-            render_rollback.print_preview(preview)
+            runs.print_rollback_preview(preview)
         if preview.refusal is not None:
             raise preview.refusal.error()
         return errors.DONE
@@ -118,5 +118,5 @@ def rollback(
     if options.is_machine_readable(output):
         render.print_data(report, output)
     else:
-        render_rollback.print_rollback(report, host_args)
+        runs.print_rollback(report, host_args)
     return errors.DONE_WITH_WARNINGS if report.left else errors.DONE
