@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Self
 from requorum.datafiles import copies, workspace
 from requorum.datafiles.copies import Copies, Mirror
 from requorum.datafiles.failures import CannotUnpack, NotUnpacked
+from requorum.datafiles.formats import Probe, probe
 from requorum.datafiles.unpacking import names
 from requorum.datafiles.unpacking.connection import UnpackedConnection
-from requorum.datafiles.unpacking.probe import Probe, probe
 from requorum.datafiles.workspace import Workspace
 from requorum.errors import RequorumError, UsageError
 from requorum.etcdfiles.wal import waldir

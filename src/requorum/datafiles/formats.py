@@ -1,11 +1,19 @@
-"""Recognize a backup's format from its first bytes. File names are never consulted."""
+"""Recognize a backup's format from its first bytes, and whether it must be unpacked or repaired before it is read.
+
+File names are never consulted.
+"""
 
 import binascii
 import re
 import struct
 from dataclasses import dataclass
+from pathlib import Path
 
+from requorum.errors import RequorumError
 from requorum.etcdfiles.bolt import bbolt
+from requorum.etcdfiles.mvcc import dbfile
+from requorum.hosts.connection import Connection
+from requorum.hosts.system import commands, files
 
 HEAD_BYTES = 64 << 10
 """The number of bytes that :func:`detect` needs. A banner before the data must fit in them."""
@@ -37,6 +45,7 @@ _GARDENER_DELTA = re.compile(rb'\[\s*\{\s*"etcdEvent"')
 _BASE64_LINE = re.compile(rb"(?m)^[A-Za-z0-9+/]{40}")
 _BASE64_RUN = re.compile(rb"[A-Za-z0-9+/\r\n]*")
 _PAGE = 4096
+_STAT_SECONDS = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,3 +113,49 @@ def declared_size(head: bytes) -> int:
 def crlf_passes(head: bytes) -> int:
     """Estimate how many times each LF was converted to CRLF. Nested terminals convert twice."""
     return sum(head.count(ending) > 0.9 * head.count(b"\n") for ending in (b"\r\n", b"\r\r\n"))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Probe:
+    """The first bytes, size and Unix time of a file. Equal probes indicate that the file has not changed."""
+
+    path: str
+    head: bytes
+    size: int
+    modified: float
+
+
+def probe(host: Connection, path: str) -> Probe | None:
+    """Return the probe of a file that looks packed or altered, or None if the file should be read in place."""
+    try:
+        head = host.call(files.read_head, Path(path), HEAD_BYTES)
+    except OSError:
+        return None  # the readers report the error, or read around a bad sector
+    found = detect(head)
+    if found is None:
+        return None
+    size, modified = _stat(host, path)
+    if found == Format(DB) and not _looks_altered(host, path, head, size):
+        return None
+    return Probe(path=path, head=head, size=size, modified=modified)
+
+
+def _looks_altered(host: Connection, path: str, head: bytes, size: int) -> bool:
+    extra = size - declared_size(head) - dbfile.TRAILER
+    if extra and crlf_passes(head):
+        return True
+    if extra <= 0:
+        return False
+    return size % 512 not in (0, dbfile.TRAILER) or (host.has_python and host.call(dbfile.is_padded_snapshot, path))
+
+
+def _stat(host: Connection, path: str) -> tuple[int, float]:
+    if host.has_python and (stamp := host.call(commands.read_file_stamp, path)):
+        return stamp[1], stamp[2] / 1e9
+    try:
+        size, modified = host.call(
+            commands.run, ["stat", "-Lc", "%s %Y", "--", path], seconds=_STAT_SECONDS
+        ).out.split()
+        return int(size), int(modified)
+    except (commands.ProgramError, ValueError) as err:
+        raise RequorumError(f"{host.name}: cannot read the size of {path}: {err}") from err

@@ -9,9 +9,9 @@ from typing import IO, TYPE_CHECKING
 
 from requorum.datafiles import copies, formats
 from requorum.datafiles.failures import CannotUnpack
+from requorum.datafiles.formats import Probe
 from requorum.datafiles.unpacking import age
 from requorum.datafiles.unpacking.layers import Item, Unpacker
-from requorum.datafiles.unpacking.probe import Probe
 from requorum.datafiles.workspace import BLOCK_BYTES, Workspace, size_of
 from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
