@@ -23,8 +23,7 @@ from requorum.datafiles.copies import Copies, Mirror
 from requorum.datafiles.failures import CannotUnpack, NotUnpacked
 from requorum.datafiles.formats import Probe, probe
 from requorum.datafiles.unpacking import names
-from requorum.datafiles.unpacking.connection import UnpackedConnection
-from requorum.datafiles.workspace import Workspace
+from requorum.datafiles.workspace import UnpackedConnection, Workspace
 from requorum.errors import RequorumError, UsageError
 from requorum.etcdfiles.wal import waldir
 from requorum.evidence.stores import is_stored, parse_archive_path

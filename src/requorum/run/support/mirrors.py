@@ -12,7 +12,7 @@ from requorum.datafiles import workspace
 from requorum.datafiles.copies import Mirror, Unreadable
 from requorum.datafiles.failures import NotUnpacked
 from requorum.datafiles.files import DataFiles
-from requorum.datafiles.unpacking.connection import UnpackedConnection
+from requorum.datafiles.workspace import UnpackedConnection
 from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
 from requorum.evidence.stores import is_stored

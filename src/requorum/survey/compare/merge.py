@@ -8,7 +8,7 @@ import contextlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from requorum.datafiles.unpacking.connection import UnpackedConnection
+from requorum.datafiles.workspace import UnpackedConnection
 from requorum.errors import RequorumError
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry, decode_entry
