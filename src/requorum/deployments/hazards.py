@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from requorum.deployments import configfile, flagnames, gosyntax, hostfile, settings, valuetypes
+from requorum.deployments import configfile, flagnames, hostfile, settings, valuetypes
 from requorum.deployments.config import Hazard, MemberConfig, Setting
 
 FORCE_NEW_CLUSTER = "force-new-cluster"
@@ -104,7 +104,7 @@ def with_hazards(config: MemberConfig, made: Sequence[SettingValue]) -> MemberCo
         if entry.expected and (entry.effective or entry.setting.by == "flag")
     ]
     for name, entry in effective.items():
-        if not gosyntax.parse_bool(entry.value):
+        if not valuetypes.parse_bool(entry.value):
             continue
         if name == FORCE_NEW_CLUSTER:
             hazards.append(_force_new_cluster_hazard(entry.setting))

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
-from requorum.deployments import configfile, gosyntax
+from requorum.deployments import configfile, valuetypes
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.flagnames import KNOWN, WITHOUT_VALUE
 from requorum.errors import RequorumError
@@ -200,7 +200,7 @@ def _peer_tls(data: Mapping[str, Any]) -> PeerTls | None:
 
 
 def _is_true(value: Any) -> bool:
-    return bool(gosyntax.parse_bool(str(value)))
+    return bool(valuetypes.parse_bool(str(value)))
 
 
 def _gates_enable_corrupt_check(value: Any) -> bool:
@@ -219,7 +219,7 @@ def _check_url(url: str, path: str) -> None:
 
 
 def _quota(value: Any) -> int:
-    return gosyntax.parse_int(str(value)) or DEFAULT_QUOTA
+    return valuetypes.parse_int(str(value)) or DEFAULT_QUOTA
 
 
 def _split_list(value: object) -> list[str]:

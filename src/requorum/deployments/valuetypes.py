@@ -1,4 +1,4 @@
-"""The type of each etcd setting, and the values that etcd refuses to start with.
+"""The type of each etcd setting, Go's syntax for those types, and the values that etcd refuses to start with.
 
 The names are the keys of the config file in etcd 3.4 to 3.7 (``embed.Config``). A flag of the same name has the same type.
 """
@@ -6,8 +6,15 @@ The names are the keys of the config file in etcd 3.4 to 3.7 (``embed.Config``).
 import re
 from typing import Any, Literal
 
-from requorum.deployments import flagnames, gosyntax
+from requorum.deployments import flagnames
 
+_BOOLEANS = {
+    **dict.fromkeys(("1", "t", "T", "true", "True", "TRUE"), True),
+    **dict.fromkeys(("0", "f", "F", "false", "False", "FALSE"), False),
+}
+_INTEGER = re.compile(r"[-+]?[0-9][0-9a-fA-FoOxX_]{0,200}")
+_OCTAL = re.compile(r"[-+]?0[0-9_]+")
+_DURATION = re.compile(r"[-+]?(?:0|(?:(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[num\u00b5\u03bc]?s|m|h))+)")
 Kind = Literal["string", "urls", "state", "boolean", "integer", "unsigned", "duration", "list", "mapping"]
 _NAMES: dict[Kind, str] = {
     "string": (
@@ -93,11 +100,29 @@ def expected_in_text(name: str, text: str) -> str:
     """Validate the value of a flag or variable. Return a description of what etcd expects, or an empty string if valid."""
     kind = KEYS.get(name)
     if name in flagnames.BOOLEANS:
-        return expected_in_file("boolean", gosyntax.parse_bool(text))
+        return expected_in_file("boolean", parse_bool(text))
     if kind == "duration":
-        return "" if gosyntax.is_duration(text) else "a duration such as 5s"
+        return "" if _is_duration(text) else "a duration such as 5s"
     if (kind == "unsigned" and text.startswith(("+", "-"))) or (kind == "state" and not text):
         return _EXPECTED[kind]
     if kind in ("integer", "unsigned"):
-        return expected_in_file(kind, gosyntax.parse_int(text))
+        return expected_in_file(kind, parse_int(text))
     return expected_in_file(kind, text) if kind in ("urls", "state") else ""
+
+
+def parse_bool(text: str) -> bool | None:
+    """Return the result of ``strconv.ParseBool``, or None for an error."""
+    return _BOOLEANS.get(text)
+
+
+def parse_int(text: str) -> int | None:
+    """Return the result of ``strconv.ParseInt`` with base 0, or None for a syntax error. A leading zero means octal."""
+    try:
+        return int(text, 8 if _OCTAL.fullmatch(text) else 0) if _INTEGER.fullmatch(text) else None
+    except ValueError:
+        return None
+
+
+def _is_duration(text: str) -> bool:
+    """Return whether ``text`` has the syntax of ``time.ParseDuration``."""
+    return _DURATION.fullmatch(text) is not None

@@ -4,7 +4,7 @@ import base64
 import math
 import re
 
-from requorum.deployments import gosyntax
+from requorum.deployments import valuetypes
 
 Scalar = str | bool | int | float | None
 TAG = "tag:yaml.org,2002:"
@@ -26,7 +26,7 @@ def parse_unquoted(text: str) -> Scalar:
     if text in _WORDS:
         return _WORDS[text]
     digits = text if text.startswith("_") else text.replace("_", "")
-    integer = gosyntax.parse_int(digits)
+    integer = valuetypes.parse_int(digits)
     if integer is not None and -(1 << 63) <= integer < 1 << 64:
         return integer
     if _FLOAT.fullmatch(digits) and math.isfinite(number := float(digits)):
