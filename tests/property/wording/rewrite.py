@@ -18,7 +18,7 @@ KEPT = (
     "etcd/binaries.py",
     "deployments/flagnames.py",
     "deployments/valuetypes.py",
-    "deployments/goyaml/scalars.py",
+    "deployments/goyaml/document.py",
     "deployments/envfile.py",
     "hosts/system/etcd_cmdline.py",
 )

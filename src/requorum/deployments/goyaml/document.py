@@ -1,9 +1,12 @@
 """Parse the first YAML document in a file into nodes that record their source positions.
 
+Scalars are typed as in go-yaml v2, with YAML 1.1 booleans and Go numbers but no dates or base-60 numbers.
+
 The rules follow go-yaml, which differs from Python's loaders. A repeated key replaces the earlier one, a merge (``<<``)
 overrides the keys before it, and later documents are never parsed.
 """
 
+import base64
 import bisect
 import codecs
 import functools
@@ -18,10 +21,22 @@ from typing import Any
 
 import yaml
 
-from requorum.deployments import hostfile
-from requorum.deployments.goyaml import scalars
+from requorum.deployments import hostfile, valuetypes
 from requorum.errors import RequorumError
 
+Scalar = str | bool | int | float | None
+TAG = "tag:yaml.org,2002:"
+_MEANINGS: tuple[tuple[str, Scalar], ...] = (
+    ("y Y yes Yes YES on On ON true True TRUE", True),
+    ("n N no No NO off Off OFF false False FALSE", False),
+    ("~ null Null NULL", None),
+    (".inf .Inf .INF +.inf +.Inf +.INF", math.inf),
+    ("-.inf -.Inf -.INF", -math.inf),
+    (".nan .NaN .NAN", math.nan),
+)
+_WORDS: dict[str, Scalar] = {"": None, **{word: value for words, value in _MEANINGS for word in words.split()}}
+_FLOAT = re.compile(r"[-+]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][-+]?[0-9]+)?")
+_TYPES: dict[str, tuple[type, ...]] = {"bool": (bool,), "int": (int,), "float": (int, float), "null": (type(None),)}
 MAX_DEPTH = 100
 MAX_VALUES = 50_000
 """The maximum number of values after expanding aliases. A few lines of nested aliases could otherwise exhaust memory."""
@@ -199,10 +214,10 @@ class _Builder:
             self._anchors.setdefault(event.anchor, node)
         return node
 
-    def _scalar(self, event: Any) -> scalars.Scalar:
+    def _scalar(self, event: Any) -> Scalar:
         if event.tag:
-            return scalars.parse_tagged(event.value, event.tag)
-        value = event.value if event.style else scalars.parse_unquoted(event.value)
+            return _parse_tagged(event.value, event.tag)
+        value = event.value if event.style else parse_unquoted(event.value)
         if isinstance(value, float) and not math.isfinite(value):
             self.nonfinite_line = self.line
         return value
@@ -332,3 +347,29 @@ def _libyaml_events(text: str) -> Iterator[Any]:
 
 def _replace_apostrophes(source: str, replacement: str) -> str:
     return re.sub(r"\\(.)", lambda match: replacement if match[1] == "'" else match[0], source)
+
+
+def parse_unquoted(text: str) -> Scalar:
+    """Return the value of an unquoted, untagged scalar. A float such as 1.0 becomes an integer, as in Go's JSON output."""
+    if text in _WORDS:
+        return _WORDS[text]
+    digits = text if text.startswith("_") else text.replace("_", "")
+    integer = valuetypes.parse_int(digits)
+    if integer is not None and -(1 << 63) <= integer < 1 << 64:
+        return integer
+    if _FLOAT.fullmatch(digits) and math.isfinite(number := float(digits)):
+        return int(number) if number.is_integer() else number
+    return text
+
+
+def _parse_tagged(text: str, tag: str) -> Scalar:
+    """Return the value of a tagged scalar, or its text if the tag is unknown. Raises ValueError on a type mismatch."""
+    name = tag.removeprefix(TAG)
+    if name == "binary":
+        return base64.b64decode(text.replace("\n", ""), validate=True).decode(errors="replace")
+    if name not in _TYPES:
+        return text
+    value = parse_unquoted(text)
+    if type(value) not in _TYPES[name]:
+        raise ValueError(f"the value is not valid for the tag !!{name}")
+    return value

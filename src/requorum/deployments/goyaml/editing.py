@@ -7,8 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from requorum.deployments import hostfile
-from requorum.deployments.goyaml import scalars
-from requorum.deployments.goyaml.document import Document, Node
+from requorum.deployments.goyaml.document import Document, Node, parse_unquoted
 from requorum.errors import RequorumError
 
 _NEEDS_NO_QUOTES = re.compile(r"(?:--)?[\w/][\w/.,:=@+-]*(?<!:)", re.ASCII)
@@ -111,12 +110,7 @@ def _end_of_line(text: str, position: int) -> int:
 
 
 def _format_value(value: Any, quote: bool) -> str:
-    if (
-        not quote
-        and isinstance(value, str)
-        and _NEEDS_NO_QUOTES.fullmatch(value)
-        and scalars.parse_unquoted(value) == value
-    ):
+    if not quote and isinstance(value, str) and _NEEDS_NO_QUOTES.fullmatch(value) and parse_unquoted(value) == value:
         return value
     return _format_json(value)
 
