@@ -2,8 +2,8 @@
 
 import pytest
 
-from requorum.deployments import thresholds
-from requorum.deployments.thresholds import IMAGES, NODE, FileSystem
+from requorum.deployments import kubelet
+from requorum.deployments.kubelet import IMAGES, NODE, FileSystem
 
 GIB = 1 << 30
 EVICTS = "kubelet deletes unused images and evicts pods when less than {} is free"
@@ -30,8 +30,8 @@ def test_crossed_threshold_is_described(
 ) -> None:
     """The disk has 100 GiB. Writes to another disk do not count."""
     disk = FileSystem(device="sda", mount="/", size=100 * GIB, free=free * GIB)
-    description = thresholds.describe_crossed(
-        thresholds.from_settings(flags, config), {NODE: disk, IMAGES: disk}, {"sda": written * GIB, "sdb": 99 * GIB}
+    description = kubelet.describe_crossed(
+        kubelet.thresholds_of(flags, config), {NODE: disk, IMAGES: disk}, {"sda": written * GIB, "sdb": 99 * GIB}
     )
     assert description.partition("; ")[2] == ending
     assert bool(description) == bool(ending)

@@ -1,22 +1,33 @@
-"""Read kubelet's settings from its systemd unit and config files, and check whether it can run static pods."""
+"""Read kubelet's settings from its systemd unit and config files, and check whether it can run static pods.
+
+The defaults come from the Kubernetes documentation pages "Node-pressure Eviction" and "Garbage Collection".
+"""
 
 import fnmatch
 import os
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from requorum.deployments import envfile, hostfile, parked_manifests, settings, thresholds
+from requorum.deployments import envfile, hostfile, parked_manifests, settings
 from requorum.deployments.goyaml import document, kubeobject
 from requorum.deployments.run_names import is_power_run
 from requorum.deployments.systemd import exec_line, unitfile
-from requorum.deployments.thresholds import FileSystem, Threshold
 from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, cri, files, image_pins, systemd
 from requorum.hosts.system.systemd import Unit
 
+IMAGES, NODE = "imagefs.available", "nodefs.available"
+"""kubelet's eviction signals for free disk space.
+
+``IMAGES`` applies to the file system with the container images, and ``NODE`` to the one with kubelet's root directory.
+"""
+DEFAULT_EVICTION = {NODE: "10%", IMAGES: "15%"}
+_DEFAULT_IMAGE_GC_PERCENT = 85
+_QUANTITY = re.compile(r"(\d{1,20}(?:\.\d{1,9})?)(?:(%)|([kKMGT])(i?))?")
 UNIT = "kubelet.service"
 MANIFEST_DIR = "/etc/kubernetes/manifests"
 """The staticPodPath that kubeadm and Kubespray use."""
@@ -38,6 +49,90 @@ _SHAPE = {
     "mergeDefaultEvictionSettings": bool,
 }
 """The types of the KubeletConfiguration fields that requorum uses."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Threshold:
+    """A free-space threshold at which kubelet takes action.
+
+    - ``signal``: the eviction signal, which identifies the file system
+    - ``free``: the minimum free space, such as "15%" or "5Gi"
+    - ``action``: a description of what kubelet does below that minimum
+    """
+
+    signal: str
+    free: str
+    action: str
+
+    def free_bytes(self, size: int) -> float:
+        """Return the threshold in bytes for a file system of ``size`` bytes.
+
+        Return 0 if the threshold is invalid or is "100%", which kubelet treats as disabled.
+        """
+        match = _QUANTITY.fullmatch(self.free)
+        if match is None or self.free == "100%":
+            return 0
+        number, percent, prefix, binary = match.groups()
+        power = "KMGT".index(prefix.upper()) + 1 if prefix else 0
+        return float(number) * (size / 100 if percent else float((1024 if binary else 1000) ** power))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FileSystem:
+    """A mounted file system, with its total and free space in bytes."""
+
+    device: str
+    mount: str
+    size: int
+    free: int
+
+
+def thresholds_of(flags: Mapping[str, str], config: Mapping[str, object]) -> tuple[Threshold, ...]:
+    """Return kubelet's disk thresholds, most severe first.
+
+    Setting any hard eviction threshold disables the default ones, unless ``mergeDefaultEvictionSettings`` is true.
+    """
+    hard, soft = _signals(flags, config, "Hard"), _signals(flags, config, "Soft")
+    if hard is None or config.get("mergeDefaultEvictionSettings"):
+        hard = {**DEFAULT_EVICTION, **(hard or {})}
+    evictions = [
+        Threshold(signal=signal, free=free, action="deletes unused images and evicts pods")
+        for signal, free in (*hard.items(), *(soft or {}).items())
+        if signal in DEFAULT_EVICTION
+    ]
+    high = str(flags.get("image-gc-high-threshold", config.get("imageGCHighThresholdPercent")))
+    gc_percent = max(int(high), 1) if re.fullmatch("[0-9]{1,3}", high) else _DEFAULT_IMAGE_GC_PERCENT
+    return (*evictions, Threshold(signal=IMAGES, free=f"{100 - gc_percent}%", action="deletes unused images"))
+
+
+def _signals(flags: Mapping[str, str], config: Mapping[str, object], kind: str) -> dict[str, str] | None:
+    flag, configured = flags.get(f"eviction-{kind.lower()}"), config.get(f"eviction{kind}")
+    if flag is not None:
+        return {signal: free for signal, _, free in (part.partition("<") for part in flag.split(","))}
+    return {str(signal): str(free) for signal, free in configured.items()} if isinstance(configured, dict) else None
+
+
+def describe_crossed(
+    thresholds: tuple[Threshold, ...], watched: Mapping[str, FileSystem], planned_bytes: Mapping[str, int]
+) -> str:
+    """Return a warning if the planned writes would leave a disk below one of kubelet's free-space thresholds.
+
+    Only the first such threshold is reported. Return an empty string if enough space would remain. ``watched`` maps
+    eviction signals to file systems. ``planned_bytes`` maps devices to the number of bytes to be written.
+    """
+    for threshold in thresholds:
+        disk = watched.get(threshold.signal)
+        if disk is None or not disk.size:
+            continue
+        planned = planned_bytes.get(disk.device, 0)
+        remaining = max(disk.free - planned, 0)
+        if remaining < threshold.free_bytes(disk.size):
+            after = f" after this run writes up to {planned >> 20} MiB" if planned else ""
+            return (
+                f"{disk.mount} has {remaining >> 20} MiB ({100 * remaining // disk.size}%) free{after}; kubelet "
+                f"{threshold.action} when less than {threshold.free} is free"
+            )
+    return ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,7 +191,7 @@ def from_unit(host: Connection, unit: Unit) -> Kubelet:
         node=node.strip().lower(),
         node_ip=flags.get("node-ip", "").partition(",")[0],
         root=flags.get("root-dir", ROOT),
-        thresholds=thresholds.from_settings(flags, config),
+        thresholds=thresholds_of(flags, config),
         logs=config.get("podLogsDir", ""),
         error=f"cannot read kubelet's configuration: {error}" if error and unit.installed else "",
     )
@@ -126,13 +221,13 @@ def disk_pressure(host: Connection, planned_bytes: Mapping[str, int]) -> str:
     image_store = "/var/lib/containers" if "crio" in kubelet.socket else "/var/lib/docker"
     if "containerd" in kubelet.socket:
         image_store = host.call(image_pins.read_containerd_setting, "root") or "/var/lib/containerd"
-    directories = {thresholds.IMAGES: image_store, thresholds.NODE: kubelet.root}
+    directories = {IMAGES: image_store, NODE: kubelet.root}
     try:
         watched = {signal: _file_system(host, directory) for signal, directory in directories.items()}
         by_device = {_file_system(host, directory).device: size for directory, size in planned_bytes.items()}
     except (commands.ProgramError, IndexError, ValueError) as err:
         return f"cannot check whether kubelet has enough disk space: `df` gave no usable result ({err})"
-    return thresholds.describe_crossed(kubelet.thresholds, watched, by_device)
+    return describe_crossed(kubelet.thresholds, watched, by_device)
 
 
 def _file_system(host: Connection, directory: str) -> FileSystem:
@@ -257,7 +352,7 @@ def read_config(host: Connection, path: str, drop_in_dir: str) -> dict[str, Any]
             if config.get(key):
                 config[key] = os.path.normpath(os.path.join(os.path.dirname(path), config[key]))
     if config.pop("mergeDefaultEvictionSettings", False) or "evictionHard" not in config:
-        config["evictionHard"] = {**thresholds.DEFAULT_EVICTION, **config.get("evictionHard", {})}
+        config["evictionHard"] = {**DEFAULT_EVICTION, **config.get("evictionHard", {})}
     main, set_by = config, {}
     for drop_in in _drop_ins(host, drop_in_dir) if drop_in_dir else ():
         patch = _load(host, str(drop_in))
