@@ -12,7 +12,7 @@ import pytest
 
 from lab import containers, etcds, kubernetes
 from requorum.deployments import envfile, hostfile, kubelet, manifest
-from requorum.deployments.container import envlist
+from requorum.deployments.container import options
 from requorum.deployments.systemd import exec_line, unitfile
 from requorum.errors import RequorumError
 from requorum.hosts.connection import LocalConnection
@@ -121,15 +121,15 @@ def compare_engine(world, count):
     engine, inputs, actual = world.lab.options.engine, [], []
 
     def read(raw):
-        lines = [line for _, line in envlist.assignments(raw, engine, "env")]
-        pairs = [pair for line in lines for pair in envlist.resolve(line, engine, {"ETCD_B": "inherited"}).items()]
+        lines = [line for _, line in options.env_assignments(raw, engine, "env")]
+        pairs = [pair for line in lines for pair in options.resolve_env(line, engine, {"ETCD_B": "inherited"}).items()]
         return generated_variables(map("=".join, pairs))
 
     for rng in hostfiles.cases(count):
         inputs.append(hostfiles.env_file(rng))
         actual.append(unless_rejected(read, inputs[-1]))
         if actual[-1] is not None:
-            inputs.append(envlist.edit(inputs[-1], CHANGES, engine, "env"))
+            inputs.append(options.edit_env_file(inputs[-1], CHANGES, engine, "env"))
             actual.append(actual[-1] | CHANGES)
     for number, raw in enumerate(inputs):
         write(world, f"{WORK}/{number}.env", raw)

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from requorum.deployments.container import discovery, driver, envlist, manual_commands, options, restarts
+from requorum.deployments.container import discovery, driver, manual_commands, options, restarts
 from requorum.deployments.container.values import ContainerDeployment
 from requorum.deployments.systemd import unitsettings
 from requorum.errors import RequorumError
@@ -178,7 +178,10 @@ def test_run_options_are_parsed_and_survive_a_round_trip() -> None:
 
 def test_env_file_edit_changes_the_last_assignment_or_appends() -> None:
     text = "# A=0\nA=1\nB='2'\n\nA=3\n"
-    assert envlist.edit(text.encode(), {"A": "x y", "C": "4"}, "docker", "env") == b"# A=0\nA=1\nB='2'\n\nA=x y\nC=4\n"
+    assert (
+        options.edit_env_file(text.encode(), {"A": "x y", "C": "4"}, "docker", "env")
+        == b"# A=0\nA=1\nB='2'\n\nA=x y\nC=4\n"
+    )
 
 
 def test_runbook_removes_the_container_and_copies_the_binaries(host: Host) -> None:

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from requorum.deployments import configfile, envfile, hostfile, kubelet, manifest, settings
-from requorum.deployments.container import envlist
+from requorum.deployments.container import options
 from requorum.deployments.goyaml import document
 from requorum.deployments.process import driver as process
 from requorum.deployments.process.values import ProcessDeployment
@@ -112,7 +112,7 @@ def test_env_edits_keep_all_other_bytes():
     raw, changes = b"# ge\xe4ndert\r\nN=don't\r\nA=1\r\n  A=2\r\n", {"A": "3", "B": "4"}
     wanted = raw.replace(b"A=2", b"A=3") + b"B=4\r\n"
     assert hostfile.encode(envfile.edit(hostfile.decode(raw), changes)) == wanted
-    assert envlist.edit(raw, changes, "podman", "x") == wanted
+    assert options.edit_env_file(raw, changes, "podman", "x") == wanted
 
 
 def test_missing_or_invalid_env_file_is_reported(tmp_path):

@@ -14,7 +14,7 @@ from typing import Any
 
 from requorum.deployments import command, hostfile, settings
 from requorum.deployments.config import MemberConfig
-from requorum.deployments.container import envlist, options, restarts
+from requorum.deployments.container import options, restarts
 from requorum.deployments.container.values import ContainerDeployment, RunCommand
 from requorum.deployments.systemd import exec_line, unitfile, unitsettings
 from requorum.deployments.systemd.unitsettings import Invocation
@@ -173,12 +173,12 @@ def read_invocation(host: Connection, deployment: ContainerDeployment) -> Invoca
             raw = hostfile.read(host, path)
         except OSError as err:
             raise RequorumError(f"{path}: {err.strerror}") from err
-        lines += [(f"{path}:{number}", line) for number, line in envlist.assignments(raw, engine, path)]
+        lines += [(f"{path}:{number}", line) for number, line in options.env_assignments(raw, engine, path)]
     lines += [(deployment.run_at, line) for line in deployment.run.all("env")]
     inherits = any("=" not in line for _, line in lines)
     inherited = unitsettings.environment(host, deployment.service).variables if inherits else {}
     for location, line in lines:
-        assigned = envlist.resolve(line, engine, inherited)
+        assigned = options.resolve_env(line, engine, inherited)
         values.update(assigned)
         locations.update(dict.fromkeys(assigned, location))
     for (

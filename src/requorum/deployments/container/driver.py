@@ -14,7 +14,7 @@ from pathlib import Path
 
 from requorum.deployments import configfile, hostfile, name_resolution, settings
 from requorum.deployments.config import MemberConfig
-from requorum.deployments.container import discovery, envlist, restarts
+from requorum.deployments.container import discovery, options, restarts
 from requorum.deployments.container.values import ContainerDeployment
 from requorum.deployments.systemd import driver as systemd
 from requorum.deployments.systemd import exec_line
@@ -96,7 +96,7 @@ def _change_flags_and_variables(
     in_file = {name: value for name, value in variables.items() if env_files and name not in inline.keys() | by_option}
     if in_file:
         path, engine = env_files[-1], Path(run_command.engine[0]).name
-        hostfile.rewrite(host, path, run, lambda raw: envlist.edit(raw, in_file, engine, path))
+        hostfile.rewrite(host, path, run, lambda raw: options.edit_env_file(raw, in_file, engine, path))
     run_command = run_command.with_variables(
         {name: value for name, value in variables.items() if name not in inline | in_file}
     )
