@@ -5,7 +5,7 @@ from pathlib import Path
 
 from requorum.datafiles import layouts
 from requorum.datafiles.files import DataFiles, label
-from requorum.distributions import copies as distributions
+from requorum.distributions import detect
 from requorum.errors import UsageError
 from requorum.etcdfiles.wal import waldir
 from requorum.hosts.connection import Connection
@@ -31,7 +31,7 @@ class Files:
 
 def from_path(files: DataFiles, host: Connection, path: Path) -> Files:
     """Fetch a data dir, a member or WAL directory, a db or a backup."""
-    if host.local and len(inside := distributions.expand([path]).paths) == 1:
+    if host.local and len(inside := detect.expand_copy([path]).paths) == 1:
         path = inside[0]
     if not host.call(list_dir, path):
         return from_backup(files, host, str(path))

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from requorum import output_files, private_dirs
 from requorum.datafiles.files import DataFiles
-from requorum.distributions import copies
+from requorum.distributions import detect
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles.mvcc import dbfile
@@ -79,7 +79,7 @@ def rebuild(
     binaries = find_binaries(
         etcd_dir, where.inventory() if where and where.given and where.typed and not etcd_dir else None
     )
-    contents = copies.expand([path for path in dirs if exists(str(path))])
+    contents = detect.expand_copy([path for path in dirs if exists(str(path))])
     if contents.fallback:
         backups = (file for file in (*contents.paths, *contents.backups) if not file.is_dir())
         others = [path for path in dirs if not exists(str(path))]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from requorum.datafiles import layouts, workspace
 from requorum.datafiles.files import DataFiles, files_of
-from requorum.distributions import copies
+from requorum.distributions import detect
 from requorum.errors import Refused, Unreachable, UsageError
 from requorum.etcd.binaries import Binaries
 from requorum.evidence import codec
@@ -174,7 +174,7 @@ def survey_files(
 ) -> Survey:
     """Survey inputs that have been located. See :func:`survey_dirs`."""
     paths = hosts.absolute_snapshots(snapshots, files.hosts)
-    contents = copies.expand(dirs)
+    contents = detect.expand_copy(dirs)
     found = [str(path) for path in contents.backups if str(path) not in paths]
     survey = gather.survey_dirs(
         dirs if wal_dirs else contents.paths,  # WAL directories are matched by position

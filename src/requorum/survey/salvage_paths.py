@@ -7,7 +7,7 @@ from pathlib import Path
 
 from requorum.datafiles.failures import NotUnpacked
 from requorum.datafiles.files import DataFiles
-from requorum.distributions import copies
+from requorum.distributions import detect
 from requorum.errors import Refused, UsageError
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError
@@ -31,7 +31,7 @@ def find(files: DataFiles, paths: Sequence[Path]) -> Inputs:
     inputs, plain = Inputs(), [path for path in paths if not is_stored(str(path))]
     for path in plain:
         _require_readable(path)
-    contents = copies.expand(plain)
+    contents = detect.expand_copy(plain)
     found = [*contents.paths, *contents.fallback, *contents.backups]
     for position, path in enumerate(paths):
         if path not in plain:

@@ -61,7 +61,7 @@ def survey(
     from requorum.cli.render import status as render_status
     from requorum.cli.render.verdict import print_verdict
     from requorum.cli.terminal import console, current_call
-    from requorum.distributions import copies
+    from requorum.distributions import detect
     from requorum.operations import hosts
     from requorum.operations import survey as operation
     from requorum.operations.support import inputs, unused_snapshots
@@ -91,7 +91,7 @@ def survey(
         )
         options.report_unused(where, "no host is surveyed", "powered_off")
         source_options += options.source_args(stores=where.stores)
-        distribution = copies.identify(dirs)
+        distribution = detect.identify_copy(dirs)
         if report.verdict.kind == "rebuild" or (distribution and report.verdict.start):
             source_options += ["--for", distribution] if distribution else []
             source_options += [word for path in wal_dirs for word in ("--wal-dir", str(path))]

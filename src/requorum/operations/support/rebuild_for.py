@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.distributions import copies
+from requorum.distributions import detect
 from requorum.distributions.restores import RESTORES
 from requorum.distributions.values import DEFAULT_ROOTS, TITLES, Inputs, Output
 from requorum.errors import Refused, UsageError
@@ -41,7 +41,7 @@ def check_request(name: str, root: str, dirs: Sequence[Path], target: Path) -> R
         raise UsageError(f"unknown distribution {name!r}", hint=f"use one of {', '.join(RESTORES)}")
     if RESTORES[name].unzips and target.name.endswith(".zip"):
         raise UsageError(f"{TITLES[name]} would try to unzip {target}", hint="choose a name that does not end in .zip")
-    if not root and name in ("k3s", "rke2") and (recorded := copies.recorded_installation(dirs)):
+    if not root and name in ("k3s", "rke2") and (recorded := detect.recorded_installation(dirs)):
         if recorded.name not in ("", name):
             raise UsageError(
                 f"the data is from {recorded.root}, the directory of {TITLES[recorded.name]}",
