@@ -1,21 +1,28 @@
 """Probe a member's health and role over HTTP, which is cheap, and fall back to etcdctl.
 
+The ``/metrics`` page can be read without a password, even if authentication is enabled.
+
 HTTP fails if the host has no Python, if ``listen-client-http-urls`` is set, or if Python rejects a certificate that Go
 accepts.
 """
 
+from __future__ import annotations
+
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError, Unreachable
-from requorum.etcd import metrics, output
+from requorum.etcd import output
 from requorum.etcd.binaries import Binaries
 from requorum.evidence.model import Unknown
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, net
 from requorum.survey.member.endpoint import Denied, Endpoint
 
+_METRIC = re.compile(r'^etcd_(?P<name>\w+)(?:\{\w+="(?P<label>[^"\n]*)"\})? (?P<value>[\d.e+]+)$', re.MULTILINE)
+_ACTIVE_PEER = re.compile(r"^etcd_network_active_peers\{.*\} [1-9]", re.MULTILINE)
 FindBinaries = Callable[[], Binaries | Unknown]
 """A callback that locates the etcd binaries on demand, since searching a container for them is slow."""
 
@@ -67,13 +74,13 @@ def read_fault(member: Endpoint) -> str:
     return ""
 
 
-def read_metrics(host: Connection, config: MemberConfig) -> metrics.MemberMetrics | Unknown:
+def read_metrics(host: Connection, config: MemberConfig) -> MemberMetrics | Unknown:
     """Return a member's metrics, or why they cannot be read."""
     try:
         page = host.call(net.fetch_metrics, config.endpoint, config.ca, config.cert, config.key)
     except OSError as err:
         return Unknown(code="no-answer", unknown=str(err.strerror))
-    return metrics.parse(page) or Unknown(
+    return parse_metrics(page) or Unknown(
         code="no-answer", unknown=f"{config.endpoint}/metrics did not return the expected etcd metrics"
     )
 
@@ -91,3 +98,38 @@ def is_leader(host: Connection, config: MemberConfig, find: Callable[[], Binarie
         raise
     except (RequorumError, commands.ProgramError, LookupError, TypeError, ValueError) as err:
         return Unknown(code="no-answer", unknown=f"{measured.unknown}; {err}")
+
+
+@dataclass(frozen=True)
+class MemberMetrics:
+    """A member's state according to its metrics. ``committed`` and ``applied`` are raft indexes."""
+
+    member_id: int
+    version: str
+    has_leader: bool
+    is_leader: bool
+    has_peers: bool
+    learner: bool
+    revision: int
+    committed: int
+    applied: int
+
+
+def parse_metrics(page: str) -> MemberMetrics | None:
+    """Parse the text of ``/metrics``. Return None if a required metric is missing or invalid."""
+    matches = {match["name"]: match for match in _METRIC.finditer(page)}
+    try:
+        values = {name: int(float(match["value"])) for name, match in matches.items()}
+        return MemberMetrics(
+            member_id=int(matches["server_id"]["label"], 16),
+            version=matches["server_version"]["label"],
+            has_leader=bool(values["server_has_leader"]),
+            is_leader=bool(values["server_is_leader"]),
+            has_peers=bool(_ACTIVE_PEER.search(page)),
+            learner=bool(values.get("server_is_learner", 0)),
+            revision=values["debugging_mvcc_current_revision"],
+            committed=values["server_proposals_committed_total"],
+            applied=values["server_proposals_applied_total"],
+        )
+    except (KeyError, ValueError, TypeError, OverflowError):
+        return None

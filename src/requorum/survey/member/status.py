@@ -9,7 +9,6 @@ from urllib.parse import urlsplit
 
 from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
-from requorum.etcd import metrics
 from requorum.etcd.binaries import Binaries
 from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Peer, Unknown
 from requorum.hosts.connection import Connection
@@ -108,7 +107,7 @@ def _request_status(member: Endpoint, *, log_in: bool) -> LiveEvidence | Unknown
         return Unknown(code="no-answer", unknown=f"etcd is running, but its response cannot be parsed: {err!r}")
 
 
-def _from_metrics(measured: metrics.MemberMetrics) -> LiveEvidence:
+def _from_metrics(measured: health.MemberMetrics) -> LiveEvidence:
     return LiveEvidence(
         member_id=measured.member_id,
         cluster_id=0,
