@@ -7,7 +7,7 @@ from pathlib import Path
 from requorum.etcdfiles.bolt.bbolt import Bolt
 from requorum.etcdfiles.messages import decode_key_value
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.mvcc.fingerprint import fingerprint_of
+from requorum.etcdfiles.mvcc.dbfile import fingerprint_of
 from requorum.etcdfiles.mvcc.records import KeyFilter
 from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.gateway import Gateway, b64

@@ -2,8 +2,17 @@
 
 Buckets and keys are defined in server/mvcc/buckets/bucket.go (3.5) and server/storage/schema/bucket.go (3.6). A
 revision key has 17 bytes: the main revision, ``_`` and the sub revision. A tombstone's key has a trailing ``t``.
+
+The file's mtime is unsuitable, because a crash-looping etcd commits an empty transaction on every start. The
+fingerprint uses each bucket's root page id instead, since bbolt moves the root whenever the bucket changes. A later
+change can reuse the old page (freelist.go), so the fingerprint also includes the consistent index, which every write
+advances.
+
+A db with an unfinished compaction has no fingerprint, because compaction deletes records in the background without
+advancing the consistent index.
 """
 
+import os
 import struct
 from dataclasses import dataclass
 from typing import List, Optional, Tuple
@@ -21,6 +30,8 @@ TRAILER = 32
 MAX_LIVE_READS = 5
 _MIN_DISTINCT_BYTES = 20
 """A SHA-256 has about 30 distinct bytes, and the start of a page has far fewer."""
+Fingerprint = Tuple[object, ...]
+_SCHEDULED, _FINISHED = b"scheduledCompactRev", b"finishedCompactRev"
 
 
 @dataclass(frozen=True)
@@ -344,3 +355,18 @@ def _decode_alarm(key: bytes) -> Alarm:
         elif number == 2:
             kind = messages.as_int(value)
     return Alarm(member, {1: "NOSPACE", 2: "CORRUPT"}.get(kind, str(kind)))
+
+
+def fingerprint_of(path: str) -> Optional[Fingerprint]:
+    """Return a fingerprint that stays the same while the db's data is unchanged, or None if none can be computed."""
+    try:
+        with Bolt(path) as bolt:
+            info = os.fstat(bolt.fd)
+            buckets = tuple((bytes(item.key), bytes(item.value)) for item in bolt.items(bolt.root_bucket()))
+            meta = bolt.bucket(b"meta")
+            metadata = {bytes(item.key): bytes(item.value) for item in bolt.items(meta)} if meta else {}
+            if bolt.meta_faults or not metadata or metadata.get(_SCHEDULED) != metadata.get(_FINISHED):
+                return None
+            return (info.st_dev, info.st_ino, bolt.meta.hwm, buckets, tuple(sorted(metadata.items())))
+    except (EtcdFileError, BadPage, OSError):
+        return None

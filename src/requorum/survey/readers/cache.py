@@ -8,7 +8,7 @@ from typing import NamedTuple
 from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import verify
-from requorum.etcdfiles.mvcc.fingerprint import Fingerprint, fingerprint_of
+from requorum.etcdfiles.mvcc.dbfile import Fingerprint, fingerprint_of
 from requorum.etcdfiles.mvcc.records import KeyFilter
 from requorum.etcdfiles.mvcc.verify import NO_KEYS, DbScan
 
