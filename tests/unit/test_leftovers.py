@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from requorum.errors import Refused
-from requorum.etcdfiles import ownfiles
+from requorum.etcdfiles import datadir
 from requorum.evidence import codec
 from requorum.evidence.leftovers import DisplacedFile, LeftoverDir, LeftoverFile, LeftoverRun, Leftovers, UnreadPath
 from requorum.evidence.model import (
@@ -187,11 +187,11 @@ def test_old_data_dirs_are_found_in_configuration_backups(tmp_path: object, text
 
 
 def test_etcd_files_are_recognized_only_at_their_usual_paths() -> None:
-    assert ownfiles.is_etcd_file("member/snap/db")
-    assert not ownfiles.is_etcd_file("snap/db")
-    assert not ownfiles.is_etcd_file("member/snap/db.bak")
-    assert not ownfiles.is_etcd_file("member/wal/db")
-    assert ownfiles.is_etcd_file("0.tmp", in_wal_dir=True)
+    assert datadir.is_etcd_file("member/snap/db")
+    assert not datadir.is_etcd_file("snap/db")
+    assert not datadir.is_etcd_file("member/snap/db.bak")
+    assert not datadir.is_etcd_file("member/wal/db")
+    assert datadir.is_etcd_file("0.tmp", in_wal_dir=True)
 
 
 def test_newer_entries_in_a_leftover_directory_count_as_lost() -> None:

@@ -1,6 +1,13 @@
-"""Locate the files in a data dir, and detect which kind of etcd file or directory a path is."""
+"""Locate the files in a data dir, and detect which kind of etcd file or directory a path is.
+
+They are POSIX extended regular expressions, so that ``find -regex`` can use them on hosts without Python. They are
+derived from etcd's server/storage/wal (wal.go, repair.go, file_pipeline.go), server/etcdserver/api/snap
+(snapshotter.go, db.go), server/storage/backend (defrag), server/embed (``--auto-tls`` fixtures) and client/pkg/fileutil
+(``.touch``).
+"""
 
 import os
+import re
 from dataclasses import dataclass
 from typing import Optional
 
@@ -8,6 +15,20 @@ from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.faults import EtcdFileError, open_regular
 from requorum.etcdfiles.raft import snapfile
 from requorum.etcdfiles.wal import waldir
+
+_INDEX = "[0-9a-f]{16}"
+WAL_PATTERN = rf"({_INDEX}-{_INDEX}\.wal(\.broken)?|[0-9]+\.tmp|\.touch)"
+SNAP_PATTERN = (
+    rf"(db|db\.tmp\.?[0-9]*|tmp[0-9]*|{_INDEX}-{_INDEX}\.snap(\.broken|\.tmp)?|{_INDEX}\.snap\.db(\.broken)?|\.touch)"
+)
+OWN_FILES = (
+    rf"(member/wal(\.tmp|\.broken\.[0-9.]*)?/{WAL_PATTERN}|member/snap/{SNAP_PATTERN}|fixtures/(client|peer)/(cert|key)\.pem"
+    rf"|(member/)?\.touch)"
+)
+OWN_DIRECTORIES = r"(member(/snap|/wal(\.tmp|\.broken\.[0-9.]*)?)?|fixtures(/client|/peer)?)"
+"""The pattern for the directories that etcd creates. A symlink is matched by its own path, not by its target."""
+
+_WAL, _FILES, _DIRECTORIES = (re.compile(pattern) for pattern in (WAL_PATTERN, OWN_FILES, OWN_DIRECTORIES))
 
 
 @dataclass(frozen=True)
@@ -123,3 +144,16 @@ def _kind_by_content(path: str) -> str:
     if header[:1] == b"\x08" and size < snapfile.MAX_SIZE:
         return "snap"
     return "db"
+
+
+def is_etcd_file(path: str, *, in_wal_dir: bool = False) -> bool:
+    """Return whether ``path`` names a file that etcd itself creates.
+
+    The path is relative to the data dir, or to the WAL dir if ``in_wal_dir`` is set.
+    """
+    return bool((_WAL if in_wal_dir else _FILES).fullmatch(path))
+
+
+def is_etcd_directory(path: str) -> bool:
+    """Return whether etcd creates a directory at ``path``, relative to the data dir."""
+    return bool(_DIRECTORIES.fullmatch(path))

@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 
 from requorum import shell_scripts
 from requorum.errors import RequorumError
-from requorum.etcdfiles import ownfiles
+from requorum.etcdfiles import datadir
 from requorum.hosts import timeouts
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.rpc import codec, validation
@@ -290,7 +290,7 @@ def _list_processes(host: Shell) -> tuple[processes.Command, ...]:
 
 
 def _remove_run(host: Shell, directory: Path, data_dir: Path, wal_dir: Path) -> tuple[str, ...]:
-    names = (" ".join(cleanup.TREES), ownfiles.FILES, ownfiles.DIRECTORIES, ownfiles.WAL)
+    names = (" ".join(cleanup.TREES), datadir.OWN_FILES, datadir.OWN_DIRECTORIES, datadir.WAL_PATTERN)
     return tuple(
         sorted(host.check_output(_script("remove_run"), directory, data_dir, wal_dir, *names, seconds=600).splitlines())
     )
@@ -298,7 +298,7 @@ def _remove_run(host: Shell, directory: Path, data_dir: Path, wal_dir: Path) -> 
 
 def _name_regex(wal: bool, others: bool = False) -> str:
     """Return a regular expression for the names that :func:`member_files.list_names` selects."""
-    return "[^/]*" if others else ownfiles.WAL if wal else ownfiles.SNAP
+    return "[^/]*" if others else datadir.WAL_PATTERN if wal else datadir.SNAP_PATTERN
 
 
 def _list_sizes(host: Shell, directory: Path, *, wal: bool) -> tuple[str, ...]:

@@ -10,7 +10,7 @@ import contextlib
 import os
 from pathlib import Path
 
-from requorum.etcdfiles import ownfiles
+from requorum.etcdfiles import datadir
 from requorum.hosts.system.files import fsync_dir, remove_created, same_content
 from requorum.hosts.timeouts import time_limit
 
@@ -56,9 +56,9 @@ def _prune_tree(tree: Path, current_dir: Path, *, in_wal_dir: bool) -> list[str]
         for name in (*names, *links):
             path = os.path.join(directory, name)
             relative = os.path.relpath(path, tree)
-            belongs_to_etcd = ownfiles.is_etcd_file(relative, in_wal_dir=in_wal_dir)
+            belongs_to_etcd = datadir.is_etcd_file(relative, in_wal_dir=in_wal_dir)
             belongs_to_etcd = belongs_to_etcd or (
-                os.path.islink(path) and not in_wal_dir and ownfiles.is_etcd_directory(relative)
+                os.path.islink(path) and not in_wal_dir and datadir.is_etcd_directory(relative)
             )
             if belongs_to_etcd or _is_duplicate(Path(path), current_dir / relative):
                 os.unlink(path)

@@ -15,7 +15,7 @@ import struct
 from collections.abc import Sequence
 from pathlib import Path
 
-from requorum.etcdfiles import ownfiles
+from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import advise
 from requorum.hosts.system import files
 from requorum.hosts.system.files import (
@@ -57,7 +57,7 @@ def list_sizes(directory: Path, *, wal: bool) -> tuple[str, ...]:
 
 def is_etcd_file(name: str, *, wal: bool) -> bool:
     """Return whether etcd creates a file with this name in its WAL directory (with ``wal``) or its snap directory."""
-    return ownfiles.is_etcd_file(name, in_wal_dir=True) if wal else ownfiles.is_etcd_file(f"member/snap/{name}")
+    return datadir.is_etcd_file(name, in_wal_dir=True) if wal else datadir.is_etcd_file(f"member/snap/{name}")
 
 
 @time_limit(600.0)

@@ -19,7 +19,7 @@ from typing import Any
 
 from requorum import private_dirs, shell_scripts
 from requorum.errors import RequorumError
-from requorum.etcdfiles import datadir, ownfiles
+from requorum.etcdfiles import datadir
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.datadir import Layout
 from requorum.etcdfiles.faults import EtcdFileError
@@ -287,7 +287,7 @@ def read_layout(host: Shell, layout: Layout) -> DiskLayout | Unknown:
     paths = [layout.data_dir, os.path.dirname(layout.snap_dir), layout.snap_dir, layout.wal_dir]
     script = shell_scripts.load("survey/member/scripts/read_layout.sh")
     try:
-        lines = host.check_output(script, *paths, f"({ownfiles.SNAP}|{ownfiles.WAL})").splitlines()
+        lines = host.check_output(script, *paths, f"({datadir.SNAP_PATTERN}|{datadir.WAL_PATTERN})").splitlines()
         rows = [lines[offset : offset + 5] for offset in range(0, 20, 5)]
         data, member, snap, wal = (
             Directory(path=path, volume=volume, root=root == "yes", linked=linked == "yes")

@@ -9,7 +9,7 @@ import stat
 import time
 from collections.abc import Iterator, Sequence
 
-from requorum.etcdfiles import datadir, ownfiles
+from requorum.etcdfiles import datadir
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.faults import EtcdFileError, open_regular
 from requorum.etcdfiles.mvcc import dbfile
@@ -97,7 +97,7 @@ class Scanner:
             if entry.name in IGNORED_NAMES or os.path.realpath(entry.path) in self.others - {self.data_dir}:
                 continue
             if entry.is_dir(follow_symlinks=False):
-                is_etcd_dir = ownfiles.is_etcd_directory(path) and not foreign
+                is_etcd_dir = datadir.is_etcd_directory(path) and not foreign
                 if not is_etcd_dir and datadir.is_member_dir(entry.path):
                     self.directories[entry.path] = LeftoverDir(path=entry.path, inside=True)
                     continue
@@ -113,10 +113,10 @@ class Scanner:
     def check_file(self, entry: os.DirEntry[str], path: str, *, foreign: bool) -> None:
         """Record a file in the data dir, unless etcd reads it. ``path`` is relative to the data dir."""
         if entry.is_symlink():
-            if not (foreign or ownfiles.is_etcd_file(path) or ownfiles.is_etcd_directory(path)):
+            if not (foreign or datadir.is_etcd_file(path) or datadir.is_etcd_directory(path)):
                 self.add(entry, FOREIGN, inside=True)
             return
-        if foreign or not ownfiles.is_etcd_file(path):
+        if foreign or not datadir.is_etcd_file(path):
             kind = DB if self.is_db(entry) else FOREIGN
             if kind == DB or not foreign:
                 self.add(entry, kind, inside=True)
@@ -140,7 +140,7 @@ class Scanner:
         for entry in self.entries(directory):
             if entry.is_dir(follow_symlinks=False) or entry.name in IGNORED_NAMES:
                 continue
-            if ownfiles.is_etcd_file(f"{usual}/{entry.name}"):
+            if datadir.is_etcd_file(f"{usual}/{entry.name}"):
                 self.check_etcd_file(entry)
             else:
                 self.add(entry, DB if self.is_db(entry) else FOREIGN, inside=True)
