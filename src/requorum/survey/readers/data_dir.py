@@ -20,8 +20,7 @@ from requorum.etcdfiles.mvcc.surviving_keys import SurvivorMatch
 from requorum.etcdfiles.mvcc.verify import DbScan
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import alignment, auth_bypass, provenance, simulate
-from requorum.etcdfiles.replay.provenance import Provenance
-from requorum.etcdfiles.replay.recreated_wal import is_recreated_wal
+from requorum.etcdfiles.replay.provenance import Provenance, is_recreated_wal
 from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.hashes import EntryHashes
 from requorum.etcdfiles.wal.waldir import Log
