@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from requorum.evidence import backup_dates, backup_order
+from requorum.evidence import backup_order
 
 from .backups import backup
 from .evidence import GONE, peers
@@ -31,14 +31,14 @@ COPIED = "2025-12-20 10:00:00"
     ],
 )
 def test_date_in_a_name_counts_only_if_it_is_clearly_before_the_file_time(path, expected):
-    assert str(backup_dates.taken_at(path, f"{COPIED} UTC")) == f"{expected}+00:00"
+    assert str(backup_order.taken_at(path, f"{COPIED} UTC")) == f"{expected}+00:00"
 
 
 def test_any_name_gives_a_comparable_date_or_none():
     rng = Random(0)
     for _ in range(2000):
         name = "".join(rng.choices(["2025", "02", "30", "99", "00", "-", "/", "T", "-2999999999", "\u0663"], k=6))
-        date = backup_dates.taken_at(name, "")
+        date = backup_order.taken_at(name, "")
         assert date is None or date.tzinfo
 
 

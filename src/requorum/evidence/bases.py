@@ -4,7 +4,7 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from requorum.evidence.backup_dates import parse_time
+from requorum.evidence.backup_order import parse_time
 from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, SnapshotEvidence, Survey, Unknown
 from requorum.evidence.packing import Packing
 from requorum.reasons import Reason

@@ -6,7 +6,7 @@ from dataclasses import replace
 from requorum.abridge import abridged
 from requorum.errors import NoSource, Refused, RequorumError, Unreachable
 from requorum.evidence import identity
-from requorum.evidence.backup_dates import taken_at
+from requorum.evidence.backup_order import taken_at
 from requorum.evidence.bases import find_base
 from requorum.evidence.codes import KEY_CODES
 from requorum.evidence.lineage import Lineage

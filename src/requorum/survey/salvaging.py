@@ -13,7 +13,7 @@ from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError, Unreachable
 from requorum.etcdfiles import datadir, messages
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.evidence import backup_dates
+from requorum.evidence import backup_order
 from requorum.evidence.bases import Base, Holder, is_damaged
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.model import BaseFit, DbEvidence, MergedWal, SalvagedDb, SnapshotEvidence, Survey, Unknown
@@ -106,7 +106,7 @@ def _find_successor(holder: Holder, salvaged: DbEvidence, survey: Survey, files:
     if not isinstance(holder, SnapshotEvidence):
         return ""  # a member's db is placed by its WAL
     written = datetime.fromtimestamp(_local_db(holder, files).stat().st_mtime, UTC).isoformat()
-    taken = backup_dates.taken_at(holder.path, written)
+    taken = backup_order.taken_at(holder.path, written)
     dated = replace(salvaged, modified=taken.isoformat() if taken else "")
     backup = SnapshotEvidence(path=salvaged.path, host="", db=dated)
     return snapshot_timelines.find_successor(backup, survey.snapshots, files.open)

@@ -17,7 +17,7 @@ from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError, open_regular
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.evidence import backup_dates
+from requorum.evidence import backup_order
 from requorum.evidence.packing import Packing
 from requorum.hosts.connection import Connection
 
@@ -89,7 +89,7 @@ def _time_of(item: Item, file_time: float) -> float:
     """Return the likely Unix time of an item, from its entry's name and time, or else from the backup's time."""
     earliest, latest = _PLAUSIBLE_TIMES
     seconds = item.modified if earliest < item.modified < latest else min(max(file_time, 0), latest)
-    taken = backup_dates.taken_at(item.entry, datetime.fromtimestamp(seconds, UTC).isoformat())
+    taken = backup_order.taken_at(item.entry, datetime.fromtimestamp(seconds, UTC).isoformat())
     return taken.timestamp() if taken else seconds
 
 

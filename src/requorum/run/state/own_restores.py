@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from requorum.etcdfiles.raft import identity
-from requorum.evidence.backup_dates import parse_time
+from requorum.evidence.backup_order import parse_time
 from requorum.evidence.bases import SINCE_RESTORE, KnownRestore
 from requorum.procedures.model import Plan
 from requorum.run.state import journal as journals

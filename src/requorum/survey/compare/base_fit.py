@@ -14,7 +14,7 @@ from requorum.etcdfiles import messages
 from requorum.etcdfiles.replay import simulate
 from requorum.etcdfiles.replay.alignment import CONCLUSIVE_MATCHES, MIN_MATCHES
 from requorum.etcdfiles.wal import first_start
-from requorum.evidence.backup_dates import parse_time
+from requorum.evidence.backup_order import parse_time
 from requorum.evidence.bases import Base, KnownRestore
 from requorum.evidence.leftovers import RECEIVED_DB
 from requorum.evidence.model import BaseFit, Comparison, DbEvidence, MemberEvidence, Unknown, WalAlignment, WalCopy

@@ -10,7 +10,7 @@ from requorum.datafiles.copies import Mirror, Unreadable
 from requorum.datafiles.failures import NotUnpacked
 from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError
-from requorum.evidence import backup_dates
+from requorum.evidence import backup_order
 from requorum.evidence.model import DbEvidence, SnapshotEvidence, Unknown
 from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
@@ -60,8 +60,8 @@ def from_file(host: str, file: ListedFile) -> Candidate:
     """Return the candidate for a listed file."""
     seconds = file.modified if 0 < file.modified < _MAX_TIME else 0.0
     modified = datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
-    taken = backup_dates.taken_at(file.path, modified)
-    if taken and taken != backup_dates.parse_time(modified):  # otherwise keep the fraction of a second
+    taken = backup_order.taken_at(file.path, modified)
+    if taken and taken != backup_order.parse_time(modified):  # otherwise keep the fraction of a second
         seconds = taken.timestamp()
     return Candidate(location=Location(host, file.path), modified=modified, taken=seconds, header=file.header)
 

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from requorum.backups.identity import ClusterIdentity
-from requorum.evidence import backup_dates, identity, majority
+from requorum.evidence import backup_order, identity, majority
 from requorum.evidence.model import Comparison, DbEvidence, LogEvidence, MemberEvidence, MergedWal
 from requorum.survey.snapshots.candidates import Candidate
 
@@ -52,7 +52,7 @@ class Disks:
     @property
     def written(self) -> float:
         """The Unix time of the last change to an undamaged db, rounded up, or 0 if there is no such db."""
-        times = filter(None, (backup_dates.parse_time(db.modified) for db in self.dbs))
+        times = filter(None, (backup_order.parse_time(db.modified) for db in self.dbs))
         return max((time.timestamp() + 1 for time in times), default=0.0)
 
     @property

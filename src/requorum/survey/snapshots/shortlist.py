@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Sequence
 
 from requorum.etcdfiles.spans import merged
-from requorum.evidence import backup_dates
+from requorum.evidence import backup_order
 from requorum.evidence.identity import progress_of
 from requorum.evidence.model import DbEvidence, LogEvidence, SnapshotEvidence
 from requorum.hosts.location import Location
@@ -78,7 +78,7 @@ def _rankings(candidates: Sequence[Candidate], disks: Disks) -> Iterator[list[Ca
     if not disks.live:
         yield from (unopened[start:] for start in range(WITHOUT_HEADER))
     # Copying a directory can shuffle the times of its files.
-    named = [(candidate, time) for candidate in by_date if (time := backup_dates.named_time(candidate.location.path))]
+    named = [(candidate, time) for candidate in by_date if (time := backup_order.named_time(candidate.location.path))]
     yield [candidate for candidate, _ in sorted(named, key=lambda pair: pair[1], reverse=True)]
     described = [(candidate, candidate.header) for candidate in by_date if candidate.header and candidate.header.sound]
     current = [pair for pair in described if disks.shares_ids(pair[1])]

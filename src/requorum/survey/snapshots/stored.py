@@ -11,7 +11,7 @@ from requorum.backups.identity import parse_id
 from requorum.backups.selection import Backup
 from requorum.datafiles import stores
 from requorum.datafiles.files import DataFiles
-from requorum.evidence import backup_dates
+from requorum.evidence import backup_order
 from requorum.evidence.leftovers import LeftoverRun
 from requorum.evidence.model import DbEvidence, Peer, SnapshotEvidence, Unknown
 from requorum.evidence.store_search import StoreSearch
@@ -274,7 +274,7 @@ def _compare(backup: Backup, disks: Disks) -> MissedBackup | None:
 
 def _birth(disks: Disks) -> float:
     """Return the Unix time of the bootstrap or restore with which the WALs begin, or 0 if it is unknown."""
-    starts = filter(None, (backup_dates.parse_time(wal.first_start) for wal in disks.wals))
+    starts = filter(None, (backup_order.parse_time(wal.first_start) for wal in disks.wals))
     times = [start.timestamp() + 1 for start in starts]
     times += [member.leftovers.created for member in disks.members if member.leftovers and member.wal]
     return min(filter(None, times), default=0.0)

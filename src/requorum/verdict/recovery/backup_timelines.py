@@ -3,7 +3,7 @@
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 
-from requorum.evidence import backup_dates, backup_order, revision_bumps
+from requorum.evidence import backup_order, revision_bumps
 from requorum.evidence.backup_order import db_of
 from requorum.evidence.model import BaseFit, Comparison, SnapshotEvidence, SnapshotTimeline, Survey
 from requorum.evidence.stores import is_stored
@@ -157,7 +157,7 @@ def _has_own_writes(timeline: SnapshotTimeline, survey: Survey, among: Collectio
 
 def _describe(timeline: SnapshotTimeline, survey: Survey) -> str:
     tip = _snapshots_of(timeline, survey)[0]
-    then, now = backup_order.date_of(tip), backup_dates.parse_time(survey.at)
+    then, now = backup_order.date_of(tip), backup_order.parse_time(survey.at)
     age = f"dated {then:%Y-%m-%d}" if then else "undated"
     age += f", {format_duration((now - then).total_seconds())} old" if then and now and then <= now else ""
     writes = revision_bumps.format_max_writes(db_of(tip).revision - timeline.shared_revision)

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from requorum.evidence import backup_dates, backup_order
+from requorum.evidence import backup_order
 from requorum.evidence.bases import SINCE_RESTORE, find_base, list_bases
 from requorum.evidence.model import BaseFit, MergedWal, Survey, WalCopy
 from requorum.evidence.ranges import count, within
@@ -216,11 +216,11 @@ def _is_later(source: Source, merged: MergedWal, survey: Survey) -> bool:
         return True
     sound = [snapshot for snapshot in survey.snapshots if snapshot.sound_db]
     places = {(copy.host, copy.path) for copy in survey.wal_copies if copy.name == merged.follows}
-    date = backup_dates.taken_at(source.db, source.modified)
+    date = backup_order.taken_at(source.db, source.modified)
     for run in (run for member in survey.members if member.leftovers for run in member.leftovers.runs):
         # A finished rebuild has either replayed the WAL that it set aside, or discarded it with the operator's consent.
         replaced = run.state == "finished" and any(path.startswith(f"{run.path}/old") for _, path in places)
-        started = backup_dates.parse_time(run.run) if replaced and run.rebuilt_cluster_id else None
+        started = backup_order.parse_time(run.run) if replaced and run.rebuilt_cluster_id else None
         if started and date and date >= started and source.revision >= run.least_revision:
             return True
     return any(
