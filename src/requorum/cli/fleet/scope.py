@@ -16,7 +16,7 @@ from requorum.cli.fleet.progress import FleetProgress
 from requorum.cli.terminal import console, current_call
 from requorum.cli.terminal.failures import print_error
 from requorum.errors import INTERRUPTED, RequorumError, UsageError
-from requorum.fleet.definition import fleet_file, job_settings, selection
+from requorum.fleet.definition import fleet_file, selection
 from requorum.fleet.engine import Engine, Scope
 from requorum.fleet.local import matches, records
 from requorum.fleet.model import Cluster, Fleet, JobSettings
@@ -65,7 +65,7 @@ def _select_usable(values: Values) -> tuple[Fleet, tuple[Cluster, ...], tuple[Cl
 
 
 def _select(fleet: Fleet, values: Values) -> tuple[Fleet, tuple[Cluster, ...]]:
-    settings = job_settings.override(fleet.kubernetes, namespace=values["namespace"], image=values["image"])
+    settings = fleet_file.override_job_settings(fleet.kubernetes, namespace=values["namespace"], image=values["image"])
     fleet = replace(fleet, kubernetes=settings)
     return fleet, selection.select(fleet, values.get("selectors", ()), values["names"])
 

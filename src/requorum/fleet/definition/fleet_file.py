@@ -1,16 +1,38 @@
-"""Read ``fleet.yaml``. The inventories are not opened, so a broken one affects only its own cluster."""
+"""Read ``fleet.yaml``. The inventories are not opened, so a broken one affects only its own cluster.
+
+No error quotes a value, which may be a credential that was pasted in place of a Secret's name.
+"""
 
 import os
-from dataclasses import replace
+import re
+from dataclasses import fields, replace
 from pathlib import Path
 
 from requorum import input_files
 from requorum.errors import UsageError
-from requorum.fleet.definition import entries, job_settings, names
-from requorum.fleet.model import DAY_SECONDS, Fleet
+from requorum.fleet.definition import entries, names
+from requorum.fleet.model import DAY_SECONDS, Fleet, JobSettings
 from requorum.inventory import backups, native_yaml, owners
 from requorum.inventory.fields import Field, Invalid
 
+_DNS_LABEL = r"[a-z0-9](?:[a-z0-9-]*[a-z0-9])?"
+_DNS_NAME = rf"{_DNS_LABEL}(?:\.{_DNS_LABEL})*"
+_LABEL = r"[A-Za-z0-9](?:[A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?"
+_NUMBER = r"(?:[0-9]{1,15}(?:\.[0-9]{1,9})?|\.[0-9]{1,9})"
+_SECRET = rf"(?=.{{,253}}$){_DNS_NAME}", "the name of a Secret, in lowercase letters, digits, hyphens and periods"
+# Kubernetes reads 256 as bytes and 256m as thousandths of a byte.
+_SIZE = rf"{_NUMBER}(?:[KMGT]i|[kMGT])|[0-9]{{7,15}}", "a quantity such as 256Mi or 1Gi"
+_FORMATS = {
+    "namespace": (rf"(?=.{{,63}}$){_DNS_LABEL}", "up to 63 lowercase letters, digits and hyphens"),
+    "image": (r"(?!.*://)[A-Za-z0-9\[][\]A-Za-z0-9_.:/@-]{,500}", "an image such as registry.example.com/requorum:TAG"),
+    "image_pull_secret": _SECRET,
+    "ssh_secret": _SECRET,
+    "env_secret": _SECRET,
+    "files_secret": _SECRET,
+    "cpu": (rf"{_NUMBER}m?", "a quantity such as 100m or 2"),
+    "memory": _SIZE,
+    "storage": _SIZE,
+}
 DEFAULT_FILE = "fleet.yaml"
 SCHEMA = "requorum/Fleet/v1"
 _FILE_HINT = "specify the fleet file with `-f FILE`, or create one with `requorum fleet init DIR`"
@@ -71,7 +93,7 @@ def _fleet(root: Field, path: Path) -> Fleet:
         clusters=clusters,
         check_every=_period(every["check"]),
         backup_every=_period(every["backup"]),
-        kubernetes=job_settings.parse(root["kubernetes"]),
+        kubernetes=_parse_job_settings(root["kubernetes"]),
         notes=entries.duplicate_notes(clusters),
         globs=entries.patterns(root["clusters"]),
         retired=tuple(map(names.parse, root["retired"].entries("list cluster names, as in `retired: [paris]`"))),
@@ -90,3 +112,38 @@ def _period(field: Field) -> int:
     if not 1 <= seconds <= 365 * DAY_SECONDS:
         raise field.invalid("the period must be between 1s and 1y")
     return round(seconds)
+
+
+def _parse_job_settings(section: Field) -> JobSettings:
+    """Return the settings, with defaults for those that are unset. Raises Invalid for a bad value."""
+    section.allow(*(field.name for field in fields(JobSettings)))
+    return JobSettings(
+        context=section["context"].name(),
+        host_network=section["host_network"].boolean(),
+        assigned_user=section["assigned_user"].boolean(),
+        node_selector=_node_selector(section["node_selector"]),
+        **{key: _matching(section[key], *rule) for key, rule in _FORMATS.items() if not section[key].unset},
+    )
+
+
+def override_job_settings(settings: JobSettings, *, namespace: str, image: str) -> JobSettings:
+    """Apply the command-line options that are not empty. Raises UsageError for a bad value."""
+    for key, value in (("namespace", namespace), ("image", image)):
+        pattern, expected = _FORMATS[key]
+        if value and not re.fullmatch(pattern, value):
+            raise UsageError(f"invalid --{key}: expected {expected}")
+    return replace(settings, namespace=namespace or settings.namespace, image=image or settings.image)
+
+
+def _matching(field: Field, pattern: str, expected: str) -> str:
+    if not re.fullmatch(pattern, field.text()):
+        raise field.invalid(f"expected {expected}")
+    return field.name()
+
+
+def _node_selector(section: Field) -> dict[str, str]:
+    labels = section.named_entries()
+    for key, value in labels.items():
+        if not re.fullmatch(rf"(?:{_DNS_NAME}/)?{_LABEL}=(?:{_LABEL})?", f"{key}={value.text()}"):
+            raise value.invalid("not a valid Kubernetes label", "write labels as {kubernetes.io/os: linux}")
+    return {key: value.text() for key, value in labels.items()}
