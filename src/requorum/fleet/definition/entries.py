@@ -1,20 +1,28 @@
-"""Turn the ``clusters`` list of a fleet file into clusters."""
+"""Turn the ``clusters`` list of a fleet file into clusters, and find the inventories that its globs match.
 
+Python's ``glob`` has no limits, and it ignores unreadable directories, whose clusters would silently leave the fleet.
+"""
+
+import fnmatch
 import os
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum import typed
+from requorum import input_files, typed
 from requorum.abridge import abridged
 from requorum.errors import Refused, UsageError
-from requorum.fleet.definition import globs, names
+from requorum.fleet.definition import names
 from requorum.fleet.model import Cluster
-from requorum.inventory import limits
+from requorum.inventory import limits, owners
+from requorum.inventory.ansible import vars_files
 from requorum.inventory.ansible.directories import Lister
 from requorum.inventory.fields import Field
 from requorum.label_selectors import LABEL_KEY
 
+WILDCARD = re.compile(r"[*?\[]")
+_NOT_INVENTORIES = (*vars_files.KINDS, "lost+found")
 _EXAMPLE = "list inventories or globs, as in `clusters: [sites/*/requorum.yaml]`"
 _Matches = dict[tuple[Path, str], tuple[Field, Cluster]]
 """Each cluster that a glob matches, with the glob's entry, by inventory and ``--cluster`` value."""
@@ -42,7 +50,7 @@ def clusters(section: Field, fleet_path: Path) -> tuple[Cluster, ...]:
 def patterns(section: Field) -> tuple[str, ...]:
     """Return the entries' paths that contain a wildcard."""
     paths = (_as_mapping(entry)["inventory"].name() for entry in section.entries(_EXAMPLE))
-    return tuple(filter(globs.WILDCARD.search, paths))
+    return tuple(filter(WILDCARD.search, paths))
 
 
 def duplicate_notes(listed: Sequence[Cluster]) -> tuple[str, ...]:
@@ -71,11 +79,11 @@ def _expand(entries: Sequence[Field], fleet_path: Path) -> Iterator[tuple[Field,
     lister = Lister()
     for entry in entries:
         path = Path(os.path.expanduser(entry["inventory"].name()))
-        if globs.WILDCARD.search(entry["inventory"].name()) and not os.path.lexists(fleet_path.parent / path):
+        if WILDCARD.search(entry["inventory"].name()) and not os.path.lexists(fleet_path.parent / path):
             for cluster in _glob(entry, path, fleet_path, lister, matches):
                 matches[cluster.inventory, cluster.select] = entry, cluster
         else:
-            plain.append((entry, globs.normalize(fleet_path.parent / path)))
+            plain.append((entry, _normalize_path(fleet_path.parent / path)))
     listed = [(entry, _cluster(entry, path, names.of_inventory(path), matches)) for entry, path in plain]
     yield from listed
     for _, cluster in listed:
@@ -97,7 +105,7 @@ def _glob(entry: Field, pattern: Path, fleet_path: Path, lister: Lister, matches
 
 
 def _inventories(pattern: Path, fleet_path: Path, lister: Lister) -> dict[Path, str]:
-    matched = globs.expand(fleet_path.parent, pattern, lister)
+    matched = _expand_glob(fleet_path.parent, pattern, lister)
     inventories = {path: name for path, name in matched.items() if os.path.realpath(path) != str(fleet_path)}
     if not inventories:
         raise UsageError(
@@ -146,7 +154,7 @@ def _labels(section: Field) -> dict[str, str]:
 
 def _distrust(inventory: Path, fleet_path: Path) -> Refused | UsageError | None:
     try:
-        reason = globs.distrust_reason(inventory)
+        reason = distrust_reason(inventory)
     except UsageError as err:
         return err
     if reason:
@@ -158,3 +166,68 @@ def _distrust(inventory: Path, fleet_path: Path) -> Refused | UsageError | None:
             hint="review the inventory; if you trust it, add its path to `clusters`, or correct the owner and mode",
         )
     return None
+
+
+def _expand_glob(directory: Path, pattern: Path, lister: Lister) -> dict[Path, str]:
+    """Return each match of ``pattern`` in ``directory``, with a cluster name made of what the wildcards matched."""
+    if len(pattern.parts) > input_files.MAX_DEPTH:
+        raise input_files.OverLimit(f"a glob is {input_files.TOO_DEEP}")
+    parts = (*pattern.parts, "*") if pattern.name == "**" else pattern.parts
+    matches = _matches(directory, parts, (), lister)
+    return {
+        _normalize_path(path): names.of_inventory(_normalize_path(path), words)
+        for path, words in matches
+        if pattern.name != "**" or not os.path.isdir(path)
+    }
+
+
+def _normalize_path(path: Path) -> Path:
+    """Remove ``..`` from an absolute path. A final symbolic link stays, as Ansible reads the group_vars next to it."""
+    return Path(os.path.normpath(Path(os.path.realpath(path.parent), path.name))) if ".." in path.parts else path
+
+
+def is_searched(path: Path) -> bool:
+    """Return whether a file or directory could hold an inventory, judging by its name."""
+    return not path.name.startswith(".") and not path.name.endswith("~") and path.name not in _NOT_INVENTORIES
+
+
+def distrust_reason(path: Path) -> str:
+    """Return how another user could modify or create an inventory, or an empty string if no other user could."""
+    existing = dict.fromkeys(
+        next(filter(os.path.exists, (start, *start.parents))) for start in (path, Path(os.path.realpath(path)))
+    )
+    inside = filter(os.path.exists, Lister().walk(path, is_searched)) if os.path.isdir(path) else ()
+    return next(filter(None, map(owners.distrust_reason, (*existing, *inside))), "")
+
+
+def _matches(
+    path: Path, parts: tuple[str, ...], words: tuple[str, ...], lister: Lister
+) -> Iterator[tuple[Path, tuple[str, ...]]]:
+    if not _may_exist(path):
+        return
+    if len(words) > input_files.MAX_DEPTH:
+        raise input_files.OverLimit(f"directories are {input_files.TOO_DEEP}")
+    if not parts:
+        yield path, words
+    elif not WILDCARD.search(parts[0]):
+        yield from _matches(path / parts[0], parts[1:], words, lister)
+    elif not os.path.isfile(path):
+        recursive = parts[0] == "**"
+        if recursive:
+            yield from _matches(path, parts[1:], words, lister)
+        for child in filter(is_searched, (path / name for name in fnmatch.filter(lister.names(path), parts[0]))):
+            if not recursive or _is_subdirectory(child):
+                yield from _matches(child, parts if recursive else parts[1:], (*words, child.name), lister)
+
+
+def _is_subdirectory(path: Path) -> bool:
+    """Return whether ``path`` is a directory, and not a symbolic link back to one of its parents."""
+    return os.path.isdir(path) and not (os.path.islink(path) and any(map(path.samefile, path.parents)))
+
+
+def _may_exist(path: Path) -> bool:
+    try:
+        path.lstat()
+    except OSError as err:
+        return not isinstance(err, FileNotFoundError | NotADirectoryError)
+    return True

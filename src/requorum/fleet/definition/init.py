@@ -10,7 +10,7 @@ from pathlib import Path
 
 from requorum import input_files, yaml_writer
 from requorum.errors import RequorumError, UsageError
-from requorum.fleet.definition import fleet_file, globs, names
+from requorum.fleet.definition import entries, fleet_file, names
 from requorum.fleet.model import Fleet
 from requorum.hosts.system import files
 from requorum.inventory import detect, find, kubespray, native_yaml
@@ -83,7 +83,7 @@ def _distinct(found: list[_Found], notes: list[str]) -> Iterator[_Found]:
 
 def _candidates(directory: Path, notes: list[str]) -> Iterator[Path]:
     def include(path: Path) -> bool:
-        if not globs.is_searched(path):
+        if not entries.is_searched(path):
             return False
         if CONTROL_CHARS.search(path.name):
             notes.append(f"skipped {str(path)!r}: the name contains a control character")
@@ -100,7 +100,7 @@ def _candidates(directory: Path, notes: list[str]) -> Iterator[Path]:
 
 
 def _read(path: Path, notes: list[str]) -> _Found:
-    if reason := globs.distrust_reason(path):
+    if reason := entries.distrust_reason(path):
         raise UsageError(f"{path}: not trusted, because {reason}")
     try:
         tree = detect.parse_if_native(path)
