@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from requorum import yaml_writer
 from requorum.fleet.engine import Task
-from requorum.fleet.jobs import names, pod_setup, portable
+from requorum.fleet.jobs import pod_setup, portable, protocol
 from requorum.fleet.model import Cluster, Fleet, JobSettings
 from requorum.inventory.inventory import SCHEMA
 
@@ -31,7 +31,7 @@ def fleet_of(*clusters, **settings):
 
 def mount(path, files):
     """Write a Secret as the kubelet does: group-readable files behind symbolic links."""
-    data = names.locate(path) / "..data"
+    data = protocol.locate(path) / "..data"
     data.mkdir(parents=True)
     for name, text in files.items():
         (data / name).write_text(text)
@@ -40,9 +40,9 @@ def mount(path, files):
 
 
 def enter_pod(monkeypatch, root, task, ssh=SSH, files=None):
-    monkeypatch.setenv(names.INVENTORY_VARIABLE, portable.encode(task))
-    monkeypatch.setenv(names.ROOT_VARIABLE, str(root / "pod"))
+    monkeypatch.setenv(protocol.INVENTORY_VARIABLE, portable.encode(task))
+    monkeypatch.setenv(protocol.ROOT_VARIABLE, str(root / "pod"))
     monkeypatch.setenv("PATH", os.environ["PATH"])  # restores it after the test
-    mount(names.SSH_SECRET, ssh)
-    mount(names.FILES_SECRET, files or {})
+    mount(protocol.SSH_SECRET, ssh)
+    mount(protocol.FILES_SECRET, files or {})
     return replace(pod_setup.prepare(), cluster=task.cluster.select)

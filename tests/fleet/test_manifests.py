@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from requorum.errors import Refused, UsageError
-from requorum.fleet.jobs import management, manifests, names
+from requorum.fleet.jobs import management, manifests, protocol
 from requorum.operations.hosts import HostSelection
 from requorum.reports.fleet import Approval
 from tests.cli.process import Requorum
@@ -25,8 +25,8 @@ def test_recovery_has_one_name_no_deadline_and_its_digest_in_the_arguments(task)
     assert "--digest=sha256:ab" in pod["containers"][0]["args"]
     assert "activeDeadlineSeconds" not in job["spec"] | pod
     assert job["spec"]["podReplacementPolicy"] == "Failed"
-    assert job["metadata"]["name"] == names.job_name("test", replace(recover, batch="b2"))
-    assert names.job_name("test", task) != names.job_name("test", replace(task, batch="b2"))
+    assert job["metadata"]["name"] == protocol.job_name("test", replace(recover, batch="b2"))
+    assert protocol.job_name("test", task) != protocol.job_name("test", replace(task, batch="b2"))
 
 
 def test_output_does_not_depend_on_the_checkout_directory(task, tmp_path):
@@ -83,8 +83,8 @@ def test_marked_management_cluster_is_checked_but_not_recovered(task, operation)
 
 
 def test_own_node_is_refused_unless_the_address_is_behind_a_bastion(tmp_path, monkeypatch):
-    monkeypatch.setenv(names.ROOT_VARIABLE, str(tmp_path))
-    monkeypatch.setenv(names.NODE_VARIABLE, "127.0.0.1")
+    monkeypatch.setenv(protocol.ROOT_VARIABLE, str(tmp_path))
+    monkeypatch.setenv(protocol.NODE_VARIABLE, "127.0.0.1")
     path = write_inventory(tmp_path, hosts={"127.0.0.1": {"ssh_args": ["-J", "gate"]}})
     management.require_outside(task_for(path, "plan"), HostSelection(inventory_path=path))
     with pytest.raises(Refused):

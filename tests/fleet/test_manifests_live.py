@@ -9,7 +9,7 @@ import pytest
 from lab import apiserver
 from lab.programs import LabError
 from requorum.errors import Refused
-from requorum.fleet.jobs import management, manifests, names
+from requorum.fleet.jobs import management, manifests, protocol
 from requorum.operations.hosts import HostSelection
 from tests.fleet.pod_inputs import fleet_of, mount, task_for, write_inventory
 
@@ -59,8 +59,8 @@ def test_management_cluster_is_detected_by_its_signing_key(server, tmp_path, mon
         argv = ["openssl", "x509", "-pubkey", "-noout", "-in", server.directory / "pki" / name]
         return {"sa.pub": subprocess.check_output(argv, text=True)}
 
-    monkeypatch.setenv(names.ROOT_VARIABLE, str(tmp_path))
-    mount(names.SERVICE_ACCOUNT, {"token": server.kubectl("create", "token", "requorum", "-n", "requorum").stdout})
+    monkeypatch.setenv(protocol.ROOT_VARIABLE, str(tmp_path))
+    mount(protocol.SERVICE_ACCOUNT, {"token": server.kubectl("create", "token", "requorum", "-n", "requorum").stdout})
     path = write_inventory(tmp_path, hosts={"m1": {"local": True}})
     where = HostSelection(inventory_path=path)
     mount("/etc/kubernetes/pki", public_key("ca.pem"))

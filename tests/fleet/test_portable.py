@@ -8,7 +8,7 @@ import pytest
 
 from lab import certificates
 from requorum.errors import Refused, UsageError
-from requorum.fleet.jobs import names, pod_setup, portable
+from requorum.fleet.jobs import pod_setup, portable, protocol
 from requorum.inventory.find import open_inventory
 from tests.fleet.pod_inputs import SSH, STORES, enter_pod, task_for, write_inventory
 
@@ -147,5 +147,5 @@ def test_incomplete_ssh_secret_is_a_usage_error(tmp_path, enter, key):
 
 
 def test_setup_fails_outside_a_pod():
-    with pytest.raises(UsageError, match=names.INVENTORY_VARIABLE):
+    with pytest.raises(UsageError, match=protocol.INVENTORY_VARIABLE):
         pod_setup.prepare()

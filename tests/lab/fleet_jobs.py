@@ -9,7 +9,7 @@ from lab.lab import Lab
 from lab.management import SETTINGS
 from lab.programs import LabError
 from requorum import __version__
-from requorum.fleet.jobs import names
+from requorum.fleet.jobs import protocol
 from requorum.polling import attempts
 from tests.limits import scaled_timeout
 
@@ -61,7 +61,7 @@ class JobFleet:
 
     def kubectl(self, *args, operation=""):
         """Run kubectl on the fleet's objects, or on those of one operation."""
-        selector = ",".join(map("=".join, names.labels(self.name, operation=operation).items()))
+        selector = ",".join(map("=".join, protocol.labels(self.name, operation=operation).items()))
         return self.hub.kubectl("-n", SETTINGS.namespace, *args, "-l", selector)
 
     def objects(self, kind, operation=""):

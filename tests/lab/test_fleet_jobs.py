@@ -13,7 +13,7 @@ from requorum.fleet import results
 from requorum.fleet.definition import fleet_file
 from requorum.fleet.engine import Task
 from requorum.fleet.jobs import manifests
-from requorum.fleet.jobs.arguments import EXIT_NO_RETRY, EXIT_RETRY
+from requorum.fleet.jobs.protocol import EXIT_NO_RETRY, EXIT_RETRY
 from requorum.reports.fleet import Approval
 
 from . import disk_damage

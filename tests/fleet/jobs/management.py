@@ -9,7 +9,7 @@ from requorum import yaml_writer
 from requorum.fleet import results
 from requorum.fleet.definition import fleet_file
 from requorum.fleet.engine import Task
-from requorum.fleet.jobs import arguments, names, schedule, states
+from requorum.fleet.jobs import protocol, schedule, states
 from requorum.fleet.jobs.client import Api, Target, selector
 from requorum.fleet.jobs.engine import JobEngine
 from requorum.fleet.jobs.records import ConfigMapRecords
@@ -65,7 +65,7 @@ class Management:
     def fire_cron_job(self, name):
         """Schedule the first cluster, and create a Job from its check's CronJob."""
         schedule.apply(self.fleet, self.fleet.clusters[:1], self.target, remove=False, skipped=print)
-        source = f"--from=cronjob/{names.cron_name('test', 'a', 'check')}"
+        source = f"--from=cronjob/{protocol.cron_name('test', 'a', 'check')}"
         self.server.kubectl("-n", self.namespace, "create", "job", name, source).check_returncode()
 
     def jobs(self):
@@ -73,13 +73,13 @@ class Management:
 
     def pod(self, task):
         """Wait for a task's next pod."""
-        labels = selector(names.labels("test", task.cluster.name, task.operation))
+        labels = selector(protocol.labels("test", task.cluster.name, task.operation))
         (pod,) = wait_until(lambda: [*self.api.list("Pod", labels, states.LIVE_PODS)], scaled_timeout(120), 0.2)
         return pod
 
     def set_status(self, pod, phase, state=None, **status):
         if state:
-            status["containerStatuses"] = [{"name": names.CONTAINER, "state": state}]
+            status["containerStatuses"] = [{"name": protocol.CONTAINER, "state": state}]
         path = f"/api/v1/namespaces/{self.namespace}/pods/{pod['metadata']['name']}/status"
         self.server.request("PATCH", path, {"status": {"phase": phase, **status}})
 
@@ -92,12 +92,12 @@ class Management:
         """Store a result, and end the task's pod."""
         pod = self.pod(task)
         result = results.store(self.records, results.of_task(task, state, code, "from the pod"))
-        self.end(pod, arguments.EXIT_NO_RETRY if code else 0)
+        self.end(pod, protocol.EXIT_NO_RETRY if code else 0)
         return result
 
     def account_kubeconfig(self):
         """Return a kubeconfig with only the pods' permissions."""
-        path = f"/api/v1/namespaces/{self.namespace}/serviceaccounts/{names.ACCOUNT}/token"
+        path = f"/api/v1/namespaces/{self.namespace}/serviceaccounts/{protocol.ACCOUNT}/token"
         config = json.loads(self.server.kubeconfig.read_text())
         config["users"][0]["user"]["token"] = self.server.request("POST", path, {})["status"]["token"]
         (self.root / "account").write_text(json.dumps(config))
@@ -110,12 +110,12 @@ class Management:
         """
         (container,), root = pod["spec"]["containers"], self.root / pod["metadata"]["name"]
         env = {entry["name"]: entry["value"].replace("$$", "$") for entry in container["env"] if "value" in entry}
-        env[arguments.JOB_NAME_VARIABLE] = pod["metadata"]["labels"]["job-name"]
-        env |= {names.ROOT_VARIABLE: str(root), "KUBECONFIG": str(self.account_kubeconfig())}
+        env[protocol.JOB_NAME_VARIABLE] = pod["metadata"]["labels"]["job-name"]
+        env |= {protocol.ROOT_VARIABLE: str(root), "KUBECONFIG": str(self.account_kubeconfig())}
         if cluster:
             local = {"document": yaml.safe_load(cluster.inventory.read_text())}
-            env[names.INVENTORY_VARIABLE] = json.dumps(json.loads(env[names.INVENTORY_VARIABLE]) | local)
-        mount = root / names.SSH_SECRET.lstrip("/")
+            env[protocol.INVENTORY_VARIABLE] = json.dumps(json.loads(env[protocol.INVENTORY_VARIABLE]) | local)
+        mount = root / protocol.SSH_SECRET.lstrip("/")
         mount.mkdir(parents=True)
         for name, text in secret.items():
             (mount / name).write_text(text)

@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 
 from requorum.fleet import results
-from requorum.fleet.jobs import names, pod
-from requorum.fleet.jobs.arguments import EXIT_NO_RETRY, EXIT_RETRY
+from requorum.fleet.jobs import pod, protocol
+from requorum.fleet.jobs.protocol import EXIT_NO_RETRY, EXIT_RETRY
 from requorum.inventory.find import open_inventory
 from tests.cli.process import Requorum, wait_until
 from tests.fleet import clusters
@@ -90,7 +90,7 @@ def test_new_pod_resumes_a_killed_recovery(kube, real, tmp_path):
     for job in kube.jobs():
         kube.api.delete("Job", job.name)
     result = results.load(kube.records, "recover", "a")
-    assert (result.approval.by, result.plan.digest) == ("admin", pod["metadata"]["annotations"][names.DIGEST])
+    assert (result.approval.by, result.plan.digest) == ("admin", pod["metadata"]["annotations"][protocol.DIGEST])
     assert cluster.revision() >= result.revision
 
 

@@ -9,7 +9,7 @@ from requorum import errors
 from requorum.errors import Locked, RequorumError, UsageError
 from requorum.fleet import results
 from requorum.fleet.engine import Task
-from requorum.fleet.jobs import manifests, names, namespace, outcomes, states
+from requorum.fleet.jobs import manifests, namespace, outcomes, protocol, states
 from requorum.fleet.jobs.client import Api, Ignoring, Object, Rejected, Target, in_parallel, selector
 from requorum.fleet.jobs.records import ConfigMapRecords
 from requorum.fleet.jobs.tracker import Patience, Tracked, Tracker
@@ -35,7 +35,7 @@ class JobEngine:
         self._parallel = parallel
         self._wait = wait
         self._patience = patience or Patience()
-        self._labels = f"{selector(names.labels(fleet.name))},{names.OPERATION},{names.CLUSTER}"
+        self._labels = f"{selector(protocol.labels(fleet.name))},{protocol.OPERATION},{protocol.CLUSTER}"
         self._api = Api(target, fleet.kubernetes.namespace)
         self.records = ConfigMapRecords(self._api, fleet.name)
 
@@ -65,7 +65,7 @@ class JobEngine:
         """Return the operation and cluster key of each unfinished Job, including those of CronJobs."""
         jobs = self._api.list("Job", self._labels, states.UNSUCCESSFUL_JOBS)
         active = (job["metadata"]["labels"] for job in jobs if states.of_job(job).phase == "active")
-        return {(found[names.OPERATION], found[names.CLUSTER]) for found in active}
+        return {(found[protocol.OPERATION], found[protocol.CLUSTER]) for found in active}
 
     def unrecorded(
         self, clusters: Sequence[Cluster], stored: Mapping[str, Sequence[ClusterResult]], /
@@ -144,7 +144,7 @@ class JobEngine:
 
     def _require_no_stray_pod(self, task: Task, job_name: str) -> None:
         """Raise Locked if a recovery pod has outlived its Job, whose name therefore no longer excludes a second one."""
-        labels = selector(names.labels(self._fleet.name, task.cluster.name, task.operation))
+        labels = selector(protocol.labels(self._fleet.name, task.cluster.name, task.operation))
         for pod in self._api.list("Pod", labels, states.LIVE_PODS):
             found, name = self._api.get("Job", job_name), pod["metadata"]["name"]
             job = states.of_job(found) if found else None

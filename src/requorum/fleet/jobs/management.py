@@ -14,7 +14,7 @@ import socket
 
 from requorum.errors import Refused, RequorumError
 from requorum.fleet.engine import Task
-from requorum.fleet.jobs import names
+from requorum.fleet.jobs import protocol
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.ssh.address import Address
@@ -63,7 +63,7 @@ def _is_own_node(address: Address) -> bool:
     if address.port not in (0, 22) or any(map(PROXY_OPTION.match, address.ssh_args)):
         return False
     try:
-        node = ipaddress.ip_address(os.environ.get(names.NODE_VARIABLE, ""))
+        node = ipaddress.ip_address(os.environ.get(protocol.NODE_VARIABLE, ""))
         return any(ipaddress.ip_address(info[4][0]) == node for info in socket.getaddrinfo(address.host, None))
     except (OSError, ValueError):
         return False
@@ -72,7 +72,7 @@ def _is_own_node(address: Address) -> bool:
 def _own_key_id() -> bytes:
     """Return the ID of the key that signed this pod's token, or nothing if it is unknown."""
     try:
-        header = (names.locate(names.SERVICE_ACCOUNT) / "token").read_text().partition(".")[0]
+        header = (protocol.locate(protocol.SERVICE_ACCOUNT) / "token").read_text().partition(".")[0]
         return base64.urlsafe_b64decode(json.loads(base64.urlsafe_b64decode(header + "=="))["kid"] + "==")
     except (OSError, ValueError, KeyError):
         return b""
@@ -84,7 +84,7 @@ def _key_ids(host: Connection) -> set[bytes]:
     with contextlib.suppress(RequorumError):  # the survey reports an unreachable host
         for path in _PUBLIC_KEYS:
             with contextlib.suppress(OSError, ValueError):
-                pem = host.call(files.read_file, names.locate(path))
+                pem = host.call(files.read_file, protocol.locate(path))
                 keys = re.findall(rb"BEGIN PUBLIC KEY-----([^-]+)", pem)
                 ids.update(hashlib.sha256(base64.b64decode(key)).digest() for key in keys)
     return ids

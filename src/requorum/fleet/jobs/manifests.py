@@ -7,7 +7,7 @@ from typing import Any
 from requorum.abridge import abridged
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.fleet.engine import Task
-from requorum.fleet.jobs import arguments, management, names, pod_spec
+from requorum.fleet.jobs import management, pod_spec, protocol
 from requorum.fleet.model import DAY_SECONDS, Cluster, Fleet
 from requorum.reports.fleet import Operation
 from requorum.state import file_key
@@ -33,7 +33,7 @@ def base(fleet: Fleet) -> list[Manifest]:
     namespace = fleet.kubernetes.namespace
 
     def named(version: str, kind: str, **fields: object) -> Manifest:
-        metadata = {"name": names.ACCOUNT, "namespace": namespace, "labels": {**names.MANAGED}}
+        metadata = {"name": protocol.ACCOUNT, "namespace": namespace, "labels": {**protocol.MANAGED}}
         return {"apiVersion": version, "kind": kind, "metadata": metadata | {"annotations": {**_NEVER_PRUNE}}, **fields}
 
     rule = {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["get", "create", "update", "delete"]}
@@ -45,8 +45,8 @@ def base(fleet: Fleet) -> list[Manifest]:
         named(
             f"{_RBAC}/v1",
             "RoleBinding",
-            roleRef={"apiGroup": _RBAC, "kind": "Role", "name": names.ACCOUNT},
-            subjects=[{"kind": "ServiceAccount", "name": names.ACCOUNT, "namespace": namespace}],
+            roleRef={"apiGroup": _RBAC, "kind": "Role", "name": protocol.ACCOUNT},
+            subjects=[{"kind": "ServiceAccount", "name": protocol.ACCOUNT, "namespace": namespace}],
         ),
     ]
 
@@ -55,7 +55,7 @@ def for_task(fleet: Fleet, task: Task) -> list[Manifest]:
     """Return the objects that run a task, with the Job last. Raises RequorumError if a pod cannot run the task."""
     if task.operation == "recover":
         management.require_unmarked(task)
-    return [_workload("Job", names.job_name(fleet.name, task), fleet, task, _job_spec(fleet, task))]
+    return [_workload("Job", protocol.job_name(fleet.name, task), fleet, task, _job_spec(fleet, task))]
 
 
 def scheduled(fleet: Fleet, clusters: Iterable[Cluster], skipped: Skipped) -> list[Manifest]:
@@ -99,7 +99,7 @@ def everything(fleet: Fleet, clusters: Iterable[Cluster], skipped: Skipped) -> l
 
 
 def _cron_job(fleet: Fleet, task: Task, period: int) -> Manifest:
-    name = names.cron_name(fleet.name, task.cluster.name, task.operation)
+    name = protocol.cron_name(fleet.name, task.cluster.name, task.operation)
     spec = {
         "schedule": cron_schedule(period, name),
         "timeZone": "Etc/UTC",
@@ -118,18 +118,18 @@ def _workload(kind: str, name: str, fleet: Fleet, task: Task, spec: Manifest) ->
 
 
 def _metadata(fleet: Fleet, task: Task) -> Manifest:
-    labels = names.labels(fleet.name, task.cluster.name, task.operation)
-    annotations = {names.CLUSTER_NAME: task.cluster.name}
+    labels = protocol.labels(fleet.name, task.cluster.name, task.operation)
+    annotations = {protocol.CLUSTER_NAME: task.cluster.name}
     if task.batch:
-        labels[names.BATCH] = task.batch
+        labels[protocol.BATCH] = task.batch
     if task.approval:
-        annotations[names.DIGEST] = task.approval.digest
+        annotations[protocol.DIGEST] = task.approval.digest
     return {"labels": labels, "annotations": annotations}
 
 
 def _job_spec(fleet: Fleet, task: Task) -> Manifest:
     pod, metadata = pod_spec.build(fleet, task), _metadata(fleet, task)
-    final = {"containerName": names.CONTAINER, "operator": "In", "values": [arguments.EXIT_NO_RETRY]}
+    final = {"containerName": protocol.CONTAINER, "operator": "In", "values": [protocol.EXIT_NO_RETRY]}
     spec = {
         "backoffLimit": _RETRIES,
         "podReplacementPolicy": "Failed",  # never start a pod while the previous one is terminating

@@ -10,7 +10,7 @@ from requorum import errors
 from requorum.errors import RequorumError
 from requorum.fleet import results
 from requorum.fleet.engine import Records, Task
-from requorum.fleet.jobs import names, states, tracker
+from requorum.fleet.jobs import protocol, states, tracker
 from requorum.fleet.jobs.client import Api, Ignoring, Object
 from requorum.fleet.jobs.states import JobState, Obstacle
 from requorum.fleet.jobs.tracker import Tracked
@@ -111,7 +111,7 @@ def _newest_jobs(api: Api, labels: str) -> defaultdict[str, dict[Operation, JobS
     newest: defaultdict[str, dict[Operation, JobState]] = defaultdict(dict)
     for found in api.list("Job", labels, states.UNSUCCESSFUL_JOBS):
         job, tags = states.of_job(found), found["metadata"]["labels"]
-        own, operation = newest[tags[names.CLUSTER]], tags[names.OPERATION]
+        own, operation = newest[tags[protocol.CLUSTER]], tags[protocol.OPERATION]
         own[operation] = max(job, own.get(operation, job), key=lambda job: job.created)
     return newest
 

@@ -10,7 +10,7 @@ from requorum import errors
 from requorum.errors import RequorumError
 from requorum.fleet import results
 from requorum.fleet.engine import Records, Task
-from requorum.fleet.jobs import arguments, management, names, outcomes, pod_setup, states
+from requorum.fleet.jobs import management, outcomes, pod_setup, protocol, states
 from requorum.fleet.jobs.client import Api, Target
 from requorum.fleet.jobs.records import ConfigMapRecords
 from requorum.fleet.tasks.perform import perform
@@ -52,7 +52,7 @@ def exit_code(result: ClusterResult) -> int:
         return errors.DONE
     # Retrying a timeout would multiply the time that one cluster can cost.
     retry = results.is_retryable(result) and result.state != "timed-out"
-    return arguments.EXIT_RETRY if retry else arguments.EXIT_NO_RETRY
+    return protocol.EXIT_RETRY if retry else protocol.EXIT_NO_RETRY
 
 
 def _perform(
@@ -123,7 +123,7 @@ def exclusive_first_backup(
 
 def _acquire(api: Api, name: str, cluster: str, working: Callable[[str], None]) -> str:
     """Wait for a lock, and return its UID."""
-    lock = {"kind": "ConfigMap", "metadata": {"name": name, "labels": names.MANAGED}, "data": {"cluster": cluster}}
+    lock = {"kind": "ConfigMap", "metadata": {"name": name, "labels": protocol.MANAGED}, "data": {"cluster": cluster}}
     while True:
         if found := api.create(lock) or api.get("ConfigMap", name):
             holder, uid = found.get("data", {}).get("cluster"), str(found["metadata"]["uid"])

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from requorum import decoding, yaml_writer
 from requorum.errors import RequorumError, UsageError
-from requorum.fleet.jobs import names
+from requorum.fleet.jobs import protocol
 from requorum.fleet.jobs.portable import PodInventory
 from requorum.fleet.model import JobSettings
 from requorum.inventory import backup_section, hooks
@@ -25,9 +25,9 @@ def prepare() -> HostSelection:
 
     Raises UsageError if the pod's spec or the ssh Secret is incomplete.
     """
-    pod, home = _load(), names.locate(names.HOME)
+    pod, home = _load(), protocol.locate(protocol.HOME)
     try:
-        ssh, files = _read_secret(names.SSH_SECRET), _read_secret(names.FILES_SECRET)
+        ssh, files = _read_secret(protocol.SSH_SECRET), _read_secret(protocol.FILES_SECRET)
         _set_up_ssh(home, ssh, pod.keys)
         inventory = _write_inventory(home / "inventory", pod, files)
     except OSError as err:
@@ -39,7 +39,7 @@ def prepare() -> HostSelection:
         inventory_path=inventory,
         password=(lambda: password) if password else str,  # any other function adds -K to suggested commands
         etcd_auth=_etcd_auth(),
-        identities=tuple(names.locate(names.FILES_SECRET) / name for name in files if name.endswith("identity")),
+        identities=tuple(protocol.locate(protocol.FILES_SECRET) / name for name in files if name.endswith("identity")),
     )
 
 
@@ -50,22 +50,22 @@ def notes() -> tuple[str, ...]:
 
 def warnings() -> tuple[str, ...]:
     """Return a warning for each hook whose command is not in the mounted Secret."""
-    missing = (key for key in _load().hook_keys if not (names.locate(names.FILES_SECRET) / key).is_file())
+    missing = (key for key in _load().hook_keys if not (protocol.locate(protocol.FILES_SECRET) / key).is_file())
     return tuple(f"a Job cannot run a hook until the key {key} of `files_secret` holds its command" for key in missing)
 
 
 def _load() -> PodInventory:
     try:
-        return decoding.from_json(os.environ.get(names.INVENTORY_VARIABLE, ""), PodInventory)
+        return decoding.from_json(os.environ.get(protocol.INVENTORY_VARIABLE, ""), PodInventory)
     except decoding.ERRORS as err:
         raise UsageError(
-            f"{names.INVENTORY_VARIABLE} is missing or invalid",
+            f"{protocol.INVENTORY_VARIABLE} is missing or invalid",
             hint="create the Job with a fleet command, and use the image of the same version",
         ) from err
 
 
 def _read_secret(mount: str) -> dict[str, bytes]:
-    return {path.name: path.read_bytes() for path in sorted(names.locate(mount).glob("*")) if path.is_file()}
+    return {path.name: path.read_bytes() for path in sorted(protocol.locate(mount).glob("*")) if path.is_file()}
 
 
 def _write(path: Path, content: bytes, mode: int = 0o600) -> None:

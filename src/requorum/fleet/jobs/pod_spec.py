@@ -4,7 +4,7 @@ from typing import Any
 
 from requorum.errors import UsageError
 from requorum.fleet.engine import Task
-from requorum.fleet.jobs import arguments, names, portable
+from requorum.fleet.jobs import portable, protocol
 from requorum.fleet.model import Fleet, JobSettings
 
 USER_ID = 65532
@@ -12,8 +12,8 @@ _RECOVERY_GRACE_SECONDS = 600
 """The time that an evicted recovery has to reach a safe point."""
 _SCRATCH = {"state": "/state", "tmp": "/tmp", "var-tmp": "/var/tmp"}  # noqa: S108 - the pod's own volumes
 _FIELDS = {
-    arguments.JOB_NAME_VARIABLE: "metadata.labels['batch.kubernetes.io/job-name']",
-    names.NODE_VARIABLE: "status.hostIP",
+    protocol.JOB_NAME_VARIABLE: "metadata.labels['batch.kubernetes.io/job-name']",
+    protocol.NODE_VARIABLE: "status.hostIP",
 }
 
 
@@ -38,7 +38,7 @@ def build(fleet: Fleet, task: Task) -> dict[str, Any]:
     ]
     spec: dict[str, Any] = {
         "restartPolicy": "Never",
-        "serviceAccountName": names.ACCOUNT,
+        "serviceAccountName": protocol.ACCOUNT,
         "enableServiceLinks": False,  # a Service named requorum would set REQUORUM_* variables
         "shareProcessNamespace": True,  # as PID 1, requorum would miss an early SIGTERM and reap no orphans
         "nodeSelector": {"kubernetes.io/os": "linux"} | settings.node_selector,
@@ -62,11 +62,11 @@ def build(fleet: Fleet, task: Task) -> dict[str, Any]:
 def _container(fleet: Fleet, task: Task) -> dict[str, Any]:
     settings = fleet.kubernetes
     return {
-        "name": names.CONTAINER,
+        "name": protocol.CONTAINER,
         "image": require_image(fleet),
-        "args": arguments.to_args(fleet, task),
+        "args": protocol.to_args(fleet, task),
         "env": [
-            {"name": names.INVENTORY_VARIABLE, "value": portable.encode(task)},
+            {"name": protocol.INVENTORY_VARIABLE, "value": portable.encode(task)},
             *({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}} for name, path in _FIELDS.items()),
         ],
         **({"envFrom": [{"secretRef": {"name": settings.env_secret}}]} if settings.env_secret else {}),
@@ -85,9 +85,12 @@ def _container(fleet: Fleet, task: Task) -> dict[str, Any]:
 
 def _volumes(settings: JobSettings) -> dict[str, dict[str, Any]]:
     """Return the volumes by mount point. The home directory is in memory, because it holds copies of the keys."""
-    secrets = (("ssh", names.SSH_SECRET, settings.ssh_secret), ("files", names.FILES_SECRET, settings.files_secret))
+    secrets = (
+        ("ssh", protocol.SSH_SECRET, settings.ssh_secret),
+        ("files", protocol.FILES_SECRET, settings.files_secret),
+    )
     return {
-        names.HOME: {"name": "home", "emptyDir": {"medium": "Memory", "sizeLimit": "32Mi"}},
+        protocol.HOME: {"name": "home", "emptyDir": {"medium": "Memory", "sizeLimit": "32Mi"}},
         **{path: {"name": name, "emptyDir": {}} for name, path in _SCRATCH.items()},
         **{
             path: {"name": name, "secret": {"secretName": secret, "defaultMode": 0o440}}

@@ -13,7 +13,7 @@ from typing import Any
 from requorum.backups.stores import aws_config
 from requorum.errors import Refused, UsageError
 from requorum.fleet.engine import Task
-from requorum.fleet.jobs import names
+from requorum.fleet.jobs import protocol
 from requorum.fleet.model import key_of
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import commands
@@ -159,7 +159,7 @@ def _store(store: StoreSettings, pod: PodInventory, *, required: bool) -> StoreS
         return store
     with contextlib.suppress(aws_config.ConfigError):  # the profile may exist only in the pod
         store = aws_config.with_endpoint(store, aws_config.load(store))
-    if not store.ca_file or store.ca_file.startswith(f"{names.FILES_SECRET}/"):
+    if not store.ca_file or store.ca_file.startswith(f"{protocol.FILES_SECRET}/"):
         return store
     name = f"ca-{len(pod.certificates) + 1}.pem"
     try:

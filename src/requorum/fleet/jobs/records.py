@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 
 from requorum.errors import RequorumError
 from requorum.fleet.engine import RecordKind
-from requorum.fleet.jobs import names
+from requorum.fleet.jobs import protocol
 from requorum.fleet.jobs.client import Api, Object, selector
 from requorum.fleet.model import key_of
 
@@ -37,9 +37,9 @@ class ConfigMapRecords:
     def read_many(self, kind: RecordKind, clusters: Iterable[str]) -> Iterator[tuple[str, bytes]]:
         """Yield the name and content of each of these records that exists, from one list."""
         wanted = {self._name(kind, name): name for name in clusters}
-        labels = selector(names.labels(self._fleet) | {_KIND_LABEL: kind})
+        labels = selector(protocol.labels(self._fleet) | {_KIND_LABEL: kind})
         if len(wanted) <= _MAX_SELECTOR_VALUES:
-            labels += f",{names.CLUSTER} in ({','.join(map(key_of, wanted.values()))})"
+            labels += f",{protocol.CLUSTER} in ({','.join(map(key_of, wanted.values()))})"
         for found in self._api.list("ConfigMap", labels) if wanted else ():
             if name := wanted.get(found["metadata"]["name"]):
                 yield name, _decode(found)
@@ -52,7 +52,7 @@ class ConfigMapRecords:
                 f"the {kind} record of {name} does not fit in a ConfigMap (1 MiB after compression)",
                 hint="use `--engine local` for this cluster",
             )
-        metadata = {"name": self._name(kind, name), "labels": names.labels(self._fleet, name) | {_KIND_LABEL: kind}}
+        metadata = {"name": self._name(kind, name), "labels": protocol.labels(self._fleet, name) | {_KIND_LABEL: kind}}
         self._api.replace({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, **fields})
 
     def delete(self, kind: RecordKind, name: str) -> None:

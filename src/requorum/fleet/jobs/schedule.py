@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from requorum.errors import RequorumError
-from requorum.fleet.jobs import manifests, names, namespace
+from requorum.fleet.jobs import manifests, namespace, protocol
 from requorum.fleet.jobs.client import Api, Object, Target, in_parallel, selector
 from requorum.fleet.model import Cluster, Fleet, key_of
 
@@ -21,7 +21,7 @@ def apply(
         namespace.require(api)
         if wanted:
             namespace.prepare(api, fleet)
-        found = api.list("CronJob", selector(names.labels(fleet.name)))
+        found = api.list("CronJob", selector(protocol.labels(fleet.name)))
         existing = {cron_job["metadata"]["name"]: cron_job["metadata"] for cron_job in found}
         try:
             lines = [*in_parallel(lambda cron_job: _update(api, cron_job, existing), wanted)]
@@ -48,8 +48,8 @@ def _obsolete(fleet: Fleet, clusters: Sequence[Cluster], existing: dict[str, Obj
     selected = {key_of(cluster.name) for cluster in clusters}
 
     def is_obsolete(labels: dict[str, str]) -> bool:
-        if labels.get(names.CLUSTER) in selected:
-            return not periods.get(labels.get(names.OPERATION, ""))
+        if labels.get(protocol.CLUSTER) in selected:
+            return not periods.get(labels.get(protocol.OPERATION, ""))
         return len(clusters) == len(fleet.clusters)
 
     return [name for name, metadata in existing.items() if is_obsolete(metadata["labels"])]

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.fleet.jobs import arguments
+from requorum.fleet.jobs import protocol
 from requorum.fleet.jobs.client import Object
 
 LIVE_PODS = "status.phase!=Succeeded,status.phase!=Failed"
@@ -42,8 +42,8 @@ def of_job(job: Object, *, deleted: bool = False) -> JobState:
         name=job["metadata"]["name"],
         uid=job["metadata"]["uid"],
         created=created(job),
-        batch=arguments.value_of(args, "batch") or job["metadata"]["name"],
-        digest=arguments.value_of(args, "digest"),
+        batch=protocol.argument_value(args, "batch") or job["metadata"]["name"],
+        digest=protocol.argument_value(args, "digest"),
         phase="complete" if "Complete" in conditions else "failed" if failure else "deleted" if deleted else "active",
         reason=failure.get("reason", ""),
         message=failure.get("message", ""),

@@ -1,10 +1,10 @@
-"""The names, labels, paths and environment variables that a fleet's Kubernetes objects and its pods agree on."""
+"""What a fleet's Kubernetes objects and its pods agree on: names, labels, paths, variables, arguments and exit codes."""
 
 import os
 from pathlib import Path
 
 from requorum.fleet.engine import Task
-from requorum.fleet.model import key_of
+from requorum.fleet.model import Fleet, key_of
 from requorum.state import file_key
 
 ACCOUNT = CONTAINER = "requorum"
@@ -22,6 +22,11 @@ INVENTORY_VARIABLE = "REQUORUM_POD_INVENTORY"
 NODE_VARIABLE = "REQUORUM_NODE_IP"
 ROOT_VARIABLE = "REQUORUM_POD_ROOT"
 """A prefix for all of these paths, to run a pod's command outside a container."""
+EXIT_RETRY = 1
+EXIT_NO_RETRY = 4
+"""The exit code that fails the Job at once, because another pod would get the same result."""
+JOB_NAME_VARIABLE = "REQUORUM_JOB_NAME"
+"""The environment variable that holds the name of the pod's Job."""
 
 
 def labels(fleet: str, cluster: str = "", operation: str = "") -> dict[str, str]:
@@ -44,3 +49,35 @@ def cron_name(fleet: str, cluster: str, operation: str) -> str:
 def locate(path: str) -> Path:
     """Return where this process finds one of the pod's paths."""
     return Path(os.environ.get(ROOT_VARIABLE, "") + path)
+
+
+def _escape_argument(text: str) -> str:
+    """Protect text from the kubelet, which expands ``$(NAME)`` and ``$$`` in arguments and environment variables."""
+    return text.replace("$", "$$")
+
+
+def to_args(fleet: Fleet, task: Task) -> list[str]:
+    """Return the container's arguments. A task without a batch, as in a CronJob, uses the name of its Job."""
+    options = {
+        "fleet-name": fleet.name,
+        "namespace": fleet.kubernetes.namespace,
+        "name": task.cluster.name,
+        "select": task.cluster.select,
+        "batch": task.batch,
+        "timeout": task.timeout,
+        "wait": task.wait,
+    }
+    if task.approval:
+        options |= {"digest": task.approval.digest, "approved-by": task.approval.by, "approved-at": task.approval.at}
+    flags = [_escape_argument(f"--{name}={value}") for name, value in options.items() if value]
+    if task.choices:
+        flags += ["--replan", *map(_escape_argument, task.choices.args)]
+    flags += map(_escape_argument, task.backup.args)
+    switches = {"--verify": task.verify, "--management": task.cluster.management}
+    return ["fleet", "job", task.operation, *flags, *(switch for switch, on in switches.items() if on)]
+
+
+def argument_value(args: list[str], option: str) -> str:
+    """Return an option's value from the result of :func:`to_args`, or an empty string."""
+    prefix = f"--{option}="
+    return next((arg.removeprefix(prefix).replace("$$", "$") for arg in args if arg.startswith(prefix)), "")
