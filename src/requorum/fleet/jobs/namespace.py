@@ -1,7 +1,7 @@
 """Check that the namespace has what the pods need. What the operator may not read is assumed to exist."""
 
 from requorum.errors import UsageError
-from requorum.fleet.jobs import manifests, pod_spec
+from requorum.fleet.jobs import manifests
 from requorum.fleet.jobs.client import Api
 from requorum.fleet.model import Fleet
 
@@ -17,7 +17,7 @@ def require(api: Api) -> None:
 
 def prepare(api: Api, fleet: Fleet) -> None:
     """Create the ServiceAccount and its Role if they are missing. Raises UsageError for a missing Secret or image."""
-    pod_spec.require_image(fleet)
+    manifests.require_image(fleet)
     settings = fleet.kubernetes
     for name, kind, *sources in (
         (settings.ssh_secret, "generic", "--from-file=ssh-privatekey=KEY", "--from-file=known_hosts=FILE"),
