@@ -9,7 +9,7 @@ from requorum import yaml_writer
 from requorum.fleet import results
 from requorum.fleet.definition import fleet_file
 from requorum.fleet.engine import Task
-from requorum.fleet.jobs import protocol, schedule, states
+from requorum.fleet.jobs import namespace, protocol, states
 from requorum.fleet.jobs.client import Api, Target, selector
 from requorum.fleet.jobs.engine import JobEngine
 from requorum.fleet.jobs.records import ConfigMapRecords
@@ -64,7 +64,7 @@ class Management:
 
     def fire_cron_job(self, name):
         """Schedule the first cluster, and create a Job from its check's CronJob."""
-        schedule.apply(self.fleet, self.fleet.clusters[:1], self.target, remove=False, skipped=print)
+        namespace.apply_schedule(self.fleet, self.fleet.clusters[:1], self.target, remove=False, skipped=print)
         source = f"--from=cronjob/{protocol.cron_name('test', 'a', 'check')}"
         self.server.kubectl("-n", self.namespace, "create", "job", name, source).check_returncode()
 

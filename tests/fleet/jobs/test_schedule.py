@@ -7,7 +7,7 @@ import pytest
 
 from requorum.fleet import results
 from requorum.fleet.engine import Progress, Scope
-from requorum.fleet.jobs import schedule
+from requorum.fleet.jobs import namespace
 from requorum.fleet.jobs.tracker import Patience
 from requorum.fleet.workflows.status import status
 from tests.cli.process import Requorum, wait_until
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 
 def test_cron_jobs_follow_the_fleet_file(kube):
     def changes(fleet, count=None, remove=False):
-        lines = schedule.apply(fleet, fleet.clusters[:count], kube.target, remove=remove, skipped=print)
+        lines = namespace.apply_schedule(fleet, fleet.clusters[:count], kube.target, remove=remove, skipped=print)
         return Counter(line.split()[1] for line in lines)
 
     assert changes(replace(kube.fleet, name="other"), 1) == {"created": 2}

@@ -30,12 +30,14 @@ def schedule(remove: bool, **values: Any) -> int:
     """
     from requorum.cli.fleet import scope
     from requorum.cli.terminal import console
-    from requorum.fleet.jobs import schedule as cron_jobs
+    from requorum.fleet.jobs import namespace
 
     fleet, clusters = scope.select(values)
     skipped: list[str] = []
     console.print_lines(
-        *cron_jobs.apply(fleet, clusters, scope.target(fleet, values), remove=remove, skipped=_collect(skipped))
+        *namespace.apply_schedule(
+            fleet, clusters, scope.target(fleet, values), remove=remove, skipped=_collect(skipped)
+        )
     )
     if not remove:
         console.print_lines(f"next: {shellwords.requorum('fleet', 'status', *scope.repeated_args(values))}")
