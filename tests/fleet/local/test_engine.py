@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from requorum.fleet import results
-from requorum.fleet.local import messages
+from requorum.fleet.local.worker import CALL_LOGGER, Assignment, without_prompts
 from requorum.fleet.model import key_of
 from requorum.hosts.parallel import Task as Background
 from requorum.hosts.system import commands
@@ -103,7 +103,7 @@ def test_closing_the_results_stops_the_workers(hanging):
 
 
 def test_sudo_password_reaches_ssh_but_no_argv_environment_record_or_log(hanging, state, caplog):
-    caplog.set_level(logging.DEBUG, messages.CALL_LOGGER)
+    caplog.set_level(logging.DEBUG, CALL_LOGGER)
     answers = ["correct-horse"]
     run = in_background(hanging.engine(password=answers.pop), hanging.tasks("hung", "a"))
     visible = [
@@ -119,7 +119,7 @@ def test_sudo_password_reaches_ssh_but_no_argv_environment_record_or_log(hanging
 
 def test_etcd_password_is_asked_for_once():
     answers = {"admin": "correct-horse"}
-    where = messages.without_prompts(HostSelection(etcd_auth=EtcdAuth(user="admin", ask=True, prompt=answers.pop)))
+    where = without_prompts(HostSelection(etcd_auth=EtcdAuth(user="admin", ask=True, prompt=answers.pop)))
     assert [resolve(where.etcd_auth, {}).password for _ in range(2)] == ["correct-horse"] * 2
 
 
@@ -139,7 +139,7 @@ def test_ps_reports_the_process_tree_on_systems_without_proc():
 @pytest.mark.parametrize(("operation", "timeout", "expected"), [("plan", 5, 65), ("plan", 0, 0), ("recover", 5, 0)])
 def test_timeout_allows_for_booting_hosts_and_never_applies_to_a_recovery(hanging, operation, timeout, expected):
     task = replace(hanging.tasks("a")[0], operation=operation, timeout=timeout, wait=60)
-    assignment = messages.Assignment(
+    assignment = Assignment(
         task=task, records=hanging.engine().records, where=HostSelection(), logins=1, log_calls=False
     )
     assert assignment.timeout == expected

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from requorum.errors import RequorumError
 from requorum.fleet import results
 from requorum.fleet.engine import Task
-from requorum.fleet.local import messages, records
+from requorum.fleet.local import records, worker
 from requorum.fleet.local.pool import Pool
 from requorum.fleet.local.records import DirectoryRecords, directory_of, store_failure
 from requorum.fleet.model import Fleet
@@ -42,7 +42,7 @@ class LocalEngine:
         self, fleet: Fleet, where: HostSelection, *, parallel: int | None = None, logins: int | None = None
     ) -> None:
         self.records = DirectoryRecords(directory_of(fleet))
-        self._where = messages.without_prompts(where)
+        self._where = worker.without_prompts(where)
         self._parallel = parallel and process_limit(parallel)
         self._logins = logins or SLOTS
 
@@ -82,8 +82,8 @@ class LocalEngine:
 
     def _start(self, pool: Pool, task: Task) -> ClusterResult | None:
         """Start a task. Return a result only if that fails."""
-        log_calls = logging.getLogger(messages.CALL_LOGGER).isEnabledFor(logging.DEBUG)
-        assignment = messages.Assignment(
+        log_calls = logging.getLogger(worker.CALL_LOGGER).isEnabledFor(logging.DEBUG)
+        assignment = worker.Assignment(
             task=task, records=self.records, where=self._where, logins=self._logins, log_calls=log_calls
         )
         try:

@@ -19,7 +19,7 @@ from multiprocessing.connection import Connection, Pipe, wait
 
 from requorum.errors import INTERRUPTED
 from requorum.fleet import results
-from requorum.fleet.local import messages
+from requorum.fleet.local import worker
 from requorum.fleet.local.records import store_failure
 from requorum.hosts.system import commands
 from requorum.reports.fleet import ClusterResult, Operation
@@ -30,7 +30,7 @@ _BOOT = (
 )
 
 
-KILL_SECONDS = messages.GRACE_SECONDS + 2
+KILL_SECONDS = worker.GRACE_SECONDS + 2
 """How long after its timeout or an interruption a worker is killed, if it has not exited by itself."""
 
 
@@ -89,7 +89,7 @@ class Forker:
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class _Child:
-    assignment: messages.Assignment
+    assignment: worker.Assignment
     forker: Forker
     pid: int
     channel: Connection
@@ -112,7 +112,7 @@ class Pool:
     def __len__(self) -> int:
         return len(self._children)
 
-    def start(self, assignment: messages.Assignment) -> None:
+    def start(self, assignment: worker.Assignment) -> None:
         """Start a worker. Raises OSError if this machine cannot."""
         if not self._forkers or not self._forkers[-1].alive:
             self._forkers.append(Forker())
@@ -161,17 +161,17 @@ class Pool:
         name = child.assignment.task.cluster.name
         while child.channel.poll():
             try:
-                message: messages.Message = child.channel.recv()
+                message: worker.Message = child.channel.recv()
             except (EOFError, OSError):
                 return False
             match message:
-                case messages.Claimed() if not self._stopping:
+                case worker.Claimed() if not self._stopping:
                     child.restart_timeout()
                     self._working(name, "starting")
-                case messages.Activity(text):
+                case worker.Activity(text):
                     self._working(name, text)
-                case messages.Call(host, text):
-                    logging.getLogger(messages.CALL_LOGGER).debug("%s", text, extra={"host": f"{name}: {host}"})
+                case worker.Call(host, text):
+                    logging.getLogger(worker.CALL_LOGGER).debug("%s", text, extra={"host": f"{name}: {host}"})
                 case ClusterResult():
                     child.result = message
                     return False

@@ -1,10 +1,13 @@
 """Run one task in a forked process.
 
+The messages between the engine and a worker are pickled, and travel only over a private socket pair.
+
 A worker has its own session, enforces its own timeout and stores its own result. It therefore finishes even if the
 fleet command is killed or loses its terminal.
 """
 
 import contextlib
+import functools
 import logging
 import os
 import signal
@@ -12,24 +15,92 @@ import threading
 import time
 import traceback
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from multiprocessing.connection import Connection
 from typing import NoReturn
 
 from requorum import private_dirs
-from requorum.errors import INTERRUPTED, RequorumError
+from requorum.errors import INTERRUPTED, RequorumError, UsageError
 from requorum.fleet import results
-from requorum.fleet.local import messages, records
-from requorum.fleet.local.records import store_failure
+from requorum.fleet.engine import Task
+from requorum.fleet.local import records
+from requorum.fleet.local.records import DirectoryRecords, store_failure
 from requorum.fleet.tasks.perform import perform
 from requorum.hosts.ssh import shared_slots
 from requorum.hosts.system import commands
+from requorum.operations.credentials import EtcdAuth, resolve
+from requorum.operations.hosts import HostSelection
 from requorum.reports.fleet import ClusterResult
 
+CALL_LOGGER = "requorum.calls"
+GRACE_SECONDS = 2.0
+"""How long an aborted task may take to remove its temporary files."""
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGALRM)
 """The signals that stop a task. They are blocked until the worker can handle them."""
 _POLL_SECONDS = 0.1
 _MAX_TIMER_SECONDS = 1e8  # the limit of setitimer on macOS
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Assignment:
+    """The only message to a worker. ``where`` can contain passwords."""
+
+    task: Task
+    records: DirectoryRecords
+    where: HostSelection = field(repr=False)
+    logins: int
+    log_calls: bool
+
+    @property
+    def abortable(self) -> bool:
+        """Whether the task may be ended at any point. A recovery is only asked to stop."""
+        return self.task.operation != "recover"
+
+    @property
+    def timeout(self) -> float:
+        """The seconds after which the task is aborted, or 0 for no limit."""
+        return self.task.timeout + self.task.wait if self.abortable and self.task.timeout else 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class Claimed:
+    """The worker has claimed its task, and the timeout starts again."""
+
+
+@dataclass(frozen=True, slots=True)
+class Activity:
+    """What the task is doing."""
+
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """A call on a host, for ``--verbose``."""
+
+    host: str
+    text: str
+
+
+Message = Claimed | Activity | Call | ClusterResult
+
+
+def without_prompts(where: HostSelection) -> HostSelection:
+    """Ask for any passwords now, and return options that can be sent to workers, which have no terminal."""
+    password = functools.partial(str, where.password())
+    return replace(where, password=password, accept=None, tell=str, etcd_auth=_with_password(where.etcd_auth))
+
+
+def _with_password(auth: EtcdAuth) -> EtcdAuth:
+    try:
+        credentials = resolve(auth, os.environ)
+    except UsageError:
+        if not auth.optional:
+            raise
+        credentials = None
+    if credentials and credentials.password:
+        return EtcdAuth(user=credentials.user, password=credentials.password, optional=auth.optional)
+    return replace(auth, prompt=None)
 
 
 def main(channel: Connection) -> NoReturn:
@@ -40,7 +111,7 @@ def main(channel: Connection) -> NoReturn:
 
 
 class _Worker:
-    def __init__(self, channel: Connection, assignment: messages.Assignment) -> None:
+    def __init__(self, channel: Connection, assignment: Assignment) -> None:
         self._channel = channel
         self._assignment = assignment
         self._task = assignment.task
@@ -52,8 +123,8 @@ class _Worker:
     def run(self) -> NoReturn:
         shared_slots.SLOTS.limit = self._assignment.logins
         if self._assignment.log_calls:
-            logging.getLogger(messages.CALL_LOGGER).addHandler(_CallForwarder(self._send))
-            logging.getLogger(messages.CALL_LOGGER).setLevel(logging.DEBUG)
+            logging.getLogger(CALL_LOGGER).addHandler(_CallForwarder(self._send))
+            logging.getLogger(CALL_LOGGER).setLevel(logging.DEBUG)
         for number in SIGNALS:
             signal.signal(number, self._stop)
         try:
@@ -86,14 +157,14 @@ class _Worker:
             while not records.claim(directory, self._task):
                 time.sleep(_POLL_SECONDS)
         signal.setitimer(signal.ITIMER_REAL, timeout)
-        self._send(messages.Claimed())
+        self._send(Claimed())
 
     def _stop(self, number: int, _frame: object) -> None:
         if self._signal:
             return
         self._signal = number
         if self._abortable:
-            threading.Timer(messages.GRACE_SECONDS, self._exit_aborted).start()
+            threading.Timer(GRACE_SECONDS, self._exit_aborted).start()
             commands.kill_with_children(os.getpid())  # unblocks the threads that wait for ssh
             raise KeyboardInterrupt
 
@@ -106,17 +177,17 @@ class _Worker:
             os._exit(INTERRUPTED)
 
     def _working(self, text: str) -> None:
-        self._send(messages.Activity(text))
+        self._send(Activity(text))
 
-    def _send(self, message: messages.Message) -> None:
+    def _send(self, message: Message) -> None:
         with self._sending, contextlib.suppress(OSError):  # the fleet command may have been killed
             self._channel.send(message)
 
 
 class _CallForwarder(logging.Handler):
-    def __init__(self, send: Callable[[messages.Call], None]) -> None:
+    def __init__(self, send: Callable[[Call], None]) -> None:
         super().__init__()
         self._send = send
 
     def emit(self, record: logging.LogRecord) -> None:
-        self._send(messages.Call(vars(record)["host"], record.getMessage()))
+        self._send(Call(vars(record)["host"], record.getMessage()))
