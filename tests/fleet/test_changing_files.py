@@ -7,7 +7,7 @@ import pytest
 
 from requorum.backups import file_names
 from requorum.fleet.definition import fleet_file
-from requorum.fleet.local import matches, records
+from requorum.fleet.local import records
 from requorum.inventory.find import open_inventory
 from tests.cli.process import Requorum
 from tests.fleet.test_fleet_file import load
@@ -17,18 +17,18 @@ GLOB = "fleet: prod\nclusters:\n- {inventory: s/*.ini, labels: {site: x}}\n"
 
 
 def missing(root, text):
-    return [cluster.name for cluster in matches.with_missing(load(root, text)).clusters if cluster.error]
+    return [cluster.name for cluster in records.with_missing(load(root, text)).clusters if cluster.error]
 
 
 @pytest.mark.parametrize("text", [GLOB + "retired: [b]", GLOB.replace("*", "a*"), GLOB + "- {inventory: c, name: b}"])
 def test_deleted_inventory_is_reported_until_the_fleet_file_explains_it(tmp_path, text):
-    matches.with_missing(load(tmp_path, GLOB, "s/a.ini", "s/b.ini"))
+    records.with_missing(load(tmp_path, GLOB, "s/a.ini", "s/b.ini"))
     (tmp_path / "s/b.ini").unlink()
     assert [missing(tmp_path, version) for version in (GLOB, GLOB, text, GLOB)] == [["b"], ["b"], [], []]
 
 
 def test_renamed_cluster_is_not_missing(tmp_path):
-    matches.with_missing(load(tmp_path, GLOB, "s/a.ini"))
+    records.with_missing(load(tmp_path, GLOB, "s/a.ini"))
     assert missing(tmp_path, GLOB + "- {inventory: s/a.ini, name: new}") == []
 
 
@@ -40,7 +40,7 @@ def test_records_follow_a_link_to_each_release(tmp_path, monkeypatch):
         link.unlink(missing_ok=True)
         link.symlink_to(release)
         monkeypatch.chdir(link)
-        linked = matches.with_missing(fleet_file.load(None))
+        linked = records.with_missing(fleet_file.load(None))
         directories |= {records.directory_of(linked), records.directory_of(direct)}
     assert len(directories) == 1
 

@@ -18,7 +18,7 @@ from requorum.cli.terminal.failures import print_error
 from requorum.errors import INTERRUPTED, RequorumError, UsageError
 from requorum.fleet.definition import fleet_file, selection
 from requorum.fleet.engine import Engine, Scope
-from requorum.fleet.local import matches, records
+from requorum.fleet.local import records
 from requorum.fleet.model import Cluster, Fleet, JobSettings
 from requorum.operations.hosts import HostSelection
 
@@ -56,7 +56,7 @@ def select(values: Values) -> tuple[Fleet, tuple[Cluster, ...]]:
 
 def _select_usable(values: Values) -> tuple[Fleet, tuple[Cluster, ...], tuple[Cluster, ...]]:
     """Return the fleet, and the selected clusters without and with an error. If all have one, raise the first."""
-    fleet, selected = _select(matches.with_missing(fleet_file.load(values["fleet_path"], keep_unusable=True)), values)
+    fleet, selected = _select(records.with_missing(fleet_file.load(values["fleet_path"], keep_unusable=True)), values)
     usable = tuple(cluster for cluster in selected if not cluster.error)
     if not usable and (error := selected[0].error):
         raise error
