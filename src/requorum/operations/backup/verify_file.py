@@ -12,7 +12,7 @@ from requorum.datafiles.files import DataFiles
 from requorum.errors import UsageError
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.history import sources
+from requorum.history import reading
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import files
 from requorum.operations.backup.trial_restore import trial_restore
@@ -54,7 +54,7 @@ def verify_file(
 
 def _fetch(path: Path, target: Path, at: HostSelection) -> None:
     with DataFiles(at.identities) as data, inputs.reading(str(path), "a snapshot file, a backup ID or `latest`"):
-        if not (db := sources.from_backup(data, LocalConnection(), str(path)).db):
+        if not (db := reading.files_of_backup(data, LocalConnection(), str(path)).db):
             raise UsageError(f"{path} has no snapshot")
         spool.require_space(target.parent, db.stat().st_size)
         try:

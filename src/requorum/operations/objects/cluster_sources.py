@@ -7,8 +7,8 @@ from requorum.datafiles.files import DataFiles
 from requorum.deployments import kinds
 from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
-from requorum.history import sources
-from requorum.history.sources import Files
+from requorum.history import reading
+from requorum.history.reading import Files
 from requorum.hosts import activity
 from requorum.hosts.system.commands import ProgramError
 from requorum.operations.backup import capture, members
@@ -33,7 +33,7 @@ def live(cluster: ClusterAccess, fetcher: DataFiles, *, with_wal: bool) -> Files
         err.hint = "; ".join([*advice, "to read a member's files instead, use its name in place of `live`"])
         raise
     snapshot.path.unlink()  # unlike this file, the copy does not outlive a killed process
-    wal_dir = sources.fetch_wal(fetcher, chosen.client.host, Path(chosen.client.config.wal_dir)) if with_wal else None
+    wal_dir = reading.fetch_wal(fetcher, chosen.client.host, Path(chosen.client.config.wal_dir)) if with_wal else None
     return Files(f"live ({chosen.name})", Path(copies.path_of(file)), wal_dir, needs_wal=with_wal)
 
 
@@ -55,7 +55,7 @@ def member(cluster: ClusterAccess, name: str, fetcher: DataFiles) -> tuple[Files
             continue
         if named or config.name == name:
             db = Path(datadir.layout_of(config.data_dir).db)
-            return sources.from_member(fetcher, connection, db, Path(config.wal_dir), f"member {config.name}"), []
+            return reading.files_of_member(fetcher, connection, db, Path(config.wal_dir), f"member {config.name}"), []
         names.append(config.name)
     if failures:
         failures[0].message = f"cannot find a file or member named {name}: {failures[0].message}"

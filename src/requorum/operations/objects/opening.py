@@ -17,9 +17,9 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.replay.past import versions
 from requorum.grammar import format_count
-from requorum.history import reading, sources
+from requorum.history import reading
 from requorum.history.model import Deletion, History
-from requorum.history.sources import Files
+from requorum.history.reading import Files
 from requorum.hosts import activity
 from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
@@ -108,7 +108,7 @@ class Opener:
         with input_errors(source, _FORMS):
             found, expected = self._surveyed(source) if surveyed else (self._locate(source, past=past, reach=reach), 0)
             if self._inputs.wal_dir:
-                wal_dir = sources.fetch_wal(self._files, *self._place(self._inputs.wal_dir))
+                wal_dir = reading.fetch_wal(self._files, *self._place(self._inputs.wal_dir))
                 found = replace(found, wal_dir=wal_dir, committed=0)
                 if not found.wal_dir:
                     raise UsageError(f"--wal-dir: {self._inputs.wal_dir} has no WAL files")
@@ -199,7 +199,7 @@ class Opener:
         if source == LIVE:
             return cluster_sources.live(self._names.require_cluster(source), self._files, with_wal=past)
         if is_remote(source) or exists(source):
-            return sources.from_path(self._files, *self._place(source))
+            return reading.files_of_path(self._files, *self._place(source))
         names: list[str] = []
         if "/" not in source and not stored_sources.UNMISTAKABLE.fullmatch(source) and self._names.cluster:
             found, names = cluster_sources.member(self._names.cluster, source, self._files)

@@ -12,8 +12,8 @@ from requorum.errors import RequorumError, UsageError
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import BACKUP_NAME, archive_path
-from requorum.history import sources
-from requorum.history.sources import Files
+from requorum.history import reading
+from requorum.history.reading import Files
 from requorum.hosts.connection import LocalConnection
 from requorum.operations import recovery_stores
 from requorum.operations.hosts import ClusterAccess, HostSelection
@@ -63,7 +63,7 @@ def fetch(
             advice = f"read another part with `{LATEST}@TIME`"
             where.tell(f"note: {text}; {archive_points.coverage(listed)}; {advice}")
     else:
-        found = replace(sources.from_backup(fetcher, LocalConnection(), named.path), label=f"backup {named.path}")
+        found = replace(reading.files_of_backup(fetcher, LocalConnection(), named.path), label=f"backup {named.path}")
     return replace(found, problems=(*found.problems, *(caveat.text for caveat in named.caveats)))
 
 
@@ -99,7 +99,7 @@ def _in_the_past(search: StoreSearch, fetcher: DataFiles, reach: Reach) -> Chose
 
 
 def _with_archive(chosen: Chosen, fetcher: DataFiles, *, exact: bool = False) -> Files:
-    found = sources.from_backup(fetcher, LocalConnection(), chosen.backup)
+    found = reading.files_of_backup(fetcher, LocalConnection(), chosen.backup)
     path = archive_path(chosen.backup, chosen.index)
     content = fetcher.contents(LocalConnection(), path)[path]
     archived = content.archived

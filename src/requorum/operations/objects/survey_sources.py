@@ -10,8 +10,8 @@ from requorum.errors import UsageError
 from requorum.etcdfiles.messages import Entry, HardState
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import writing
-from requorum.history import sources
-from requorum.history.sources import Files
+from requorum.history import reading
+from requorum.history.reading import Files
 from requorum.hosts.connection import Connection
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
@@ -45,12 +45,12 @@ def fetch(
     if source.salvage:
         db = Path(fetcher.salvaged(source.salvage.sha256))
     elif source.db:
-        db = sources.from_backup(fetcher, fetcher.host(source.host), source.db).db
+        db = reading.files_of_backup(fetcher, fetcher.host(source.host), source.db).db
     own = members[source.member].wal if source.kind == model.OWN_LOG else None
     committed = 0
     if own and own.last_index == source.to_index:  # the whole WAL also shows the compacted past
         wal_dir, committed = (
-            sources.fetch_wal(fetcher, fetcher.host(source.host), Path(source.wal_dir)),
+            reading.fetch_wal(fetcher, fetcher.host(source.host), Path(source.wal_dir)),
             source.to_index,
         )
     elif source.slices:
