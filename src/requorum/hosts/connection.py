@@ -17,8 +17,7 @@ from requorum.hosts.credentials import Credentials
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.remote import EARLIER_WORK, HELLO_SECONDS, Notify, RemoteConnection, send_agent
 from requorum.hosts.rpc import bundle
-from requorum.hosts.rpc.client import Channel
-from requorum.hosts.rpc.interpreters import Interpreters
+from requorum.hosts.rpc.client import Channel, Interpreters
 from requorum.hosts.shell.connection import Shell, session_tag
 from requorum.hosts.shell.root_shells import RootShells
 from requorum.hosts.ssh import client, logins

@@ -11,8 +11,7 @@ from requorum.errors import Locked
 from requorum.hosts import activity, trace
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.rpc import bundle
-from requorum.hosts.rpc.client import Channel
-from requorum.hosts.rpc.interpreters import read_greeting
+from requorum.hosts.rpc.client import Channel, read_greeting
 from requorum.hosts.ssh import client
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import files, flock
