@@ -10,7 +10,7 @@ from requorum.fleet.engine import Task
 from requorum.fleet.local.engine import LocalEngine
 from requorum.hosts.ssh import client, config
 from requorum.hosts.ssh.address import Address
-from requorum.hosts.ssh.shared_slots import SharedSlots
+from requorum.hosts.ssh.logins import SharedSlots
 from requorum.operations.hosts import HostSelection
 from tests.backup import sshd
 

@@ -22,7 +22,7 @@ from requorum.hosts import timeouts
 from requorum.hosts.connection import SshConnection
 from requorum.hosts.rpc.codec import ProtocolError
 from requorum.hosts.shell.root_shells import RootShells
-from requorum.hosts.ssh import client, logins, shared_slots
+from requorum.hosts.ssh import client, logins
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import commands
 
@@ -185,7 +185,7 @@ class SshStore:
             control, password = self._host.control, self._host.password
             command = client.as_root(script, args, password=bool(password))
 
-        @shared_slots.SLOTS.hold(self._address)
+        @logins.SHARED_SLOTS.hold(self._address)
         def log_in() -> client.Session:
             session = client.Session(client.client_args(self._address, control, master=False), command, password)
             try:

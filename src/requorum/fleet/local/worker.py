@@ -26,7 +26,7 @@ from requorum.fleet.engine import Task
 from requorum.fleet.local import records
 from requorum.fleet.local.records import DirectoryRecords, store_failure
 from requorum.fleet.tasks.perform import perform
-from requorum.hosts.ssh import shared_slots
+from requorum.hosts.ssh.logins import SHARED_SLOTS
 from requorum.hosts.system import commands
 from requorum.operations.credentials import EtcdAuth, resolve
 from requorum.operations.hosts import HostSelection
@@ -121,7 +121,7 @@ class _Worker:
         self._exiting = threading.Lock()
 
     def run(self) -> NoReturn:
-        shared_slots.SLOTS.limit = self._assignment.logins
+        SHARED_SLOTS.limit = self._assignment.logins
         if self._assignment.log_calls:
             logging.getLogger(CALL_LOGGER).addHandler(_CallForwarder(self._send))
             logging.getLogger(CALL_LOGGER).setLevel(logging.DEBUG)

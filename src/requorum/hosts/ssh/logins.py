@@ -2,22 +2,30 @@
 
 By default, sshd starts dropping connections at random once ten are unauthenticated (``MaxStartups 10:30:100``). The
 operator's ssh_config may route any hosts through the same bastion, so one limit applies to all hosts.
+
+A slot is a lock on a file, so the kernel frees the slots of a killed process.
 """
 
 import contextlib
+import fcntl
 import math
 import random
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
+from typing import IO, TypeVar
 
-from requorum.hosts.ssh import client, shared_slots
+from requorum.hosts.ssh import client, config
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.ssh.client import LoginDropped, Session
+from requorum.hosts.system import files
+from requorum.polling import attempts
+from requorum.state import file_key, state_directory
 
+_SHARED_POLL_SECONDS = 0.03
 T = TypeVar("T")
 SLOTS = 8
 RETRY_PAUSES = (0.1, 0.2, 0.4, 0.8, 1.5, 2.0, 2.0)
@@ -105,7 +113,7 @@ def start(address: Address, launch: Callable[[], Session], control: Path, deadli
     The login is considered finished when ssh creates the socket ``control``.
     """
     with contextlib.ExitStack() as slot:
-        slot.enter_context(shared_slots.SLOTS.hold(address, deadline))
+        slot.enter_context(SHARED_SLOTS.hold(address, deadline))
         slot.enter_context(LIMITER.slot(deadline))
         session = launch()
         threading.Thread(target=_await_login, args=(session, control, slot.pop_all()), daemon=True).start()
@@ -143,3 +151,55 @@ def retry_dropped(log_in: Callable[[], T], deadline: float = math.inf) -> T:
             if dropped:
                 LIMITER.record_overload()
             return result
+
+
+@dataclass(slots=True, kw_only=True)
+class SharedSlots:
+    """The login slots of all processes that use one state directory.
+
+    - ``limit``: the slots for each bastion, and for each host without one; 0 turns the limit off
+    - ``hold_seconds``: the longest that a login keeps its slot. By then it has usually passed the bastion and is
+      waiting for a dead host, which must not delay other clusters.
+    """
+
+    limit: int = 0
+    hold_seconds: float = 3.0
+
+    @contextlib.contextmanager
+    def hold(self, address: Address, deadline: float = math.inf) -> Iterator[None]:
+        """Wait for a slot, and hold it during the block. Raises TimeoutError at the monotonic ``deadline``."""
+        with contextlib.ExitStack() as cleanup:
+            if self.limit and (slot := self._acquire(config.first_hop(address), deadline)):
+                cleanup.enter_context(slot)
+                cleanup.callback(fcntl.flock, slot, fcntl.LOCK_UN)  # a forked reader may share the descriptor
+                expiry = threading.Timer(self.hold_seconds, fcntl.flock, [slot, fcntl.LOCK_UN])
+                expiry.daemon = True
+                expiry.start()
+                cleanup.callback(expiry.join)
+                cleanup.callback(expiry.cancel)
+            yield
+
+    def _acquire(self, server: str, deadline: float) -> IO[bytes] | None:
+        """Return a locked file, or None if the state directory is unusable, which must not prevent a login."""
+        directory, key = state_directory() / "logins", file_key(server)
+        try:
+            files.make_dir(directory)
+            for _ in attempts(deadline - time.monotonic(), _SHARED_POLL_SECONDS):
+                for number in range(self.limit):
+                    with contextlib.suppress(BlockingIOError):
+                        return _lock(directory / f"{key}.{number}")
+        except OSError:
+            return None
+        raise TimeoutError("timed out waiting to start the ssh login")
+
+
+def _lock(path: Path) -> IO[bytes]:
+    with contextlib.ExitStack() as cleanup:
+        file = cleanup.enter_context(path.open("ab"))
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        cleanup.pop_all()
+        return file
+
+
+SHARED_SLOTS = SharedSlots()
+"""This process's setting. Only a fleet's workers set a limit."""
