@@ -2,23 +2,32 @@
 
 import difflib
 import os
+import re
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
+from requorum import input_files
 from requorum.deployments.staticpod.values import StaticPodSpec
 from requorum.deployments.systemd.values import UnitSpec
 from requorum.errors import UsageError
 from requorum.hosts.ssh.address import Address
-from requorum.inventory import ansible_backups, ansible_hooks, backup_section, detect, hooks, owners
+from requorum.input_files import Malformed
+from requorum.inventory import ansible_backups, ansible_hooks, backup_section, hooks, native_yaml, owners
 from requorum.inventory import inventory as native
+from requorum.inventory.ansible import files, settings
 from requorum.inventory.ansible import inventory as ansible
-from requorum.inventory.ansible import settings
 from requorum.inventory.fields import CONTROL_CHARS, Field, Invalid
 from requorum.inventory.inventory import Host, Inventory
 from requorum.inventory.kubespray import DERIVED_GROUPS, KubesprayHost, kubespray_hosts
+from requorum.inventory.yaml_tree import ListNode, MapNode, Node, ScalarNode
 from requorum.shellwords import quote
 
+_NATIVE_LINE = re.compile(
+    r"""^(?:\{\s*)?["']?(?:schema|hosts|cluster)["']?[ \t]*:(?!\d)|^[ \t]*["']?schema["']?[ \t]*:[ \t"']*requorum""",
+    re.MULTILINE,
+)
+_GROUP_KEYS = {"hosts", "children", "vars"}
 DEFAULT_FILES = ("requorum.yaml", "inventory.yaml")
 _DEFAULT_ROLES = ("etcd", "control-plane")
 _EVENTS = "events"
@@ -64,7 +73,7 @@ def open_inventory(
 def host_names(path: Path | None) -> list[str]:
     """Return an inventory's host names without running Ansible, whose plugins might access the network."""
     path = _locate(path)
-    if tree := detect.parse_if_native(path):
+    if tree := parse_if_native(path):
         return [host.name for host in native.from_tree(tree, path).hosts]
     return [host.name for host in kubespray_hosts(ansible.load(path, use_ansible=False))]
 
@@ -90,7 +99,7 @@ def _locate(path: Path | None) -> Path:
 
 def _open(path: Path | None, login_vars: Mapping[str, str]) -> Inventory:
     path = _locate(path)
-    tree = detect.parse_if_native(path)
+    tree = parse_if_native(path)
     if tree is None:
         return _from_ansible(path, login_vars)
     inventory = native.from_tree(tree, path)
@@ -220,3 +229,45 @@ def _select_hosts(inventory: Inventory, hosts: str) -> Inventory:
         tuple(host for host in group if host.name in names) for group in (inventory.hosts, inventory.workers)
     )
     return replace(inventory, hosts=selected, workers=workers)
+
+
+def parse_if_native(path: Path) -> Node | None:
+    """Return the YAML tree of a file that looks like a ``requorum.yaml``, even an invalid one.
+
+    Return None for an Ansible inventory. Raises UsageError if the file is empty or cannot be read or parsed.
+    """
+    if path.is_dir() or files.is_dynamic_inventory(path):
+        return None
+    raw = input_files.read(path)
+    text = raw.decode(input_files.encoding_of(raw), "replace").removeprefix("\ufeff")
+    if not text.strip():
+        raise UsageError(f"{path}: the file is empty", hint="specify another inventory with `-i FILE`")
+    likely = _NATIVE_LINE.search(text)
+    if not likely and not ("schema" in text and "requorum" in text):
+        return None
+    with input_files.parsing(path):
+        try:
+            tree = native_yaml.parse(input_files.decode(raw))
+        except Malformed:
+            if likely:
+                raise
+            return None
+    return tree if _is_native(_entries(tree)) else None
+
+
+def _is_native(root: dict[str, Node]) -> bool:
+    """Return whether the top-level entries are those of a ``requorum.yaml``.
+
+    The values are checked too, because ``schema``, ``cluster`` and ``hosts`` are also valid Ansible group names.
+    """
+    schema = root.get("schema")
+    if isinstance(schema, ListNode) or (isinstance(schema, ScalarNode) and schema.text.startswith("requorum")):
+        return True
+    if "plugin" in root or any(_entries(body).keys() & _GROUP_KEYS for body in root.values()):
+        return False
+    return bool(root.keys() & {"schema", "cluster", "hosts"})
+
+
+def _entries(node: Node | None) -> dict[str, Node]:
+    pairs = node.pairs if isinstance(node, MapNode) else []
+    return {key.text: value for key, value in pairs if isinstance(key, ScalarNode)}

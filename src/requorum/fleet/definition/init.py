@@ -13,7 +13,7 @@ from requorum.errors import RequorumError, UsageError
 from requorum.fleet.definition import entries, fleet_file, names
 from requorum.fleet.model import Fleet
 from requorum.hosts.system import files
-from requorum.inventory import detect, find, kubespray, native_yaml
+from requorum.inventory import find, kubespray, native_yaml
 from requorum.inventory import inventory as native
 from requorum.inventory.ansible import inventory as ansible
 from requorum.inventory.ansible.directories import Lister
@@ -103,7 +103,7 @@ def _read(path: Path, notes: list[str]) -> _Found:
     if reason := entries.distrust_reason(path):
         raise UsageError(f"{path}: not trusted, because {reason}")
     try:
-        tree = detect.parse_if_native(path)
+        tree = find.parse_if_native(path)
         inventory = native.from_tree(tree, path) if tree else None
     except UsageError as err:
         if path.name not in find.DEFAULT_FILES and native.SCHEMA.encode() not in input_files.read(path):
