@@ -16,13 +16,13 @@ from requorum.errors import Refused, UsageError
 from requorum.fleet.definition import names
 from requorum.fleet.model import Cluster
 from requorum.inventory import limits, owners
-from requorum.inventory.ansible import vars_files
+from requorum.inventory.ansible import static
 from requorum.inventory.ansible.directories import Lister
 from requorum.inventory.fields import Field
 from requorum.label_selectors import LABEL_KEY
 
 WILDCARD = re.compile(r"[*?\[]")
-_NOT_INVENTORIES = (*vars_files.KINDS, "lost+found")
+_NOT_INVENTORIES = (*static.VARS_DIRECTORIES, "lost+found")
 _EXAMPLE = "list inventories or globs, as in `clusters: [sites/*/requorum.yaml]`"
 _Matches = dict[tuple[Path, str], tuple[Field, Cluster]]
 """Each cluster that a glob matches, with the glob's entry, by inventory and ``--cluster`` value."""

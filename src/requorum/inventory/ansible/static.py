@@ -6,13 +6,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 from requorum import input_files
+from requorum.errors import UsageError
 from requorum.inventory import limits
-from requorum.inventory.ansible import files, vars_files
+from requorum.inventory.ansible import document, files
 from requorum.inventory.ansible.directories import Lister
 from requorum.inventory.ansible.groups import ALL, Groups, combine
 from requorum.inventory.ansible.settings import Settings
-from requorum.inventory.ansible.values import AnsibleHost, DerivedGroups, ReaderGaps
+from requorum.inventory.ansible.values import VAULT_HEADER, AnsibleHost, DerivedGroups, ReaderGaps, Vaulted
 
+VARS_DIRECTORIES = ("group_vars", "host_vars")
 _Variables = dict[str, object]
 RESERVED_VARIABLES = frozenset(
     (
@@ -80,8 +82,8 @@ def check_vars_files(path: Path, settings: Settings) -> None:
     """Raise LimitError if a ``group_vars`` or ``host_vars`` file that Ansible might read is too large or complex."""
     with input_files.parsing(path):
         for root in dict.fromkeys(_roots(path, settings)):
-            for kind in vars_files.KINDS:
-                vars_files.check_limits(root / kind, settings)
+            for kind in VARS_DIRECTORIES:
+                _check_vars_limits(root / kind, settings)
 
 
 def _roots(path: Path, settings: Settings) -> tuple[Path, Path]:
@@ -102,7 +104,7 @@ def _layers(
     inventory_dir, playbook_dir = _roots(path, settings)
     roots = dict.fromkeys((inventory_dir, playbook_dir))
     gaps.needs_ansible |= any(os.path.isdir(root / "vars_plugins") for root in roots)
-    if inventory_dir != playbook_dir and any(os.path.isdir(playbook_dir / kind) for kind in vars_files.KINDS):
+    if inventory_dir != playbook_dir and any(os.path.isdir(playbook_dir / kind) for kind in VARS_DIRECTORIES):
         label = "the current directory" if playbook_dir == Path.cwd() else "playbook_dir"
         gaps.notes.append(
             f"the group_vars and host_vars in {label} ({playbook_dir}) also apply to this inventory, as they do in "
@@ -114,7 +116,7 @@ def _layers(
         if root is None:
             return {name: group.variables for name, group in groups.groups.items()}
         names = [ALL] if scope == ALL else sorted({name for names in memberships.values() for name in names})
-        return vars_files.read(root / "group_vars", names, settings, lister, gaps)
+        return _read_vars_files(root / "group_vars", names, settings, lister, gaps)
 
     origins = {"inventory": None, "plugins_inventory": inventory_dir, "plugins_play": playbook_dir}
     layers: dict[str, list[list[_Variables]]] = {host: [] for host in memberships}
@@ -123,7 +125,7 @@ def _layers(
         for host, names in memberships.items():
             source = group_vars(origins[origin], scope)
             layers[host].append([source[name] for name in ([ALL] if scope == ALL else names) if source.get(name)])
-    host_vars = [vars_files.read(root / "host_vars", memberships, settings, lister, gaps) for root in roots]
+    host_vars = [_read_vars_files(root / "host_vars", memberships, settings, lister, gaps) for root in roots]
     for host, stages in layers.items():
         stages += [[source[host]] for source in (groups.hosts, *host_vars) if host in source]
     return layers
@@ -141,3 +143,65 @@ def _check_size(layers: Iterable[_Variables], *, merge: bool) -> None:
         return sizes[id(layer)]
 
     limits.VARIABLES.check(sum(nested_size(layer) if merge else len(layer) for layer in layers))
+
+
+def _read_vars_files(
+    directory: Path, names: Iterable[str], settings: Settings, lister: Lister, gaps: ReaderGaps
+) -> dict[str, dict[str, object]]:
+    """Return the variables in ``directory`` for each group or host in ``names``. Raises UsageError for an invalid file."""
+    if not os.path.isdir(directory):
+        return {}
+    # Ansible treats a name that is an absolute path as a chroot, and loads no vars files for it.
+    files = {name: _find(directory, name, settings, lister) for name in names if not name.startswith("/")}
+    for path in lister.reserve(path for paths in files.values() for path in paths):
+        input_files.read(path)  # fail before the other files are parsed
+    return {
+        name: combine((_variables(path, gaps) for path in paths), merge=settings.merge) for name, paths in files.items()
+    }
+
+
+def _check_vars_limits(directory: Path, settings: Settings) -> None:
+    """Raise LimitError if any vars file in ``directory`` is too large or complex, even one that no host uses."""
+    lister = Lister()
+    names = lister.names(directory) if os.path.isdir(directory) and os.access(directory, os.R_OK) else []
+    for name in names:
+        try:
+            _read_vars_files(directory, [name], settings, lister, ReaderGaps())
+        except input_files.LimitError:
+            raise
+        except UsageError:
+            continue  # Ansible reports the error if it uses the file
+
+
+def _find(directory: Path, name: str, settings: Settings, lister: Lister) -> list[Path]:
+    """Return the vars files of a group or host.
+
+    The first existing path among NAME, NAME.yml, NAME.yaml and NAME.json is used. A directory is searched recursively.
+    """
+
+    def include(path: Path) -> bool:
+        suffix = os.path.splitext(path.name)[1]
+        if path.name.startswith(".") or path.name.endswith("~"):
+            return False
+        return not suffix if os.path.isdir(path) else os.path.isfile(path) and suffix in ("", *settings.vars_extensions)
+
+    for extension in ("", *settings.vars_extensions):
+        dot = "." if extension and "." not in extension else ""
+        path = os.path.join(directory, name + dot + extension)
+        if os.path.exists(path):
+            return list(lister.walk(Path(path), include)) if os.path.isdir(path) else [Path(path)]
+    return []
+
+
+def _variables(path: Path, gaps: ReaderGaps) -> dict[str, object]:
+    raw = input_files.read(path)
+    if raw.startswith(VAULT_HEADER):
+        gaps.needs_ansible = True
+        gaps.notes.append(f"{path} is encrypted with ansible-vault and was skipped")
+        return {}
+    with input_files.parsing(path):
+        variables = document.parse(raw).value or {}
+    if not isinstance(variables, dict):
+        raise UsageError(f"{path}: variables must be a mapping", hint="write one `name: value` pair per line")
+    gaps.notes += [f"{path}: {key} is encrypted" for key, value in variables.items() if isinstance(value, Vaulted)]
+    return variables
