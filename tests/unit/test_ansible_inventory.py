@@ -15,7 +15,7 @@ from requorum.inventory.ansible import document as ansible_document
 from requorum.inventory.ansible import ini as ansible_ini
 from requorum.inventory.ansible import inventory as ansible
 from requorum.inventory.ansible import patterns as ansible_patterns
-from requorum.inventory.ansible import yaml as ansible_yaml
+from requorum.inventory.ansible.files import read_yaml
 from requorum.inventory.ansible.groups import Groups
 from requorum.inventory.ansible.templates import failure, resolve
 from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, Vaulted
@@ -367,7 +367,7 @@ trees = st.recursive(
 @example("a: !!binary x")
 @example("a: {<<: x}")
 def test_any_text_is_read_or_refused(text: str) -> None:
-    for reader in (ansible_ini.read, lambda raw, groups: ansible_yaml.read(raw, groups, [])):
+    for reader in (ansible_ini.read, lambda raw, groups: read_yaml(raw, groups, [])):
         groups = Groups()
         try:
             reader(text.encode(errors="surrogatepass"), groups)
@@ -388,7 +388,7 @@ def test_any_bytes_are_parsed_or_refused(raw: bytes) -> None:
 def test_any_tree_is_an_inventory_or_refused(tree: object) -> None:
     groups = Groups()
     try:
-        ansible_yaml.read(to_flow_yaml(tree).encode(errors="replace"), groups, [])
+        read_yaml(to_flow_yaml(tree).encode(errors="replace"), groups, [])
         groups.finalize()
     except Malformed:
         return
