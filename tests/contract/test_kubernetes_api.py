@@ -10,7 +10,7 @@ from lab import apiserver, nodeobjects
 from lab.apiserver import NODES
 from requorum.errors import RequorumError
 from requorum.hosts.connection import LocalConnection
-from requorum.kubernetes import cordons, nodes
+from requorum.kubernetes import nodes
 from requorum.kubernetes.kubectl import Kubectl
 from requorum.rehearsal.cluster import free_ports
 
@@ -47,7 +47,7 @@ def cordoned_by_us(kubectl, recorded=()):
 def test_cordon_covers_all_pages_with_the_control_plane_last(server, kubectl):
     register(server, len(NAMES))
     kubectl.run("label", "node", NAMES[0], "node-role.kubernetes.io/control-plane=")
-    cordons.set_cordoned(kubectl, [*kubectl.items(NODES, page_size=20)], cordon=True)
+    nodes.set_cordoned(kubectl, [*kubectl.items(NODES, page_size=20)], cordon=True)
     assert server.node_names(cordoned=True) == NAMES
     assert max(nodes.list_nodes(kubectl), key=lambda node: int(node.metadata.resource_version)).name == NAMES[0]
 
@@ -55,7 +55,7 @@ def test_cordon_covers_all_pages_with_the_control_plane_last(server, kubectl):
 def test_a_node_that_was_deleted_meanwhile_is_skipped(server, kubectl):
     listed = nodes.list_nodes(kubectl)
     server.request("DELETE", f"{NODES}/{NAMES[0]}")
-    cordons.set_cordoned(kubectl, listed, cordon=True)
+    nodes.set_cordoned(kubectl, listed, cordon=True)
     assert cordoned_by_us(kubectl) == NAMES[1:3]
 
 
@@ -63,11 +63,11 @@ def test_cordon_ownership_is_tracked_without_managed_fields(server, kubectl):
     for name in NAMES[:3]:
         assert "managedFields" not in server.request("PATCH", f"{NODES}/{name}", STRIP)["metadata"]
     kubectl.run("cordon", NAMES[2])
-    cordons.set_cordoned(kubectl, nodes.list_nodes(kubectl)[:2], cordon=True)
+    nodes.set_cordoned(kubectl, nodes.list_nodes(kubectl)[:2], cordon=True)
     assert cordoned_by_us(kubectl) == NAMES[:2]
     server.request("PATCH", f"{NODES}/{NAMES[1]}", STRIP)
     assert (cordoned_by_us(kubectl), cordoned_by_us(kubectl, NAMES[:2])) == (NAMES[:1], NAMES[:2])
-    cordons.set_cordoned(kubectl, nodes.list_nodes(kubectl)[:2], cordon=False)
+    nodes.set_cordoned(kubectl, nodes.list_nodes(kubectl)[:2], cordon=False)
     assert server.node_names(cordoned=True) == NAMES[2:3]
 
 
@@ -92,7 +92,7 @@ def test_node_rejected_by_a_proxy_does_not_block_the_others(server, kubectl, tmp
             proxy.stdout.readline()
             proxied = Kubectl(host=LocalConnection(), kubeconfig=str(tmp_path / "config"))
             with pytest.raises(RequorumError, match="Forbidden"):
-                cordons.set_cordoned(proxied, nodes.list_nodes(proxied), cordon=True)
+                nodes.set_cordoned(proxied, nodes.list_nodes(proxied), cordon=True)
         finally:
             proxy.kill()
     assert cordoned_by_us(kubectl) == NAMES[1:3]

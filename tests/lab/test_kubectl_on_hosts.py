@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from requorum.hosts.connection import Connections
-from requorum.kubernetes import cordons, nodes
+from requorum.kubernetes import nodes
 from requorum.kubernetes.kubectl import ADMIN_KUBECONFIG, candidates
 from tests.contract.test_kubernetes_api import register, server
 
@@ -29,5 +29,5 @@ def test_cordon_and_uncordon(host, server, python):
         kubectl = next(candidates("", [connections["node1"]]))
         assert (kubectl.host.name, not kubectl.host.has_python) == ("node1", not python)
         for cordon in (True, False):
-            cordons.set_cordoned(kubectl, nodes.list_nodes(kubectl), cordon=cordon)
+            nodes.set_cordoned(kubectl, nodes.list_nodes(kubectl), cordon=cordon)
             assert len(server.node_names(cordoned=cordon)) == COUNT

@@ -1,6 +1,6 @@
 """Cordon all schedulable nodes, so that the first node to come back does not receive all the pods."""
 
-from requorum.kubernetes import cordons, nodes
+from requorum.kubernetes import nodes
 from requorum.procedures.model import Plan
 from requorum.reasons import Reason
 from requorum.run.support import power
@@ -32,7 +32,7 @@ def do(context: Context, _: None) -> Outcome:
         if (kubectl := power.kubectl(context)) is None:
             return Outcome()
         all_nodes = nodes.list_nodes(kubectl)
-        cordons.set_cordoned(
+        nodes.set_cordoned(
             kubectl,
             [node for node in all_nodes if not node.spec.unschedulable],
             cordon=True,

@@ -4,7 +4,7 @@ import time
 
 from requorum import shellwords
 from requorum.errors import RequorumError
-from requorum.kubernetes import cordons, nodes
+from requorum.kubernetes import nodes
 from requorum.kubernetes.kubectl import KUBECTL_SECONDS, Kubectl
 from requorum.kubernetes.objects import Object, abbreviate_names
 from requorum.procedures.model import Plan
@@ -63,7 +63,7 @@ def _uncordon(context: Context, kubectl: Kubectl) -> Outcome:
     to_uncordon = [node for node in all_nodes if node.cordoned_by_us(recorded)]
     power.poll(
         context,
-        lambda: cordons.set_cordoned(kubectl, to_uncordon, cordon=False, before_batch=context.check_interrupt),
+        lambda: nodes.set_cordoned(kubectl, to_uncordon, cordon=False, before_batch=context.check_interrupt),
         KUBECTL_SECONDS,
     )
     result = Outcome(
