@@ -7,7 +7,7 @@ from requorum.cli.terminal import console, text
 from requorum.etcdfiles.replay.past.versions import INFERRED
 from requorum.grammar import format_count
 from requorum.history.objects.times import describe_bounds
-from requorum.kubernetes.storage import kinds
+from requorum.kubernetes.storage import keys
 from requorum.reports.objects import DeletionBurst, Diff, Extraction, ObjectHistory
 
 _MAX_VERSIONS, _MAX_DELETIONS = 500, 30
@@ -79,7 +79,7 @@ def _burst_rows(burst: DeletionBurst, *, wide: bool) -> Iterator[str]:
         yield f"{count} at unknown revisions from {burst.first} to {burst.last}; last seen at revision {burst.before}"
     if burst.earliest or burst.latest:
         yield f"  {describe_bounds(burst.earliest, burst.latest)}"
-    yield "  " + ", ".join(format_count(number, kind, kinds.plural(kind)) for kind, number in burst.counts.items())
+    yield "  " + ", ".join(format_count(number, kind, keys.plural(kind)) for kind, number in burst.counts.items())
     ordered = sorted(burst.deletions, key=lambda d: (d.object.kind != "Namespace", d.object.kind in ("Event", "Pod")))
     for item in ordered if wide else ordered[:_MAX_DELETIONS]:
         value = " (value is gone)" if item.value_revision is None else " (value may be stale)" if item.stale else ""

@@ -10,7 +10,7 @@ from requorum.evidence.revision_bumps import may_include_bump
 from requorum.grammar import format_count
 from requorum.history.losses.model import LostKind, LostObject, LostWrites
 from requorum.hosts.connection import Connection
-from requorum.kubernetes.storage import keys, kinds
+from requorum.kubernetes.storage import keys
 from requorum.survey.readers import lost_keys
 from requorum.survey.readers.custom_kinds import KIND
 from requorum.survey.readers.lost_keys import MAX_KEY_BYTES, Query, Touched
@@ -99,7 +99,7 @@ def _identify(key: bytes) -> tuple[str, str, str]:
 def _custom_labels(touched: Touched) -> dict[str, str]:
     """Return the kind to show for each ``PLURAL.GROUP``. It includes the group if another kind has the same name."""
     custom = {resource: kind for resource, kind in touched.kinds if "." in resource and KIND.fullmatch(kind)}
-    uses = Counter([*custom.values(), *(kind for _, kind in kinds.BUILT_IN)])
+    uses = Counter([*custom.values(), *(kind for _, kind in keys.BUILT_IN)])
     return {name: kind if uses[kind] == 1 else f"{kind}.{name.partition('.')[2]}" for name, kind in custom.items()}
 
 
@@ -158,4 +158,4 @@ def _count_objects(kind: str, group: Sequence[LostObject]) -> str:
     examples = [*map(_path, group[:EXAMPLES]), *(["..."] if len(group) > EXAMPLES else [])]
     deletions = sum(item.deletions for item in group)
     note = f"; {format_count(deletions, 'deletion')}" if deletions else ""
-    return f"{len(group)} {kinds.plural(kind or 'key')} ({', '.join(examples)}{note})"
+    return f"{len(group)} {keys.plural(kind or 'key')} ({', '.join(examples)}{note})"

@@ -9,7 +9,7 @@ from functools import cached_property
 
 from requorum.abridge import abridged
 from requorum.history.model import History, Version
-from requorum.kubernetes.storage import decoding, encryption, keys, kinds, secrets
+from requorum.kubernetes.storage import decoding, encryption, keys, secrets
 from requorum.kubernetes.storage.fields import Object
 from requorum.kubernetes.storage.problems import Undecodable
 from requorum.reasons import Reason
@@ -79,7 +79,7 @@ class Catalog:
 
     def _name(self, key: bytes) -> keys.ObjectName | None:
         name = keys.parse(key)
-        if (name and (name.group, name.kind) in kinds.BUILT_IN) or not (version := self.newest_put(key)):
+        if (name and (name.group, name.kind) in keys.BUILT_IN) or not (version := self.newest_put(key)):
             return name
         return keys.parse(key, self.plaintext(version))
 

@@ -11,8 +11,7 @@ from requorum.abridge import abridged
 from requorum.errors import UsageError
 from requorum.history.objects.catalog import DEFINITIONS, NAMESPACES, Catalog, key_text
 from requorum.kubernetes.storage.fields import mapping
-from requorum.kubernetes.storage.keys import ObjectName
-from requorum.kubernetes.storage.kinds import BUILT_IN
+from requorum.kubernetes.storage.keys import BUILT_IN, ObjectName
 
 OLDER = (
     "for older data, add a backup with `--snapshot`, or read a member, whose WAL reaches further back than a snapshot; "

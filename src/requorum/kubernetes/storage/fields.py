@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from requorum.kubernetes.storage import kinds
+from requorum.kubernetes.storage import keys
 
 Object = dict[str, Any]
 
@@ -39,4 +39,4 @@ def group_of(obj: Object) -> str:
 def built_in_kind(obj: Object) -> str:
     """Return the kind of an object or reference, or "" for a custom resource, which may reuse a name like Service."""
     kind = text(obj, "kind")
-    return kind if (group_of(obj), kind) in kinds.BUILT_IN else ""
+    return kind if (group_of(obj), kind) in keys.BUILT_IN else ""

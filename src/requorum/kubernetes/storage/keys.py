@@ -1,4 +1,4 @@
-"""Name the Kubernetes object that an etcd key holds, without loading any schema.
+"""Name the Kubernetes object that an etcd key holds, from a table of the built-in kinds. No schema is loaded.
 
 A key is ``PREFIX/PATH/[NAMESPACE/]NAME``. The path of a custom resource is ``GROUP/PLURAL``.
 """
@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 import msgspec
 
 from requorum import decoding
-from requorum.kubernetes.storage import kinds
 
 PROTOBUF = b"k8s\0"
 ENCRYPTED = b"k8s:enc:"
@@ -46,9 +45,9 @@ class ObjectName:
         ``aliases`` are more names, such as the short names in a custom resource's definition.
         """
         word, _, group = kind.lower().partition(".")
-        built_in = kinds.BUILT_IN.get((self.group, self.kind))
+        built_in = BUILT_IN.get((self.group, self.kind))
         names = {self.resource, self.kind.lower(), *aliases, *(built_in.short_names if built_in else ())}
-        if word not in names and kinds.plural(word) != self.resource:
+        if word not in names and plural(word) != self.resource:
             return False
         if version := _VERSION.match(group):
             group = group[version.end() :]
@@ -109,7 +108,7 @@ def parse(key: bytes, value: bytes = b"") -> ObjectName | None:
 
 def prefix_of(key: bytes, name: ObjectName) -> bytes:
     """Return the ``--etcd-prefix`` in the key of a built-in object, with a final slash."""
-    path = kinds.path_of(kinds.BUILT_IN[name.group, name.kind])
+    path = path_of(BUILT_IN[name.group, name.kind])
     return key.removesuffix("/".join(filter(None, (path, name.namespace, name.name))).encode())
 
 
@@ -127,7 +126,7 @@ def is_heartbeat(key: bytes) -> bool:
 
 def _built_in(parts: list[str]) -> ObjectName | None:
     for length in (1, 2):
-        kind = kinds.BY_PATH.get("/".join(parts[:length]))
+        kind = BY_PATH.get("/".join(parts[:length]))
         if kind and len(parts) == length + kind.namespaced + 1:
             return ObjectName(kind.group, kind.resource, kind.kind, parts[-2] if kind.namespaced else "", parts[-1])
     return None
@@ -138,6 +137,90 @@ def _other(parts: list[str], declared: tuple[str, str] | None) -> ObjectName | N
     group, kind = (declared[0].rpartition("/")[0], declared[1]) if declared else ("", "")
     if len(parts) in (3, 4) and "." in parts[0] and (not declared or group == parts[0]):
         return ObjectName(parts[0], parts[1], kind or f"{parts[1]}.{parts[0]}", "".join(parts[2:-1]), parts[-1])
-    if len(parts) in (2, 3) and kind and parts[0] == kinds.plural(kind).lower():
+    if len(parts) in (2, 3) and kind and parts[0] == plural(kind).lower():
         return ObjectName(group, parts[0], kind, "".join(parts[1:-1]), parts[-1])
     return None
+
+
+@dataclass(frozen=True)
+class Kind:
+    """A built-in kind. ``group`` is empty for the core group."""
+
+    group: str
+    resource: str
+    kind: str
+    namespaced: bool
+    short_names: tuple[str, ...]
+
+
+# Each word is a kind, followed by its short names.
+_NAMESPACED = {
+    "": "ConfigMap,cm Endpoints,ep Event,ev LimitRange,limits PersistentVolumeClaim,pvc Pod,po PodTemplate "
+    "ReplicationController,rc ResourceQuota,quota Secret Service,svc ServiceAccount,sa",
+    "apps": "ControllerRevision DaemonSet,ds Deployment,deploy ReplicaSet,rs StatefulSet,sts",
+    "autoscaling": "HorizontalPodAutoscaler,hpa",
+    "batch": "CronJob,cj Job",
+    "certificates.k8s.io": "PodCertificateRequest",
+    "coordination.k8s.io": "Lease LeaseCandidate",
+    "discovery.k8s.io": "EndpointSlice",
+    "lifecycle.k8s.io": "Eviction EvictionRequest",
+    "networking.k8s.io": "Ingress,ing NetworkPolicy,netpol",
+    "policy": "PodDisruptionBudget,pdb",
+    "rbac.authorization.k8s.io": "Role RoleBinding",
+    "resource.k8s.io": "ResourceClaim ResourceClaimTemplate",
+    "scheduling.k8s.io": "CompositePodGroup PodGroup Workload",
+    "storage.k8s.io": "CSIStorageCapacity",
+}
+_CLUSTER_SCOPED = {
+    "": "Namespace,ns Node,no PersistentVolume,pv",
+    "admissionregistration.k8s.io": "MutatingAdmissionPolicy MutatingAdmissionPolicyBinding MutatingWebhookConfiguration "
+    "ValidatingAdmissionPolicy ValidatingAdmissionPolicyBinding ValidatingWebhookConfiguration",
+    "apiextensions.k8s.io": "CustomResourceDefinition,crd,crds",
+    "apiregistration.k8s.io": "APIService",
+    "certificates.k8s.io": "CertificateSigningRequest,csr ClusterTrustBundle",
+    "flowcontrol.apiserver.k8s.io": "FlowSchema PriorityLevelConfiguration",
+    "internal.apiserver.k8s.io": "StorageVersion",
+    "networking.k8s.io": "IngressClass IPAddress,ip ServiceCIDR",
+    "node.k8s.io": "RuntimeClass",
+    "policy": "PodSecurityPolicy,psp",
+    "rbac.authorization.k8s.io": "ClusterRole ClusterRoleBinding",
+    "resource.k8s.io": "DeviceClass DeviceTaintRule ResourcePoolStatusRequest ResourceSlice",
+    "scheduling.k8s.io": "PriorityClass,pc",
+    "storage.k8s.io": "CSIDriver CSINode StorageClass,sc VolumeAttachment VolumeAttributesClass,vac",
+    "storagemigration.k8s.io": "StorageVersionMigration",
+}
+_IRREGULAR_PATHS = {
+    "APIService": "apiregistration.k8s.io/apiservices",
+    "CustomResourceDefinition": "apiextensions.k8s.io/customresourcedefinitions",
+    "Endpoints": "services/endpoints",
+    "Ingress": "ingress",
+    "Node": "minions",
+    "PodSecurityPolicy": "podsecuritypolicy",
+    "ReplicationController": "controllers",
+    "Service": "services/specs",
+}
+
+
+def plural(kind: str) -> str:
+    """Return the conventional plural of a kind, such as ``NetworkPolicies``."""
+    if kind.endswith(("ss", "us", "x", "ch", "sh")):
+        return f"{kind}es"
+    if kind.endswith("y") and kind[-2:-1] not in "aeou":
+        return f"{kind[:-1]}ies"
+    return kind if kind.endswith("s") or "." in kind else f"{kind}s"
+
+
+def path_of(kind: Kind) -> str:
+    """Return the part of a key between the prefix and the namespace or name."""
+    return _IRREGULAR_PATHS.get(kind.kind, kind.resource)
+
+
+BUILT_IN = {
+    (group, kind): Kind(group, plural(kind).lower(), kind, table is _NAMESPACED, tuple(short_names))
+    for table in (_NAMESPACED, _CLUSTER_SCOPED)
+    for group, words in table.items()
+    for kind, *short_names in (word.split(",") for word in words.split())
+}
+"""The built-in kinds, by group and kind."""
+BY_PATH = {path_of(kind): kind for kind in BUILT_IN.values()}
+"""The built-in kinds, by key path."""
