@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.kubernetes.storage import conversion
+from requorum.kubernetes.storage import decoding
 from requorum.kubernetes.storage.fields import Object, built_in_kind, entries, group_of, mapping, take, text
 
 NoteCode = Literal[
@@ -114,10 +114,10 @@ def prepare(
         if not keep_all and (reason := _reason_to_leave_out(original, available)):
             left_out.append(Note(title, *reason))
             continue
-        obj, served = conversion.in_served_version(strip(original, live), original)
+        obj, served = decoding.in_served_version(strip(original, live), original)
         if not served:
             advice = f"it is stored as {original['apiVersion']}; check that the cluster serves {obj['apiVersion']}"
-            if not conversion.is_stable(obj["apiVersion"]):
+            if not decoding.is_stable(obj["apiVersion"]):
                 advice += ", because Kubernetes removes alpha and beta versions; if not, try `v1` in its place"
             notes.append(Note(title, "prerelease-version", advice))
         notes += [Note(title, *caveat) for caveat in _caveats(original, obj, types)]
