@@ -5,7 +5,7 @@ from dataclasses import replace
 from requorum.errors import RequorumError
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import seen_revision_warning
-from requorum.proof import aftercare, limited, prove
+from requorum.proof import kubernetes, limited, prove
 from requorum.proof.prove import Proof
 from requorum.reasons import Reason, add_warnings, reasons_of
 from requorum.run.support import member_api, nospace
@@ -89,7 +89,7 @@ def do(context: Context, _: None) -> Proof:
     if quota_warnings:
         proof = prove.compare(context.clients(), context.min_revision, quiet=quiet, joining_later=rejoining)
     if context.plan.kind != "replace member" and proof.hash:
-        proof = replace(proof, notes=(*proof.notes, *aftercare.kubernetes_notes(context.clients()[0])))
+        proof = replace(proof, notes=(*proof.notes, *kubernetes.kubernetes_notes(context.clients()[0])))
     proof = add_warnings(proof, *url_warnings, *quota_warnings)
     plan = context.plan
     reached = proof.revision - plan.bump

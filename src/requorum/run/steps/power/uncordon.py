@@ -8,7 +8,7 @@ from requorum.kubernetes import nodes
 from requorum.kubernetes.kubectl import KUBECTL_SECONDS, Kubectl
 from requorum.kubernetes.objects import Object, abbreviate_names
 from requorum.procedures.model import Plan
-from requorum.proof import aftercare
+from requorum.proof import kubernetes
 from requorum.reasons import Reason, add_warnings, with_warnings
 from requorum.run.steps.power import verify_startup
 from requorum.run.support import power
@@ -44,7 +44,7 @@ def do(context: Context, _: None) -> Outcome:
         return _uncordon(context, kubectl) if kubectl else Outcome()
     except RequorumError as err:
         context.check_interrupt()
-        reason = "; ".join([err.message, *aftercare.kubernetes_notes(context.client_of(context.plan.speaker))])
+        reason = "; ".join([err.message, *kubernetes.kubernetes_notes(context.client_of(context.plan.speaker))])
         if context.plan.power.cordoned:
             raise RequorumError(
                 f"etcd is running again, but nodes are still cordoned: {reason}", hint=err.hint

@@ -4,7 +4,7 @@ from requorum.errors import RequorumError
 from requorum.kubernetes import nodes
 from requorum.kubernetes.objects import abbreviate_names
 from requorum.procedures.model import Plan
-from requorum.proof import aftercare
+from requorum.proof import kubernetes
 from requorum.reasons import Reason, add_warnings
 from requorum.run.steps.power import uncordon
 from requorum.run.support import power
@@ -41,7 +41,7 @@ def do(context: Context, _: None) -> Outcome:
             Outcome(), Reason(code="workloads-not-checked", text=f"the workloads were not checked: {err.message}")
         )
     result = Outcome(
-        notes=aftercare.kubernetes_notes(context.client_of(context.plan.speaker)),
+        notes=kubernetes.kubernetes_notes(context.client_of(context.plan.speaker)),
     )
     if not not_ready:
         return result
