@@ -25,7 +25,7 @@ from requorum.operations.support import cron, ups
 from requorum.operations.support.blockers import Blockers
 from requorum.procedures import authentication, shutdown
 from requorum.procedures.replace import is_serving_voter
-from requorum.proof import access, renewal, samples, trends
+from requorum.proof import access, renewal, trends
 from requorum.proof import check as checks
 from requorum.proof.check import Check
 from requorum.proof.prove import DataMismatch, Proof, compare
@@ -215,7 +215,7 @@ def _trend_findings(cluster_access: ClusterAccess, survey: Survey, proof: Proof 
     """Compare this health check with earlier ones, and yield findings about db growth and hosts that were suspended."""
     used = {row.member: row.db_in_use for row in proof.rows} if proof else {}
     histories = parallel_map(
-        lambda member: samples.take_sample(cluster_access.connections[member.host], member, used.get(member.name, 0)),
+        lambda member: trends.take_sample(cluster_access.connections[member.host], member, used.get(member.name, 0)),
         survey.members,
     )
     for member, history in zip(survey.members, histories, strict=True):
