@@ -14,8 +14,7 @@ from typing import Any
 from requorum.etcd import binaries, versions
 from requorum.rehearsal import cluster, damage, wreck
 from requorum.rehearsal.audit import Audit, audit
-from requorum.rehearsal.cli_process import CliProcess, UnexpectedResult
-from requorum.rehearsal.context import RehearsalContext, ShowLine
+from requorum.rehearsal.context import CliProcess, RehearsalContext, ShowLine, UnexpectedResult
 from requorum.rehearsal.gateway import Gateway, RequestFailed
 from requorum.rehearsal.load import Load
 from requorum.rehearsal.scenarios import Inconclusive, Scenario
