@@ -16,7 +16,7 @@ from requorum.hosts.connection import LocalConnection
 from requorum.operations import hosts
 from requorum.operations.backup import create
 from requorum.operations.backup.archive import run
-from requorum.rehearsal import cluster, events
+from requorum.rehearsal import cluster, scenarios
 from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
 from requorum.survey.compare import merge
 from requorum.workbench import stages
@@ -69,12 +69,12 @@ class Archived:
 
     def call(self, path, **body):
         """Send a request to the leader."""
-        leader = self.members[events.wait_for_leader(self.members)]
+        leader = self.members[scenarios.wait_for_leader(self.members)]
         with contextlib.closing(Gateway(leader.client_url, timeout=30)) as gateway:
             return gateway.call(f"/v3/{path}", body)
 
     def write(self, count, size=20):
-        leader = self.members[events.wait_for_leader(self.members)]
+        leader = self.members[scenarios.wait_for_leader(self.members)]
         with contextlib.closing(Gateway(leader.client_url, timeout=30)) as gateway:
             for _ in range(count):
                 self.count += 1
@@ -98,7 +98,7 @@ class Archived:
     @contextlib.contextmanager
     def leader_cut_off(self):
         """Leave an entry in the leader's WAL that the next leader replaces. It has no quorum during the block."""
-        leader = events.wait_for_leader(self.members)
+        leader = scenarios.wait_for_leader(self.members)
         others = [number for number in range(len(self.members)) if number != leader]
         cluster.kill_at_once([self.running[number] for number in others])
         gateway = Gateway(self.members[leader].client_url, timeout=0.2)

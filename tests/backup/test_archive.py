@@ -18,7 +18,7 @@ from requorum.operations import hosts
 from requorum.operations.backup.archive import run, source
 from requorum.operations.restore import plan_restore
 from requorum.operations.survey import survey_hosts
-from requorum.rehearsal import cluster, events
+from requorum.rehearsal import cluster, scenarios
 from requorum.rehearsal.gateway import Gateway, b64
 from requorum.verdict.decide import decide
 from requorum.workbench import stages
@@ -251,7 +251,7 @@ def test_a_damaged_segment_is_read_from_another_member(start):
     site.write(1)
     first = site.ship().stores[0].member
     site.write(20)
-    leader = site.members[events.wait_for_leader(site.members)]
+    leader = site.members[scenarios.wait_for_leader(site.members)]
     for member in (member for member in site.members if member is not leader):
         with next(member.data_dir.glob("member/wal/*.wal")).open("r+b") as file:
             file.seek(file.read(1 << 20).index(site.writes[10].key.encode()))
@@ -312,7 +312,7 @@ def test_twenty_points_equal_the_original(start, version):
             with site.leader_cut_off():
                 assert next(run.archive(site.where)).stores[0].error
         elif number % 7 == 5:
-            events.restart_leader(site.members, site.running, site.etcd_dir)
+            scenarios.restart_leader(site.members, site.running, site.etcd_dir)
         elif number == 9:
             site.back_up()
         elif number % 6 == 2:
@@ -327,7 +327,7 @@ def test_twenty_points_equal_the_original(start, version):
             site.call("auth/user/add", name=f"user{number}", password="secret")
             site.call("auth/user/grant", user=f"user{number}", role=f"role{number}")
         site.ship()
-        points.append((time.time() + 0.002, _state(site.members[events.wait_for_leader(site.members)].client_url)))
+        points.append((time.time() + 0.002, _state(site.members[scenarios.wait_for_leader(site.members)].client_url)))
         time.sleep(0.005)
     time.sleep(1)
     site.ship()

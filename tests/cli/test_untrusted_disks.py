@@ -10,7 +10,7 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import waldir
 from requorum.hosts.system import net
-from requorum.rehearsal import cluster, events, wreck
+from requorum.rehearsal import cluster, scenarios, wreck
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
 from requorum.rehearsal.load import Load
@@ -140,7 +140,7 @@ def test_first_member_that_bootstrapped_again_is_not_started(
     try:
         grown.running = cluster.start(members[:1], etcd_dir)
         for number in (1, 2):
-            events.add_member(members[:number], members[number])
+            scenarios.add_member(members[:number], members[number])
             grown.running += cluster.start([members[number]], etcd_dir)
         load.start()
         load.wait_for(300, seconds=scaled_timeout(60))

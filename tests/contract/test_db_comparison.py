@@ -9,7 +9,7 @@ from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.mvcc import dbfile, records
 from requorum.evidence.majority import find_outvoted
 from requorum.evidence.model import Comparison, DbEvidence, WalAlignment
-from requorum.rehearsal import cluster, damage, events
+from requorum.rehearsal import cluster, damage, scenarios
 from requorum.rehearsal.gateway import Gateway, b64
 from requorum.survey import gather
 from requorum.verdict.decide import decide
@@ -109,7 +109,7 @@ def test_removed_members_db_can_be_the_base_for_a_replay(tmp_path: Path, etcd_di
             gateway.call("/v3/kv/put", {"key": b64(f"k{number}"), "value": b64("v")})
         dbs = [str(member.data_dir / "member/snap/db") for member in members]
         wait_until(lambda: {dbfile.read_facts(db).revision for db in dbs} == {41}, "every db has all 40 writes")
-        last = members[events.wait_for_leader(members)]
+        last = members[scenarios.wait_for_leader(members)]
         for other in members:
             if other is not last:
                 cases.remove(last, other)

@@ -21,7 +21,7 @@ from requorum.backups.archive import layout, merging
 from requorum.backups.stores.directory import DirectoryStore
 from requorum.operations import hosts
 from requorum.operations.survey import survey_hosts
-from requorum.rehearsal import cluster, events
+from requorum.rehearsal import cluster, scenarios
 from requorum.verdict.decide import decide
 from tests.backup import archiving
 from tests.backup.archiving import Archived
@@ -130,7 +130,7 @@ def _live(site, rng, root):
             with site.leader_cut_off():
                 pass
         elif len(site.members) > 1 and rng.random() < 0.1:
-            events.restart_leader(site.members, site.running, site.etcd_dir)
+            scenarios.restart_leader(site.members, site.running, site.etcd_dir)
         elif rng.random() < 0.25:
             site.write(2)
             history.backups[site.back_up().id] = len(site.writes)

@@ -24,7 +24,7 @@ from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.wal import waldir
 from requorum.evidence.model import Survey
-from requorum.rehearsal import audit, cluster, damage, events, wreck
+from requorum.rehearsal import audit, cluster, damage, scenarios, wreck
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import Gateway, RequestFailed
 from requorum.rehearsal.load import Load, Operation
@@ -184,12 +184,12 @@ def kill(
             load.pause = before
             load.wait_for(load.acknowledged + writes // 2, LOAD_SECONDS)
         for _ in range(leaders):
-            events.restart_leader(all_members[:members], running, etcd_dir)
+            scenarios.restart_leader(all_members[:members], running, etcd_dir)
         if learner:
-            events.add_member(all_members[:members], all_members[-1], learner=True)
+            scenarios.add_member(all_members[:members], all_members[-1], learner=True)
             running += cluster.start(all_members[-1:], etcd_dir)
         if replaced:
-            events.add_member(all_members[:members], all_members[-1])
+            scenarios.add_member(all_members[:members], all_members[-1])
             running += cluster.start(all_members[-1:], etcd_dir)
             remove(all_members[-1], all_members[0])
             load.wait_for(load.acknowledged + Random(seed).choice([0, 0, 60]), LOAD_SECONDS)
@@ -198,7 +198,7 @@ def kill(
         if with_past and not cut_off:
             saved.append(save_snapshot(all_members[-1 if replaced else 0], etcd_dir, root / "late.db"))
         if cut_off:
-            events.isolate_leader(all_members[:members], running)
+            scenarios.isolate_leader(all_members[:members], running)
             load.wait_for(load.acknowledged + 60, LOAD_SECONDS)
         if lagging:
             kill_with_lagging_dbs(running, all_members, load, filled=writes * 3 // 4)
