@@ -31,7 +31,6 @@ from requorum.reports.power import Startup
 from requorum.reports.runs import Recovery
 from requorum.run.hooks import environment
 from requorum.run.hooks import journal as hooks_journal
-from requorum.run.hooks import origin as hooks_origin
 from requorum.run.hooks import readiness as hooks_readiness
 from requorum.run.state import journal as journals
 from requorum.run.state.journal import Journal
@@ -70,12 +69,12 @@ def _run_hooks(report: R, at: HostSelection, operator: Operator, *, planned_now:
     expected, inventory = True, None
     try:
         plan: Plan = journals.load_plan(report.run)
-        expected = bool(plan.hooks or hooks_origin.recall(plan.run))
+        expected = bool(plan.hooks or hooks_journal.recall_inventory(plan.run))
         if plan.kind == "replace member" or not (expected or (at.inventory_path and not planned_now)):
             return report
         inventory = load_hook_inventory(plan, at)
         if not inventory.after_recovery.hooks:
-            if hooks_origin.recall(plan.run):
+            if hooks_journal.recall_inventory(plan.run):
                 raise UsageError(f"{inventory.path} no longer lists any hooks")
             if expected:
                 at.tell(
@@ -93,7 +92,8 @@ def _run_hooks(report: R, at: HostSelection, operator: Operator, *, planned_now:
             return report
         cause = str(err) or "interrupted"
         return add_warnings(
-            report, _pending_warning(report.run, at, cause, needs_inventory=not hooks_origin.recall(report.run))
+            report,
+            _pending_warning(report.run, at, cause, needs_inventory=not hooks_journal.recall_inventory(report.run)),
         )
     return add_warnings(replace(report, hooks=hooks_report.hooks), *reasons_of(hooks_report))
 
@@ -150,7 +150,7 @@ def _has_hooks(run: str) -> bool:
     try:
         return bool(journals.load_plan(run).hooks)
     except UsageError:
-        return hooks_origin.recall(run) is not None
+        return hooks_journal.recall_inventory(run) is not None
 
 
 def load_hook_inventory(plan: Plan, at: HostSelection) -> Inventory:
@@ -159,7 +159,7 @@ def load_hook_inventory(plan: Plan, at: HostSelection) -> Inventory:
     The order of precedence is the ``-i`` option, the inventory recorded for the run, and the default inventory. Raises
     UsageError if the inventory is unreadable or may belong to another cluster.
     """
-    origin = hooks_origin.recall(plan.run)
+    origin = hooks_journal.recall_inventory(plan.run)
     cluster = "" if at.cluster == hosts.ALL else at.cluster
     path = Path(origin.path) if origin and not (at.typed and at.inventory_path) else at.inventory_path
     inventory = find.open_inventory(
@@ -188,7 +188,7 @@ def inherit_hooks(inventory: Inventory, earlier: Plan, at: HostSelection) -> Inv
     try:
         return replace(inventory, after_recovery=load_hook_inventory(earlier, at).after_recovery)
     except RequorumError as err:
-        if hooks_origin.recall(earlier.run):
+        if hooks_journal.recall_inventory(earlier.run):
             at.tell(f"warning: skipping the after-recovery hooks because they cannot be read: {err.message}")
         return inventory
 
@@ -221,7 +221,7 @@ def run_pending(
     with hosts.connect(addresses, at, without) as connections:
         journal = journals.load(plan.run, connections, hosts.unavailable_hosts(connections, without))
         _require_finished(journal)
-        hooks_origin.remember(plan.run, inventory)
+        hooks_journal.remember_inventory(plan.run, inventory)
         pending = (
             number for number, hook in enumerate(hooks) if repeat or not hooks_journal.has_succeeded(journal, hook)
         )

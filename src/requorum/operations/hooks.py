@@ -6,7 +6,7 @@ from requorum.operations import after_recovery, hosts
 from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
 from requorum.reports.hooks import Hooks
-from requorum.run.hooks import origin
+from requorum.run.hooks import journal
 from requorum.run.state import journal as journals
 from requorum.run.state import takeover
 
@@ -27,7 +27,7 @@ def run_hooks(
     if not journals.exists_locally(run) and at.given:
         with hosts.open_cluster(at) as access:
             takeover.fetch(run, access.inventory, access.connections, access.programs.folder if access.programs else "")
-            origin.remember(run, access.inventory)
+            journal.remember_inventory(run, access.inventory)
     plan = journals.load_plan(run)
     if plan.kind in ("replace member", "shutdown"):
         raise UsageError(

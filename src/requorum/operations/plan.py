@@ -32,7 +32,7 @@ from requorum.reasons import add_warnings
 from requorum.reports.plan import PlanReport
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import runbook
-from requorum.run.hooks import origin
+from requorum.run.hooks import journal
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import resurvey
 from requorum.run.support import disk_probe, lost_writes, space
@@ -190,7 +190,7 @@ def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> Plan
     """Add the hooks and the manual commands to a new plan. Raises RequorumError if a disk lacks the space for it."""
     listed = sum("etcd" in host.roles for host in world.inventory.hosts)
     stored_backups.require_hosts_listed(judged.survey, judged.verdict, plan, listed)
-    plan = origin.with_hooks(plan, world.inventory)
+    plan = journal.with_hooks(plan, world.inventory)
     space.require_space(plan, judged.survey)
     plan = lost_writes.add_to(plan, judged.survey, files_of(world.connections))
     urls = ", ".join(store.url for store in world.inventory.backups.stores)

@@ -33,7 +33,7 @@ from requorum.reports.runs import LeftFenced, Recovery, Snapshot
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import execute, hints, precheck, runbook
 from requorum.run.history.data_extent import Location
-from requorum.run.hooks import origin
+from requorum.run.hooks.journal import remember_inventory, without_commands
 from requorum.run.state import journal as journals
 from requorum.run.state import lock, takeover
 from requorum.run.state.journal import Journal
@@ -273,7 +273,7 @@ def open_run(run: str, at: HostSelection, without: Sequence[str] = ()) -> Iterat
         with hosts.open_cluster(at) as cluster_access:
             bin_dir = cluster_access.programs.folder if cluster_access.programs else ""
             takeover.fetch(run, cluster_access.inventory, cluster_access.connections, bin_dir)
-            origin.remember(run, cluster_access.inventory)
+            remember_inventory(run, cluster_access.inventory)
     plan = journals.load_plan(run)
     excluded = resolve_hosts(plan, without)
     with hosts.connect_to_plan_hosts(plan, at, excluded) as connections:
@@ -318,7 +318,7 @@ def _midway_error(journal: Journal, err: OSError | RequorumError) -> StoppedMidw
 def _create_journal(plan: Plan, connections: Connections) -> Journal:
     if (state_directory() / "runs" / plan.run).exists():
         raise UsageError(f"run {plan.run} has already started", hint=f"run `requorum resume {plan.run}` to continue")
-    return journals.create(origin.without_commands(plan), connections)
+    return journals.create(without_commands(plan), connections)
 
 
 def _require_report(recovery: Recovery | None) -> Recovery:

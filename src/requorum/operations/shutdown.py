@@ -27,7 +27,7 @@ from requorum.reports.plan import PlanReport
 from requorum.reports.power import Shutdown
 from requorum.reports.runs import IncompleteHost
 from requorum.run.engine import emergency_stop, hints, runbook
-from requorum.run.hooks import origin
+from requorum.run.hooks.journal import remember_inventory
 from requorum.run.state import lock, previous_runs, takeover
 from requorum.run.state.journal import Journal
 from requorum.run.steps.power import record_state
@@ -151,7 +151,7 @@ def _plan(
     )
     neighbor_warnings = procedure.check_other_clusters(others, options)
     run, bin_dir = plans.new_run_id() + SHUTDOWN, access.programs.folder if access.programs else ""
-    origin.remember(run, access.inventory)  # rolling back a shutdown runs a startup, which needs the hooks
+    remember_inventory(run, access.inventory)  # rolling back a shutdown runs a startup, which needs the hooks
     if procedure.is_shut_down(survey, options) and not previous.interrupted:
         empty_plan = with_warnings(
             replace(procedure.base_plan(survey, verdict, {}, run, bin_dir, ()), kind="shutdown", power=options),

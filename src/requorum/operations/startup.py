@@ -32,7 +32,7 @@ from requorum.reports.power import Startup
 from requorum.reports.runs import Recovery
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import hints, runbook
-from requorum.run.hooks import origin
+from requorum.run.hooks.journal import with_hooks
 from requorum.run.state import journal as journals
 from requorum.run.state import previous_runs
 from requorum.run.state.journal import Journal
@@ -336,7 +336,7 @@ def _start(
         ),
         warnings,
     )
-    plan = origin.with_hooks(plan, cluster_access.inventory)
+    plan = with_hooks(plan, cluster_access.inventory)
     planned = PlanReport(survey=assessment.survey, verdict=assessment.verdict, plan=runbook.with_commands(plan))
     operator.show(planned)
     operator.gate(f"This will start cluster {plan.cluster}.", plan.cluster)

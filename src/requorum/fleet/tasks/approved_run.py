@@ -25,7 +25,7 @@ from requorum.reports.fleet import Approval
 from requorum.reports.runs import Recovery
 from requorum.run.engine import hints
 from requorum.run.engine.registry import data_moved
-from requorum.run.hooks import origin
+from requorum.run.hooks.journal import remember_inventory
 from requorum.run.state import journal as journals
 from requorum.run.state import lock, takeover
 from requorum.run.state.journal import Journal
@@ -77,7 +77,7 @@ def finish(
     elif not _has_leader(cluster, plan):
         raise outdated(f"run {plan.run} has already finished, but the cluster is down again")
     journals.adopt(plan)
-    origin.remember(plan.run, cluster.inventory)
+    remember_inventory(plan.run, cluster.inventory)
     if not journal.state:
         execute = partial(recover.execute_run, journal, cluster.programs, operator)
         # Never pass `fresh`: if locking failed, it would delete directories that another process may have filled.

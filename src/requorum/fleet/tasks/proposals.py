@@ -14,7 +14,7 @@ from requorum.procedures.model import Plan
 from requorum.procedures.regressions import find_regressions
 from requorum.reasons import reasons_of
 from requorum.reports.plan import PlanReport
-from requorum.run.hooks import origin
+from requorum.run.hooks import journal
 from requorum.verdict.checks import packing
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.model import Source
@@ -24,7 +24,7 @@ from requorum.verdict.recovery import stores
 def propose(planned: PlanReport, inventory: Inventory, choices: Choices, unreachable: Collection[str]) -> Proposal:
     """Return a new plan in the form in which it is saved."""
     return Proposal(
-        plan=origin.without_commands(planned.plan),
+        plan=journal.without_commands(planned.plan),
         fingerprint=fingerprint.take(planned.survey, planned.plan),
         hosts=host_names(inventory),
         stopped_by=_stopped_by(planned.survey, planned.plan),

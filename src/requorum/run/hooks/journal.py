@@ -1,19 +1,30 @@
 """Record a run's hooks in its journal, and store their output separately.
 
+The inventory that defines the hooks is recorded too, so that ``resume RUN`` and ``hooks RUN`` work without -i.
+
 Journal lines about hooks are written and read only on the operator's machine, so that a host cannot cause a hook to be
 skipped. These lines contain the hook's name and a digest of its command, but never the command or its output.
+
+A plan is copied to the hosts and may be fetched from them, so it is not trusted to supply hook commands or to name the
+inventory. The inventory's location is therefore stored only on the operator's machine.
 """
 
 import contextlib
 import json
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
+from requorum import decoding
 from requorum.hosts.system import files
-from requorum.inventory.hooks import Hook
-from requorum.run.state.journal import FINISHED, Journal
-from requorum.state import file_key
+from requorum.inventory.hooks import Hook, Origin
+from requorum.inventory.inventory import Inventory
+from requorum.procedures.model import Plan, PlanHook
+from requorum.run.state.journal import FINISHED, Journal, is_run_name
+from requorum.state import file_key, state_directory
 
 BEGIN, END = "hook begin", "hook end"
 SUCCEEDED = "succeeded"
@@ -106,3 +117,44 @@ def remove_output(journal: Journal) -> None:
 
 def _output_directory(journal: Journal) -> Path:
     return journal.directory / "hook-output"
+
+
+def with_hooks(plan: Plan, inventory: Inventory) -> Plan:
+    """Return the plan with the inventory's hooks added for display, and record which inventory they came from."""
+    remember_inventory(plan.run, inventory)
+    listed = tuple(
+        PlanHook(name=hook.name, run_on=hook.run_on, seconds=hook.seconds, command=hook.command)
+        for hook in inventory.after_recovery.hooks
+    )
+    return replace(plan, hooks=listed)
+
+
+def without_commands(plan: Plan) -> Plan:
+    """Return the plan without its hook commands, for storage.
+
+    The plan is copied to hosts and evidence files, and a hook's arguments may be confidential.
+    """
+    return replace(plan, hooks=tuple(replace(hook, command=()) for hook in plan.hooks))
+
+
+def remember_inventory(run: str, inventory: Inventory) -> None:
+    """Record the location of a run's inventory, if the inventory defines hooks.
+
+    A write error is ignored, because the operator can still pass the inventory to later commands with ``-i``.
+    """
+    if inventory.after_recovery.hooks and is_run_name(run):
+        with contextlib.suppress(OSError):
+            files.make_dir(_path(run).parent)
+            files.write_durably(_path(run), msgspec.json.encode(inventory.after_recovery.origin))
+
+
+def recall_inventory(run: str) -> Origin | None:
+    """Return the inventory reference that :func:`remember_inventory` recorded for a run, or None."""
+    try:
+        return decoding.from_json(files.read_file(_path(run)), Origin) if is_run_name(run) else None
+    except (OSError, ValueError, msgspec.DecodeError):
+        return None
+
+
+def _path(run: str) -> Path:
+    return state_directory() / "hook-inventories" / f"{run}.json"
