@@ -35,7 +35,7 @@ from requorum.proof.prove import Proof
 from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.reports.power import DbSize, Maintenance, MaintenanceAction
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run.state import lock, previous_runs
+from requorum.run.state import lock, traces
 from requorum.run.support import nospace
 from requorum.run.support.context import member_directories
 from requorum.shellwords import operand
@@ -76,7 +76,7 @@ def maintain(
     assessment = surveys.assess(surveys.survey_hosts(world, in_full=False))
     survey, cluster = assessment.survey, assessment.verdict.cluster
     distributions.require_none(survey)
-    previous_runs.read(survey, world.connections, take_over=False)
+    traces.read_previous_runs(survey, world.connections, take_over=False)
     check.require_root(world, survey)
     _refuse_if_corrupt(world, survey)
     members = [

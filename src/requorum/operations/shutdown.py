@@ -28,7 +28,7 @@ from requorum.reports.power import Shutdown
 from requorum.reports.runs import IncompleteHost
 from requorum.run.engine import emergency_stop, hints, runbook
 from requorum.run.hooks.journal import remember_inventory
-from requorum.run.state import lock, previous_runs, takeover
+from requorum.run.state import lock, takeover, traces
 from requorum.run.state.journal import Journal
 from requorum.run.steps.power import record_state
 from requorum.run.support import power
@@ -132,11 +132,11 @@ def _plan(
     worker_names = {worker.name for worker in workers}
     off = plans.expand_powered_off(access, survey, [name for name in absent if name not in worker_names])
     try:
-        previous = previous_runs.read(survey, access.connections, take_over=take_over)
+        previous = traces.read_previous_runs(survey, access.connections, take_over=take_over)
     except RequorumError as err:
         if math.isinf(time_limit) or _is_concurrent_shutdown(err):
             raise
-        previous = previous_runs.PreviousRuns()
+        previous = traces.PreviousRuns()
     others = (
         checks.other_clusters(access, survey, max(CHECKS_SHARE * time_limit, MIN_CONNECT_SECONDS))
         if only_cluster

@@ -34,7 +34,7 @@ from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import hints, runbook
 from requorum.run.hooks.journal import with_hooks
 from requorum.run.state import journal as journals
-from requorum.run.state import previous_runs
+from requorum.run.state import traces
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import pin_images
 from requorum.run.steps.power import uncordon, verify_startup
@@ -97,7 +97,7 @@ class _Precheck:
     survey: Survey
     assessment: SurveyAndVerdict
     powered_off: Sequence[str]
-    previous: previous_runs.PreviousRuns
+    previous: traces.PreviousRuns
     decision: procedure.Decision
     clock_warnings: Sequence[Reason]
     notes: Sequence[str]
@@ -226,7 +226,7 @@ def _run_precheck(
         survey = shutdown_record.accept_short_wals(_survey_when_settled(cluster_access, off, notify))
     services = dict(zip(names, time_services.result(), strict=True))
     powered_off = plans.expand_powered_off(cluster_access, survey, off)
-    previous = previous_runs.read(survey, cluster_access.connections, take_over=take_over)
+    previous = traces.read_previous_runs(survey, cluster_access.connections, take_over=take_over)
     assessment = surveys.assess(shutdown_record.without_records(survey) if options.force else survey)
     clocks, notes = _check_clocks(survey, services, force=options.force)
     decision = procedure.decide(

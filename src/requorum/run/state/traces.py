@@ -11,12 +11,16 @@ from typing import Any
 
 from requorum import shell_scripts
 from requorum.deployments import kubelet, parked_manifests
-from requorum.errors import RequorumError
-from requorum.evidence.model import DiskLayout, MemberEvidence, Survey
+from requorum.errors import RequorumError, UsageError
+from requorum.evidence import codec
+from requorum.evidence.model import STARTUP, DiskLayout, MemberEvidence, Survey, is_power_run
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, files, image_pins
+from requorum.procedures import recover, shutdown
+from requorum.procedures.model import Plan
 from requorum.run.state import journal, lock, takeover
+from requorum.verdict.cluster import shutdown_record
 
 DU_SECONDS = 60.0
 ORIGINAL_SEPARATOR = ".requorum-"
@@ -215,3 +219,47 @@ def pins(connection: Connection) -> dict[str, tuple[str, ...]]:
     for run, image in connection.call(image_pins.list_pins, kubelet.read(connection).socket):
         images[run] = (*images.get(run, ()), image)
     return images
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PreviousRuns:
+    """The state left by earlier shutdowns and startups.
+
+    - ``interrupted``: whether one of them left its lock behind.
+    - ``stopped``: the services that they stopped, as ``HOST: NAME``. For a unit that is not enabled, this is the only
+      record that it should be running.
+    """
+
+    interrupted: bool = False
+    stopped: frozenset[str] = frozenset()
+
+
+def read_previous_runs(survey: Survey, connections: Connections, *, take_over: bool) -> PreviousRuns:
+    """Return the state left by earlier runs. Raises Locked if another run is active or a recovery is unfinished."""
+    members = [
+        recover.planned_member(member, "keep", "", survey, "", "")
+        for member in survey.members
+        if shutdown.is_manageable(member)
+    ]
+    last_record = shutdown_record.latest_record(survey.members)
+    interrupted, stopped = (
+        False,
+        set(last_record.stopped if last_record and not last_record.closed_by.endswith(STARTUP) else ()),
+    )
+    for member in members:
+        host = connections[member.host]
+        if not (lock_record := lock.read(host, member)):
+            continue
+        run = lock_record["run"]
+        if (
+            is_power_run(run)
+            and journal.is_run_name(run)
+            and (take_over or lock.claim_if_abandoned(host, member, lock_record))
+        ):
+            interrupted = True
+            with contextlib.suppress(OSError, UsageError):
+                raw = host.call(files.read_file, Path(member.place.work, run, "plan.json"))
+                stopped.update(shutdown.services_stopped_by(codec.decode(raw, Plan)))
+        elif not takeover.has_ended(connections, members, run):
+            raise lock.locked_error(host, member, lock_record)
+    return PreviousRuns(interrupted=interrupted, stopped=frozenset(stopped))
