@@ -7,7 +7,7 @@ import pytest
 from requorum.errors import RequorumError
 from requorum.evidence.model import HostEvidence
 from requorum.run.engine import runbook
-from requorum.run.support import mirrors, space
+from requorum.run.support import disk_probe, mirrors
 
 from .evidence import survey
 from .test_plan import damaged_member, plan_of
@@ -46,8 +46,8 @@ def test_this_machine_builds_only_when_no_host_can(python):
 def test_space_is_checked_at_plan_time(python, place, fits):
     evidence = surveyed(python=(python,) * 3, **place)
     if fits:
-        space.require_space(plan_of(evidence), evidence)
+        disk_probe.require_space(plan_of(evidence), evidence)
         return
     with pytest.raises(RequorumError) as raised:
-        space.require_space(plan_of(evidence), evidence)
+        disk_probe.require_space(plan_of(evidence), evidence)
     assert raised.value.code == "no-space"

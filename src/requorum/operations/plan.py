@@ -35,7 +35,7 @@ from requorum.run.engine import runbook
 from requorum.run.hooks import journal
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import resurvey
-from requorum.run.support import disk_probe, lost_writes, space
+from requorum.run.support import disk_probe, lost_writes
 from requorum.shellwords import quote
 from requorum.suggestion import suggest
 from requorum.survey.member import status
@@ -191,7 +191,7 @@ def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> Plan
     listed = sum("etcd" in host.roles for host in world.inventory.hosts)
     stored_backups.require_hosts_listed(judged.survey, judged.verdict, plan, listed)
     plan = journal.with_hooks(plan, world.inventory)
-    space.require_space(plan, judged.survey)
+    disk_probe.require_space(plan, judged.survey)
     plan = lost_writes.add_to(plan, judged.survey, files_of(world.connections))
     urls = ", ".join(store.url for store in world.inventory.backups.stores)
     notes: tuple[str, ...] = (

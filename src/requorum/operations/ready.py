@@ -33,7 +33,7 @@ from requorum.proof.readiness import CheckResult
 from requorum.reports.ready import Ready, ReadyHost
 from requorum.run import manual_recovery
 from requorum.run.state.journal import current_operator
-from requorum.run.support import disk_probe, space
+from requorum.run.support import disk_probe
 from requorum.shellwords import quote
 from requorum.state import state_directory
 from requorum.survey import gather
@@ -111,7 +111,7 @@ def _check_local_space(survey: Survey) -> list[Finding]:
     if not hosts:
         return []
     builds_locally = all(member.host in hosts for member in survey.members if member.reachable)
-    need = space.space_for_copies(survey, hosts, built=_largest_db(survey) if builds_locally else 0)
+    need = disk_probe.space_for_copies(survey, hosts, built=_largest_db(survey) if builds_locally else 0)
     free = files.measure_free_space(state_directory().absolute())
     text = (
         f"only {free >> 20} MiB is free in {state_directory()}, but a recovery needs up to {need >> 20} MiB for "

@@ -41,7 +41,7 @@ from requorum.run.steps import hand_back
 from requorum.run.steps.common import finish_snapshot, pin_images, put_back_keys, resurvey, start_services
 from requorum.run.steps.replace import rejoin
 from requorum.run.steps.restore import stage
-from requorum.run.support import live_guard, member_api, space
+from requorum.run.support import disk_probe, live_guard, member_api
 from requorum.run.support.context import Context
 from requorum.state import state_directory
 from requorum.verdict.checks import distributions
@@ -347,7 +347,7 @@ def _require_plan_current(plan: Plan, connections: Connections, binaries: Binari
         for member in plan.members:
             lock.require_no_active_run(connections[member.host], member, plan.run)
     if regressions or not cause:
-        space.require_space(plan, survey)
+        disk_probe.require_space(plan, survey)
         access.check_for_recovery(plan, survey, connections)
     if regressions:
         text = (

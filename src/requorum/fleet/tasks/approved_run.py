@@ -31,7 +31,7 @@ from requorum.run.state import lock, takeover
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import resurvey, verify
 from requorum.run.steps.common.lock import require_binaries_and_image
-from requorum.run.support import disk_probe, member_api, space
+from requorum.run.support import disk_probe, member_api
 from requorum.verdict.checks import packing
 from requorum.verdict.decide import decide
 from requorum.verdict.model import START_AS_IS
@@ -138,7 +138,7 @@ def _require_startable(proposal: Proposal, journal: Journal, cluster: ClusterAcc
     _require_still_off(proposal, survey, cluster)
     if not proposals.same_setup(plan, current):
         raise outdated("etcd's configuration has changed since the plan was made")
-    space.require_space(plan, survey)
+    disk_probe.require_space(plan, survey)
     access.check_for_recovery(plan, survey, cluster.connections)
     context = run_hosts.make_context(journal, cluster.where)
     for member in plan.members:
