@@ -1,7 +1,8 @@
 """The context that is passed to every step, and shared operations on a member's files."""
 
 import math
-from collections.abc import Callable, Mapping
+import time
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -9,7 +10,7 @@ from requorum.datafiles.copies import Copies
 from requorum.datafiles.files import DataFiles, files_of
 from requorum.deployments import kinds
 from requorum.deployments.config import MemberConfig
-from requorum.errors import RequorumError
+from requorum.errors import RequorumError, Unreachable
 from requorum.etcd.binaries import Binaries
 from requorum.evidence.model import Survey
 from requorum.hosts.connection import Connection, Connections
@@ -19,11 +20,13 @@ from requorum.polling import attempts
 from requorum.procedures.model import DirPair, Plan, PlanMember, Step, dir_pairs, stored_trees, work_dir_of
 from requorum.proof.prove import HEALTH_SECONDS
 from requorum.run.state.journal import Journal
-from requorum.run.support import stuck_process
 from requorum.survey.member import binaries
 from requorum.survey.member.endpoint import Endpoint
 from requorum.verdict.model import Source
 from requorum.workbench.audit import PrecomputedDigests
+
+BLOCKED_SECONDS = 40.0
+"""Seconds of blocked disk I/O after which etcd is considered hung. This exceeds Linux's 30 s SCSI timeout."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -148,7 +151,7 @@ class Context:
         host, directories = self.host(member), member_directories(member)
         if reason := kinds.driver_for(member.deployment).failure_reason(host, member.deployment, directories):
             return reason
-        stuck_process.raise_if_hung(host, member.name, directories, self.blocked_since)
+        _raise_if_hung(host, member.name, directories, self.blocked_since)
         return ""
 
     def check_interrupt(self) -> None:
@@ -247,3 +250,25 @@ def set_aside_new_data(context: Context, member: PlanMember) -> None:
         host.call(files.remove_if_empty, directory)
     if len(created) == len(parts(context, member, "old")):
         host.call(files.remove_if_empty, Path(member.place.data_dir) / "member")
+
+
+def _raise_if_hung(host: Connection, name: str, directories: Sequence[Path], blocked_since: dict[str, float]) -> None:
+    """Raise RequorumError if the etcd process that uses ``directories`` is hung.
+
+    ``blocked_since`` records, across calls, when each thread was first seen blocked.
+    """
+    for thread in host.call(processes.list_holder_threads, list(directories)):
+        if thread.state == "T":
+            raise RequorumError(
+                f"{name}: etcd (pid {thread.pid}) was suspended by a signal and is not responding",
+                hint=f"run `kill -CONT {thread.pid}` on {host.name} to resume the process",
+            )
+        if thread.state == "D":
+            blocked_at = blocked_since.setdefault(f"{host.name} {thread}", time.monotonic())
+            if time.monotonic() > blocked_at + BLOCKED_SECONDS:
+                raise Unreachable(
+                    f"{name}: etcd (pid {thread.pid}) has been blocked on disk I/O for {BLOCKED_SECONDS:.0f} s "
+                    "and cannot be interrupted by a signal",
+                    hint=f"check the disk on {host.name} with `dmesg`, and power off the host if the disk does "
+                    "not respond",
+                )
