@@ -15,11 +15,10 @@ from requorum.etcdfiles.replay.matching import Anchor
 from requorum.salvage import ranges
 from requorum.salvage.model import END, BucketState, Gap, Record, Remains, main_of, revision_key
 from requorum.salvage.read.remains import DbRemains, Offer
-from requorum.salvage.repair import audit, bucket_states, ends, lost_pages, originals, past, raft_log, tail
+from requorum.salvage.repair import audit, bucket_states, lost_pages, originals, past, raft_log, tail
 from requorum.salvage.repair.comparing import Agreement, compare, is_open_ended, is_same_state, name_of
-from requorum.salvage.repair.freed import Freed
+from requorum.salvage.repair.other_dbs import Freed, Selection, open_gaps
 from requorum.salvage.repair.raft_log import RaftLog
-from requorum.salvage.repair.records import Selection
 from requorum.salvage.repair.replaying import Replayed, replay
 
 WAL, WAL_TAIL = "wal", "wal-tail"
@@ -192,7 +191,7 @@ class Repair:
         agreement = compare(db, other_db)
         shares_history = agreement.revision > 0 and not agreement.forked
         if shares_history and not other_db.checksum_mismatch and not db.has_valid_checksum:
-            ends.open_gaps(db, other_db, self.wal)
+            open_gaps(db, other_db, self.wal)
         is_needed = db.gaps or not all(state.exact for state in db.states.values())
         may_be_stale = name not in self._audited and not other_db.has_valid_checksum
         if is_needed and may_be_stale and self.wal.wrote(other_db):
