@@ -15,15 +15,7 @@ from requorum.evidence.model import (
 )
 from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
-from requorum.survey.compare import (
-    db_ahead_of_wal,
-    dbs,
-    disjoint_wals,
-    inflated_dbs,
-    restores,
-    snapshot_timelines,
-    wals,
-)
+from requorum.survey.compare import db_ahead_of_wal, dbs, inflated_dbs, restores, snapshot_timelines, wals
 from requorum.survey.compare.combine import Combinations, combine
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.selection import Selection
@@ -103,7 +95,7 @@ def _compare_members(
     if any(member.status for member in members):
         members = inflated_dbs.mark_reapplied(members, connection_of, forks=forks)
         comparable = inflated_dbs.without_reapplied(members, forks)
-        disjoint = disjoint_wals.compare_all(comparable, connection_of, forks, live=True)
+        disjoint = wals.compare_disjoint(comparable, connection_of, forks, live=True)
         timelines = snapshot_timelines.group(snapshots, open_path, needed=False, in_full=in_full)
         return ComparisonResults(members=members, forks=forks, disjoint=disjoint, snapshot_timelines=timelines)
     members = db_ahead_of_wal.align_dbs_ahead_of_wal(members, connection_of, forks)
@@ -127,7 +119,7 @@ def _compare_members(
         snapshots, open_path, needed=bool(combinations.fits) or not combinations.members_suffice, in_full=in_full
     )
     comparable = inflated_dbs.without_reapplied(members, forks)
-    disjoint = disjoint_wals.compare_all(comparable, connection_of, forks, live=False) if in_full else ()
+    disjoint = wals.compare_disjoint(comparable, connection_of, forks, live=False) if in_full else ()
     return ComparisonResults(
         members=members,
         compared=comparisons,

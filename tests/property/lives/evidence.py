@@ -214,7 +214,7 @@ def _compare_snapshots(life: SimulatedCluster, snapshots: dict[SnapshotEvidence,
 def _compare_disjoint(
     life: SimulatedCluster, members: Sequence[MemberEvidence], forks: Sequence[Fork]
 ) -> Iterator[Comparison]:
-    """Compare the dbs whose WALs share no entry with the furthest one, as :mod:`requorum.survey.compare.disjoint_wals` does."""
+    """Compare the dbs whose WALs share no entry with the furthest one, as :mod:`requorum.survey.compare.wals` does."""
     dbs, evidence = _sound_dbs(life), dict(zip(sorted(life.disks), members, strict=True))
     candidates = [n for n in dbs if n in life.running or not life.running]
     furthest = max(candidates, key=lambda n: (len(dbs[n].data), n), default=0)
