@@ -30,7 +30,7 @@ from requorum.evidence.wal_timeline import Disk, Timeline, list_timelines
 from requorum.history.rewind.route import Rewind, Route, Users
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
-from requorum.survey.compare import base_fit, merge, shared_history, wal_copies
+from requorum.survey.compare import base_fit, merge, pairwise, wal_copies
 from requorum.survey.readers import bases as base_reader
 from requorum.survey.snapshots import archives
 from requorum.survey.snapshots.stored import StoredBackups
@@ -107,7 +107,7 @@ class Finder:
         fits = bool(fit and fit.confirmed)
         lineage = Lineage(shared=db.revision, unbroken=True)
         if not fits:
-            lineage = shared_history.trace(self.survey, snapshot, self._trusted, self.files)
+            lineage = pairwise.trace_lineage(self.survey, snapshot, self._trusted, self.files)
         lineage = replace(lineage, diverged=lineage.diverged and lineage.shared < self.revision)
         last = db.revision if named else min(lineage.shared, db.revision)
         lineage = replace(lineage, shared=min(lineage.shared, self.revision))
@@ -146,7 +146,7 @@ class Finder:
             source=replace(route.source, revision_exact=not (result and result.doubts)),
             rewind=replace(route.rewind, index=archive.last, kept_until=archive.complete_at),
         )
-        traced = shared_history.trace(self.survey, snapshot, self._trusted, self.files)
+        traced = pairwise.trace_lineage(self.survey, snapshot, self._trusted, self.files)
         return self._through_archive(route, archive, traced)
 
     def _through_archive(self, route: Route, archive: ArchivedWal, of_base: Lineage) -> Route:

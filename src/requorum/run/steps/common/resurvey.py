@@ -34,7 +34,7 @@ from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment, line, quote
 from requorum.survey import gather
-from requorum.survey.compare import shared_history
+from requorum.survey.compare import pairwise
 from requorum.survey.snapshots.stored import StoredBackups
 from requorum.verdict import model
 from requorum.verdict.decide import decide
@@ -142,7 +142,7 @@ def require_reachable(survey: Survey) -> None:
 def trace_snapshot(survey: Survey, verdict: Verdict, location: str, files: DataFiles) -> Lineage:
     """Compare the snapshot of a restore with the cluster's data. Raises RequorumError if it cannot be restored."""
     snapshot = restore.usable_snapshot(survey, verdict, location)
-    return shared_history.trace(survey, snapshot, reference_members(verdict), files)
+    return pairwise.trace_lineage(survey, snapshot, reference_members(verdict), files)
 
 
 def finder_for(
