@@ -4,7 +4,7 @@ from random import Random
 
 from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.replay.simulate import Written
-from requorum.survey.readers.reapplied import count_surplus
+from requorum.survey.readers.applied_index import count_surplus
 
 
 def _surplus(written, applied, *, skipped=0, compacted=0):

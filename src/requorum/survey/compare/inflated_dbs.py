@@ -24,7 +24,7 @@ from requorum.evidence.timelines import wals_overlap
 from requorum.grammar import format_count
 from requorum.survey.compare import merge
 from requorum.survey.compare.wals import ConnectionOf
-from requorum.survey.readers import data_dir, reapplied
+from requorum.survey.readers import applied_index, data_dir
 
 MAX_ENTRIES = 10_000
 """The number of a db's last applied entries that are checked for having been applied twice."""
@@ -141,7 +141,7 @@ def _find_reapplied(
                 [wal_slice], lambda _: (connection_of(holder), wal_dir), merge.MAX_REPLAY_BYTES
             )
         found = connection_of(member).call(
-            reapplied.read_reapplied,
+            applied_index.read_reapplied,
             db,
             wal_dir if holder is member else "",
             entries.first,
