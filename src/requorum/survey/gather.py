@@ -44,10 +44,8 @@ from requorum.survey.member import binaries as member_binaries
 from requorum.survey.member import distribution, leftovers, shell_fallback, shutdown_record, status
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import causes, data_dir, disk_layout
-from requorum.survey.snapshots import supplied
 from requorum.survey.snapshots.candidates import BackupReader
-from requorum.survey.snapshots.selection import Selection
-from requorum.survey.snapshots.supplied import Supplied
+from requorum.survey.snapshots.selection import Selection, Supplied, expand_supplied
 
 if TYPE_CHECKING:
     from requorum.survey.snapshots.stored import StoredBackups
@@ -96,7 +94,7 @@ def survey_hosts(
         names = (*inventory.snapshots, *snapshots)
         if any(is_stored(str(name)) for name in names):
             listing.wait()
-        return supplied.expand(names, backups)
+        return expand_supplied(names, backups)
 
     members, host_evidence, given = _run_together(member_jobs, host_jobs, snapshot_job)
     members = distribution.recognize(members, hosts, connections)
@@ -185,7 +183,7 @@ def survey_dirs(
         for number, path in enumerate(data_dirs)
     ]
     backups = BackupReader(files=files, in_full=in_full)
-    members, _, given = _run_together(member_jobs, [], partial(supplied.expand, snapshot_paths, backups))
+    members, _, given = _run_together(member_jobs, [], partial(expand_supplied, snapshot_paths, backups))
     # These members are read on this machine, even if a host of the inventory has its name.
     members = [dataclasses.replace(member, host="") if member.host in files.hosts else member for member in members]
     selection = Selection(members, given, backups, "", _list_stores(stores, files, refresh=True))
