@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from lab import etcds
-from requorum.backups.archive import merging
+from requorum.backups.archive import upkeep
 from requorum.operations import hosts
 from requorum.operations.backup.archive import run, source
 from requorum.operations.restore import plan_restore
@@ -207,7 +207,7 @@ def test_merging_and_pruning_keep_the_window_restorable(start, monkeypatch):
     site.back_up()
     site.rounds(3)
     site.back_up()
-    monkeypatch.setattr(merging, "MERGE_SECONDS", 1)
+    monkeypatch.setattr(upkeep, "MERGE_SECONDS", 1)
     monkeypatch.setattr(stages, "STAGE_BYTES", 1)
     site.rounds(1)
     pruned = site.json("backup", "prune", "--keep-last=1", "--keep-archive=1d")["stores"][0]

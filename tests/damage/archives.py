@@ -17,7 +17,7 @@ from pathlib import Path
 from random import Random
 
 from lab import etcds
-from requorum.backups.archive import layout, merging
+from requorum.backups.archive import layout, upkeep
 from requorum.backups.stores.directory import DirectoryStore
 from requorum.operations import hosts
 from requorum.operations.survey import survey_hosts
@@ -154,7 +154,7 @@ def _damage_store(history, rng, root):
         store = DirectoryStore("store", site.store)
         pieces = layout.spans_of(layout.pieces_in(store.objects()))[-1].pieces
         start = rng.randrange(len(pieces) - 2)
-        merging.merge(store, pieces[start : start + rng.randrange(2, 5)])
+        upkeep.merge(store, pieces[start : start + rng.randrange(2, 5)])
     intact, backups = sorted(timeline.glob("*.wal")), dict(history.backups)
     for fault in faults:
         if fault.startswith("backup") and len(backups) > 1:

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from requorum.backups.archive import layout, merging, shipments
+from requorum.backups.archive import layout, shipments, upkeep
 from requorum.backups.archive.shipments import Anchor, Header, Shipment
 from requorum.backups.stores.directory import DirectoryStore
 from requorum.etcdfiles import messages
@@ -98,9 +98,9 @@ def test_overlapping_shipments_merges_into_few_objects_without_a_gap(tmp_path):
             store.put(shipments.piece_of(TIMELINE, part.header).key, [part.encode()])
             ends[archiver] = part.header.last
     (before,) = layout.spans_of(layout.pieces_in(store.objects()))
-    groups = [*merging.groups_to_merge([before])]
+    groups = [*upkeep.groups_to_merge([before])]
     for group in (*groups, *groups):  # the second pass is another archiver with the same listing
-        merging.merge(store, group)
+        upkeep.merge(store, group)
     (after,) = layout.spans_of(layout.pieces_in(store.objects()))
     assert (after.first, after.last, after.until) == (before.first, before.last, before.until)
     assert len(after.pieces) < 40 < len(before.pieces)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from requorum.backups import catalog, failed_uploads, selection, unfinished
-from requorum.backups.archive import expiry, layout
+from requorum.backups.archive import layout, upkeep
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import Manifest, Verification, format_time
 from requorum.backups.retention import KEY_LOSS_FACTOR, PruneReason
@@ -188,7 +188,7 @@ def _prune(store: Store, request: Request, dry_run: bool) -> PrunedStore:
     if result.state != "done" or any(backup.reasons == ("changed",) for backup in result.backups):
         return replace(result, archive_objects=0, archive_size=0)
     try:
-        expiry.carry_out(store, plan.archive)
+        upkeep.expire(store, plan.archive)
     except StoreError as err:
         return replace(result, state="failed", problem=err.message, hint=err.hint, archive_objects=0, archive_size=0)
     return result

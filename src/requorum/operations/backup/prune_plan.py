@@ -4,9 +4,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from requorum.backups import catalog, retention, selection, unfinished
-from requorum.backups.archive import expiry
-from requorum.backups.archive.expiry import Expiry
+from requorum.backups.archive import upkeep
 from requorum.backups.archive.layout import Span
+from requorum.backups.archive.upkeep import Expiry
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import Manifest
 from requorum.backups.retention import PruneReason
@@ -58,7 +58,7 @@ def plan(copies: Sequence[StoredBackup], request: Request, now: float, spans: Se
         reasons[backup.id] = ("other-cluster",)
     for backup in ours:
         reasons[backup.id] = decision.kept.get(backup.id, ("expired",))
-    for name in expiry.needed_bases(spans, ours, request.keep_archive, now) if request.keep_archive else ():
+    for name in upkeep.needed_bases(spans, ours, request.keep_archive, now) if request.keep_archive else ():
         reasons[name] = (*decision.kept.get(name, ()), "archive")
     for copy in copies:
         if copy.entry.complete:
@@ -77,7 +77,9 @@ def plan(copies: Sequence[StoredBackup], request: Request, now: float, spans: Se
     kept = [backup for backup in ours if reasons[backup.id][0] not in _DUE]
     if any(reason == ("unreadable",) for reason in reasons.values()):
         spans = ()  # that backup may be the base of any entries
-    archive = expiry.plan(spans, kept, [backup for backup in readable if backup not in ours], request.keep_archive, now)
+    archive = upkeep.plan_expiry(
+        spans, kept, [backup for backup in readable if backup not in ours], request.keep_archive, now
+    )
     return PrunePlan(reasons=reasons, due=due, anchor=decision.anchor, archive=archive)
 
 

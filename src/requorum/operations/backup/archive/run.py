@@ -10,7 +10,7 @@ from functools import partial
 
 from requorum import polling
 from requorum.backups import packing
-from requorum.backups.archive import merging
+from requorum.backups.archive import upkeep
 from requorum.backups.create_options import CreateOptions
 from requorum.backups.manifest import Manifest
 from requorum.backups.stores.base import Store, StoreError
@@ -191,7 +191,7 @@ def _ship_each_round(
     merge: Task[list[Reason]] | None = None
     merged_period = -1.0
     for _ in itertools.chain([None], rounds):
-        period = (time.time() - every - 1) // merging.MERGE_SECONDS  # a shipment has begun the period by then
+        period = (time.time() - every - 1) // upkeep.MERGE_SECONDS  # a shipment has begun the period by then
         if every >= _SHARED_SECONDS or period != merged_period:
             archiver.reconsider(members_too=period != merged_period)
         try:
@@ -202,7 +202,7 @@ def _ship_each_round(
             if merge and merge.wait(0):
                 warnings, merge = warnings + merge.result(), None
             if period != merged_period and not merge:
-                merge = Task(lambda: archiver.merge(merging.MERGE_SECONDS), daemon=True)
+                merge = Task(lambda: archiver.merge(upkeep.MERGE_SECONDS), daemon=True)
             merged_period = period
             tell(shipped, warnings)
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from requorum.backups import catalog, empty_stores
-from requorum.backups.archive import layout, merging, shipments
+from requorum.backups.archive import layout, shipments, upkeep
 from requorum.backups.archive.layout import Span, Timeline
 from requorum.backups.archive.shipments import Anchor, Header
 from requorum.backups.catalog import Altered
@@ -332,8 +332,8 @@ class Archiver:
         newest_base = max((backup.manifest.index for backup in self._backups), default=0)
         warnings = []
         try:
-            for group in itertools.takewhile(lambda _: time.monotonic() < deadline, merging.groups_to_merge(spans)):
-                damaged += merging.merge_intact(self._store, group)
+            for group in itertools.takewhile(lambda _: time.monotonic() < deadline, upkeep.groups_to_merge(spans)):
+                damaged += upkeep.merge_intact(self._store, group)
         except StoreError as err:
             advice = "; `requorum backup prune` combines them" if isinstance(err, Denied) else ""
             text = f"could not combine the WAL archive's small files into larger ones: {err.message}{advice}"
