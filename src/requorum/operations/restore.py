@@ -12,8 +12,8 @@ from requorum.datafiles.files import files_of, label
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.evidence.model import Survey, known
 from requorum.evidence.stores import is_side_file
-from requorum.history.rewind import backups, refusal
-from requorum.history.rewind.finder import FIRST_WRITE
+from requorum.history.rewind import backups
+from requorum.history.rewind.finder import FIRST_WRITE, out_of_reach
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.location import Location, parse_location
 from requorum.hosts.system import files
@@ -151,7 +151,7 @@ def plan_restore(
         route = rewind.require_route(finder, verdict, location) if location else finder.from_members()
         if route is None:
             if not (backup := backups.choose(finder, places, replace(search, automatic=True))):
-                raise refusal.out_of_reach(finder)
+                raise out_of_reach(finder)
             return plan_restore(
                 world,
                 backup,

@@ -8,8 +8,7 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import rewind
 from requorum.evidence.codes import KEY_CODES
 from requorum.evidence.stores import ArchivedWal
-from requorum.history.rewind import refusal
-from requorum.history.rewind.finder import Finder
+from requorum.history.rewind.finder import Finder, out_of_reach
 from requorum.history.rewind.route import Route
 from requorum.hosts import transfer
 from requorum.hosts.connection import LocalConnection
@@ -28,7 +27,7 @@ def require_route(finder: Finder, verdict: Verdict, location: str) -> Route:
     snapshot = restore.usable_snapshot(finder.survey, verdict, location) if location else None
     route = finder.from_snapshot(snapshot, named=True) if snapshot else finder.from_members()
     if route is None:
-        raise refusal.out_of_reach(finder, location, snapshot.sound_db if snapshot else None)
+        raise out_of_reach(finder, location, snapshot.sound_db if snapshot else None)
     return route
 
 
