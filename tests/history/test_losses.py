@@ -10,8 +10,7 @@ from requorum.history.losses import reading
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.rpc import codec, validation
 from requorum.survey.readers import lost_keys
-from requorum.survey.readers.custom_kinds import CustomKinds
-from requorum.survey.readers.lost_keys import Query, Touched
+from requorum.survey.readers.lost_keys import CustomKinds, Query, Touched
 from requorum.workbench import rewind
 from tests.fixtures import kubernetes
 

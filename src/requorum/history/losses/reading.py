@@ -12,8 +12,7 @@ from requorum.history.losses.model import LostKind, LostObject, LostWrites
 from requorum.hosts.connection import Connection
 from requorum.kubernetes.storage import keys
 from requorum.survey.readers import lost_keys
-from requorum.survey.readers.custom_kinds import KIND
-from requorum.survey.readers.lost_keys import MAX_KEY_BYTES, Query, Touched
+from requorum.survey.readers.lost_keys import KIND, MAX_KEY_BYTES, Query, Touched
 
 MAX_QUERIES = 4
 Queries = Iterable[tuple[Connection, Query]]
