@@ -12,8 +12,7 @@ import zlib
 from pathlib import Path, PurePosixPath
 from typing import IO
 
-from requorum.distributions.shell import if_exists, require, require_intact, set_aside
-from requorum.distributions.values import Inputs, Output, RestoreStep
+from requorum.distributions.values import Inputs, Output, RestoreStep, if_exists, require, require_intact, set_aside
 from requorum.errors import RequorumError
 from requorum.shellwords import Line, line, quote
 

@@ -8,8 +8,7 @@ import json
 import time
 from pathlib import Path
 
-from requorum.distributions.shell import require_intact, set_aside
-from requorum.distributions.values import Inputs, Output, RestoreStep
+from requorum.distributions.values import Inputs, Output, RestoreStep, require_intact, set_aside
 from requorum.hosts.system import files
 from requorum.shellwords import Line, line, quote
 

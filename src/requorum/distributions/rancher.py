@@ -3,8 +3,7 @@
 Sources: docs/cli/etcd-snapshot.md in k3s-io/docs, and docs/datastore/backup_restore.md in rancher/rke2-docs.
 """
 
-from requorum.distributions.shell import require, require_intact, set_aside
-from requorum.distributions.values import Output, RestoreStep
+from requorum.distributions.values import Output, RestoreStep, require, require_intact, set_aside
 from requorum.shellwords import Line, chain, line, quote
 
 

@@ -1,7 +1,6 @@
 """Restore Talos, which takes a plain snapshot through its API. Source: Talos's "Disaster Recovery" guide."""
 
-from requorum.distributions.shell import NOW, require_intact
-from requorum.distributions.values import Output, RestoreStep
+from requorum.distributions.values import NOW, Output, RestoreStep, require_intact
 from requorum.shellwords import Line, quote
 
 _TALOSCTL = 'talosctl -n "${TALOS_NODE:?}"'

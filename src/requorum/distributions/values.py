@@ -1,14 +1,15 @@
-"""The names of the distributions, and the types that describe a restore."""
+"""The names of the distributions, and the types and shell fragments from which their restore steps are built."""
 
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.shellwords import Line
+from requorum.shellwords import Line, quote
 
 TITLES = {"k3s": "k3s", "rke2": "RKE2", "k0s": "k0s", "talos": "Talos", "openshift": "OpenShift"}
 """The display name for each value of ``rebuild --for``."""
 DEFAULT_ROOTS = {"k3s": "/var/lib/rancher/k3s", "rke2": "/var/lib/rancher/rke2", "k0s": "/var/lib/k0s"}
 """The default top directory of each distribution that can move it with its own ``--data-dir``."""
+NOW = '"$(date +%s)"'
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,3 +51,23 @@ class RestoreStep:
 
     text: str
     commands: tuple[Line, ...]
+
+
+def require(condition: str, message: str) -> Line:
+    """Return a command that fails with ``message`` unless ``condition``, which must already be quoted, succeeds."""
+    return Line(f"{{ {condition} || ! echo {quote(message)}; }}")
+
+
+def require_intact(output: Output) -> Line:
+    """Return a command that fails unless the snapshot is at its path and has its checksum."""
+    return require(f"sha256sum < {quote(output.file)} | grep -q {output.sha256}", "the snapshot is missing or altered")
+
+
+def if_exists(path: str, command: str) -> Line:
+    """Return a command that runs ``command``, which must already be quoted, only if ``path`` exists."""
+    return Line(f"{{ test ! -e {quote(path)} || {command}; }}")
+
+
+def set_aside(path: str, *, copy: bool = False) -> Line:
+    """Return a command that renames or copies ``path``, if it exists, to a name that ends with the current time."""
+    return if_exists(path, f"{'cp -aHT' if copy else 'mv -T'} {quote(path)} {quote(f'{path}-old-requorum-')}{NOW}")
