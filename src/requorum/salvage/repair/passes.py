@@ -15,7 +15,7 @@ from requorum.etcdfiles.replay.matching import Anchor
 from requorum.salvage import ranges
 from requorum.salvage.model import END, BucketState, Gap, Record, Remains, main_of, revision_key
 from requorum.salvage.read.remains import DbRemains, Offer
-from requorum.salvage.repair import audit, bucket_states, lost_pages, originals, past, raft_log, tail
+from requorum.salvage.repair import audit, bucket_states, lost_pages, past, raft_log, tail
 from requorum.salvage.repair.comparing import Agreement, compare, is_open_ended, is_same_state, name_of
 from requorum.salvage.repair.other_dbs import Freed, Selection, open_gaps
 from requorum.salvage.repair.raft_log import RaftLog
@@ -125,7 +125,7 @@ class Repair:
         return unchecked
 
     def _check_values(self) -> None:
-        checked = dict(originals.check(self.db, self.wal, self.db.unverified))
+        checked = dict(past.check_originals(self.db, self.wal, self.db.unverified))
         self.db.mark_unverified(checked)
         self._correct(WAL, filter(None, checked.values()))
 
