@@ -9,7 +9,7 @@ from requorum.cli.registry import cli
 from requorum.errors import UsageError
 from requorum.inventory import find, hooks
 from requorum.inventory.hooks import Hook
-from requorum.run.hooks import environment
+from requorum.run.hooks import preparation
 
 NATIVE = """schema: requorum/Inventory/v1
 cluster: prod
@@ -125,4 +125,4 @@ def test_a_bad_ansible_variable_is_a_usage_error(ansible, files):
 def test_hook_variables_do_not_collide_with_cli_variables():
     prefixes = [f"REQUORUM_{name.upper().replace('-', '_')}_" for name in cli.list_commands(click.Context(cli))]
     prefixes += [f"REQUORUM_{param.name.upper()}" for param in cli.params]
-    assert not [p for p in prefixes if p.startswith(environment.PREFIX) or environment.PREFIX.startswith(p)]
+    assert not [p for p in prefixes if p.startswith(preparation.PREFIX) or preparation.PREFIX.startswith(p)]

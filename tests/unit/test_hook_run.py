@@ -12,8 +12,7 @@ from requorum.hosts.ssh.address import HERE
 from requorum.procedures.model import PlanHook, PlanHost
 from requorum.reasons import Reason, with_warnings
 from requorum.run.engine import runbook
-from requorum.run.hooks import environment
-from requorum.run.hooks import readiness as hooks_readiness
+from requorum.run.hooks import preparation
 from requorum.run.state.journal import Journal
 
 from .test_plan_regressions import REBUILD
@@ -22,8 +21,8 @@ PROVEN = with_warnings(replace(REBUILD, source=None, unproven="", loss_at_most=0
 
 
 def hook_variables(plan, tmp_path):
-    env = environment.environment(Journal(directory=tmp_path, plan=plan), "apps")
-    return {name.removeprefix(environment.PREFIX): value for name, value in env.items()}
+    env = preparation.environment(Journal(directory=tmp_path, plan=plan), "apps")
+    return {name.removeprefix(preparation.PREFIX): value for name, value in env.items()}
 
 
 @pytest.mark.parametrize(
@@ -61,6 +60,6 @@ def test_hooks_wait_for_an_api_server_that_is_not_listening(tmp_path):
         )
         journal = Journal(directory=tmp_path, plan=replace(REBUILD, hosts=(PlanHost(name="cp", pods=(pod,)),)))
         for need_all in (True, False):
-            readiness = hooks_readiness.probe(journal, connections, need_all=need_all)
+            readiness = preparation.probe(journal, connections, need_all=need_all)
             assert readiness.obstacle
             assert readiness.ready == ()

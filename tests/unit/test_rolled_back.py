@@ -8,7 +8,7 @@ from requorum.evidence.leftovers import LeftoverRun, Leftovers
 from requorum.evidence.model import SnapshotEvidence
 from requorum.hosts.connection import Connections
 from requorum.procedures import effective_plan
-from requorum.run.hooks import environment
+from requorum.run.hooks import preparation
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import confirm
 from requorum.run.support.context import Context
@@ -60,7 +60,7 @@ def test_verdict_plan_and_hooks_report_the_set_aside_writes(evidence, tmp_path):
         effective_plan.apply_decision(START, effective_plan.make_decision(START, plan)).rolled_back_writes
         == SET_ASIDE_WRITES
     )
-    facts = environment.environment(Journal(directory=tmp_path, plan=plan), "apps")
+    facts = preparation.environment(Journal(directory=tmp_path, plan=plan), "apps")
     assert (facts["REQUORUM_HOOK_LOSS"], facts["REQUORUM_HOOK_LOST_MAX"]) == ("unknown", "")
 
 

@@ -29,9 +29,8 @@ from requorum.reasons import Reason, add_warnings, reasons_of
 from requorum.reports.hooks import HookResult, Hooks, HookState
 from requorum.reports.power import Startup
 from requorum.reports.runs import Recovery
-from requorum.run.hooks import environment
 from requorum.run.hooks import journal as hooks_journal
-from requorum.run.hooks import readiness as hooks_readiness
+from requorum.run.hooks import preparation
 from requorum.run.state import journal as journals
 from requorum.run.state.journal import Journal
 from requorum.warning_codes import WarningCode
@@ -213,7 +212,7 @@ def run_pending(
 
     Raises UsageError if the run is unfinished, rolled back or taken over, or if the caller is itself a hook.
     """
-    if environment.MARKER in os.environ:
+    if preparation.MARKER in os.environ:
         raise UsageError("hooks cannot be run from inside another hook")
     hooks = inventory.after_recovery.hooks
     workers = [host for host in inventory.workers if any(hook.run_on == host.name for hook in hooks)]
@@ -261,11 +260,11 @@ def _skipped_result(hook: Hook, state: HookState) -> HookResult:
 
 def _wait_ready(
     journal: Journal, connections: Connections, watch: ProgressObserver, seconds: float, *, need_all: bool
-) -> hooks_readiness.Readiness:
+) -> preparation.Readiness:
     row = Step(id="hooks/ready", kind=_ROW_KIND, member="", host="cluster")
     watch.step(row, "begins", "waiting for the cluster to become ready")
     for _ in attempts(seconds, 1):
-        readiness = hooks_readiness.probe(journal, connections, need_all=need_all)
+        readiness = preparation.probe(journal, connections, need_all=need_all)
         if not readiness.obstacle or watch.interrupted():
             break
     watch.step(row, "failed" if readiness.obstacle else "done", "" if readiness.obstacle else "ready")
@@ -322,13 +321,13 @@ class _Runner:
 
     def _attempt(self, hook: Hook, host: str) -> tuple[HookState, int | None, str, str]:
         """Execute a hook, and return its state, exit status, output and error message."""
-        env, interrupted = environment.environment(self.journal, hook.name), self.watch.interrupted
+        env, interrupted = preparation.environment(self.journal, hook.name), self.watch.interrupted
         try:
             if host == LOCAL or self.connections[host].local:
                 _disconnect(self.connections)
                 path = self.inventory.path
                 directory = path if path.is_dir() else path.parent
-                env[f"{environment.PREFIX}INVENTORY"] = str(path)
+                env[f"{preparation.PREFIX}INVENTORY"] = str(path)
                 outcome = hook_process.run_locally(hook.command, env, str(directory), hook.seconds, interrupted)
             else:
                 outcome = hook_process.run_on_host(self.connections[host], hook.command, env, hook.seconds, interrupted)

@@ -4,7 +4,7 @@ from requorum.backups.manifest import Manifest, Verification
 from requorum.grammar import format_duration
 from requorum.hosts import activity, hook_process
 from requorum.inventory.inventory import Inventory
-from requorum.run.hooks.environment import PREFIX
+from requorum.run.hooks.preparation import PREFIX
 
 TIMEOUT_SECONDS = 60.0
 
