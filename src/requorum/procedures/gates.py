@@ -12,7 +12,7 @@ from requorum.procedures import names
 from requorum.reasons import Reason
 from requorum.shellwords import operand, quote
 from requorum.verdict import model
-from requorum.verdict.checks import clocks, leftovers, packing, refusals, settings
+from requorum.verdict.checks import leftovers, members, packing, refusals, settings
 from requorum.verdict.checks.members import certificate_findings, is_inaccessible, is_not_located
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster.wal_checks import majority
@@ -282,7 +282,7 @@ def _check_members(survey: Survey, without: Sequence[str]) -> None:
                 code="unresolved-name",
                 hint="fix name resolution on the hosts (/etc/hosts or DNS) first; doing so does not affect etcd's data",
             )
-        for finding in certificate_findings(member, clocks.suspected_error(survey, member.host)):
+        for finding in certificate_findings(member, members.suspected_clock_error(survey, member.host)):
             if finding.level == "danger":
                 raise Refused(
                     f"{member.host}: {finding.text}; this would prevent etcd from serving after a recovery",

@@ -14,8 +14,8 @@ from requorum.evidence.model import (
     Unknown,
 )
 from requorum.evidence.revision_bumps import may_include_bump
-from requorum.grammar import format_count
-from requorum.verdict.checks import clocks, failed_start, leftovers, settings, versions
+from requorum.grammar import format_count, format_duration
+from requorum.verdict.checks import failed_start, leftovers, settings, versions
 from requorum.verdict.checks.stopped_disk import describe_ignored_db
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.view import ClusterView
@@ -23,6 +23,8 @@ from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding, Level
 from requorum.verdict.recovery.start_as_is import disk_start_blocker
 
+MAX_SKEW_SECONDS = 2.0
+"""The largest difference between host clocks that is tolerated without a warning."""
 EXPIRES_SOON_DAYS = 14
 NOT_COMPARED_WARNING = (
     "this member's data could not be compared with that of the other members (the WALs no longer overlap); "
@@ -74,9 +76,7 @@ def certificate_findings(member: MemberEvidence, clock_error: float = 0.0) -> li
     at_actual_time = _check_certificates_at(member, member.clock - clock_error)
     if any(finding.level == "danger" for finding in at_actual_time):
         return findings
-    clock_hint = (
-        f"; correct {member.host}'s clock first: it appears to be {clocks.format_skew(clock_error)} the actual time"
-    )
+    clock_hint = f"; correct {member.host}'s clock first: it appears to be {_format_skew(clock_error)} the actual time"
     return [
         finding
         if finding.level != "danger" and at_actual_time
@@ -151,7 +151,7 @@ def _host_findings(survey: Survey) -> list[Finding]:
         for host in survey.hosts
         if not host.python
     ]
-    return [*findings, *clocks.findings(survey)]
+    return [*findings, *clock_findings(survey)]
 
 
 def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
@@ -179,7 +179,7 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
             )
         )
     for member in survey.members:
-        findings += certificate_findings(member, clocks.suspected_error(survey, member.host))
+        findings += certificate_findings(member, suspected_clock_error(survey, member.host))
         # a copied data dir is never moved, so its layout is irrelevant
         deployed = member.known_deployment is not None
         if deployed and member.layout and member.layout.obstacle:
@@ -297,3 +297,52 @@ def _file_findings(member: MemberEvidence, *, unseen: bool) -> list[Finding]:
         )
         findings.append(Finding(code="disk-io-errors", level="danger", subject=member.name, text=text))
     return findings
+
+
+def _clock_skews(survey: Survey) -> dict[str, float]:
+    """Return the skew in seconds of each host whose clock is wrong. The skew is positive if the clock is fast.
+
+    The time that most clocks agree on is assumed to be correct. This machine's clock is counted too, and breaks ties.
+    """
+    offsets = {host.name: host.clock_ahead for host in survey.hosts if not host.unreachable}
+    if not offsets or max(offsets.values()) - min(offsets.values()) <= MAX_SKEW_SECONDS:
+        return {}
+    clocks = [0.0, *offsets.values()]
+    reference = min(
+        clocks, key=lambda clock: (-sum(abs(clock - other) <= MAX_SKEW_SECONDS for other in clocks), abs(clock))
+    )
+    deviations = {name: clock - reference for name, clock in offsets.items()}
+    worst = max(deviations, key=lambda name: abs(deviations[name]))
+    return {name: skew for name, skew in deviations.items() if abs(skew) > MAX_SKEW_SECONDS or name == worst}
+
+
+def suspected_clock_error(survey: Survey, host: str) -> float:
+    """Return how many seconds a host's clock appears to be ahead of the correct time.
+
+    If the hosts' clocks disagree, the majority is assumed to be correct. Otherwise, this machine's clock is used.
+    """
+    if skewed := _clock_skews(survey):
+        return skewed.get(host, 0.0)
+    return next((other.clock_ahead for other in survey.hosts if other.name == host), 0.0)
+
+
+def _format_skew(skew: float) -> str:
+    """Format a skew in seconds as a phrase such as ``3 days behind`` or ``5 min ahead of``."""
+    return f"{format_duration(abs(skew))} {'ahead of' if skew > 0 else 'behind'}"
+
+
+def clock_findings(survey: Survey) -> list[Finding]:
+    """Return a warning for each host whose clock is wrong."""
+    skewed = _clock_skews(survey)
+    correct_hosts = [host.name for host in survey.hosts if not host.unreachable and host.name not in skewed]
+    return [
+        Finding(
+            code="clock-skew",
+            level="warning",
+            subject=name,
+            text=f"the clock is {_format_skew(skew)} {', '.join(correct_hosts) or 'this machine'}, which affects leases and "
+            "certificates",
+            name="clocks",
+        )
+        for name, skew in skewed.items()
+    ]
