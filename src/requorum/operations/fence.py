@@ -27,7 +27,7 @@ from requorum.run.steps.common import pin_images, start
 from requorum.run.support import leftover_fences
 from requorum.shellwords import quote
 from requorum.survey import gather
-from requorum.verdict.checks import distributions
+from requorum.verdict.checks import refusals
 from requorum.verdict.explain.text import describe_serving
 
 __all__ = ["Target", "fence", "lift"]
@@ -56,7 +56,7 @@ def fence(world: ClusterAccess, operator: Operator, *, powered_off: Sequence[str
     operator does not confirm. Raises Unreachable if no host responds.
     """
     assessment = surveys.assess(surveys.survey_hosts(world, (), powered_off, in_full=False))
-    distributions.require_none(assessment.survey)
+    refusals.require_no_distribution(assessment.survey)
     surveys.require_files_in_place(assessment.survey)
     serving, verdict = gates.members_with_leader(assessment.survey), assessment.verdict
     has_quorum = verdict.has_quorum

@@ -24,7 +24,7 @@ from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import lock
 from requorum.run.support.context import member_directories
 from requorum.survey.member import binaries, health
-from requorum.verdict.checks import distributions, settings
+from requorum.verdict.checks import refusals, settings
 
 __all__ = ["RESTART_LOCK", "HardenResult", "harden"]
 
@@ -93,7 +93,7 @@ def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -
 
 def _require_healthy(access: ClusterAccess, changed: str = "nothing was changed") -> SurveyAndVerdict:
     assessment = surveys.assess(surveys.survey_hosts(access, in_full=False))
-    distributions.require_none(assessment.survey)
+    refusals.require_no_distribution(assessment.survey)
     if not assessment.verdict.all_serving or assessment.verdict.unsurveyed:
         raise Refused(
             f"cannot confirm that every member is serving: {assessment.verdict.summary}",

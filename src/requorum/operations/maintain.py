@@ -43,7 +43,7 @@ from requorum.survey.member import binaries, health
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import data_dir
 from requorum.verdict import model
-from requorum.verdict.checks import distributions
+from requorum.verdict.checks import refusals
 from requorum.verdict.recovery.start_as_is import disk_start_blocker_text
 
 __all__ = ["PROBE_WARNING", "SNAPSHOT", "UNCHANGED", "maintain"]
@@ -75,7 +75,7 @@ def maintain(
     """
     assessment = surveys.assess(surveys.survey_hosts(world, in_full=False))
     survey, cluster = assessment.survey, assessment.verdict.cluster
-    distributions.require_none(survey)
+    refusals.require_no_distribution(survey)
     traces.read_previous_runs(survey, world.connections, take_over=False)
     check.require_root(world, survey)
     _refuse_if_corrupt(world, survey)

@@ -44,7 +44,7 @@ from requorum.run.steps.restore import stage
 from requorum.run.support import disk_probe, live_guard, member_api
 from requorum.run.support.context import Context
 from requorum.state import state_directory
-from requorum.verdict.checks import distributions
+from requorum.verdict.checks import refusals
 
 __all__ = [
     "build_report",
@@ -335,7 +335,7 @@ def _require_plan_current(plan: Plan, connections: Connections, binaries: Binari
     if plan.source and is_stored(plan.source.db):
         files_of(connections).contents(LocalConnection(), plan.source.db)  # its error names the missing key or store
     survey = resurvey.survey_again(plan, connections, binaries)
-    distributions.require_none(survey)
+    refusals.require_no_distribution(survey)
     verdict = resurvey.decide_again(plan, survey)
     try:
         current_plan = resurvey.replan(plan, survey, verdict)

@@ -15,7 +15,7 @@ from requorum.reports.runs import Recovery
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import runbook
 from requorum.run.support import live_guard
-from requorum.verdict.checks import distributions
+from requorum.verdict.checks import refusals
 
 __all__ = ["plan_replacement", "replace"]
 
@@ -30,7 +30,7 @@ def plan_replacement(world: ClusterAccess, name: str, *, on: str = "", powered_o
 
 def _survey(access: ClusterAccess, powered_off: Sequence[str]) -> SurveyAndVerdict:
     survey = surveys.survey_hosts(access, (), powered_off, in_full=False)
-    distributions.require_none(survey)
+    refusals.require_no_distribution(survey)
     check.require_root(access, survey)
     return surveys.assess(survey)
 

@@ -34,7 +34,7 @@ from requorum.run.steps.common import resurvey
 from requorum.run.support import rewind
 from requorum.shellwords import quote
 from requorum.survey.readers import bases
-from requorum.verdict.checks import distributions
+from requorum.verdict.checks import refusals
 from requorum.verdict.recovery import stores
 
 __all__ = ["plan_restore", "restore"]
@@ -132,7 +132,7 @@ def plan_restore(
         location = _single_file(world, snapshot) if snapshot or not at else ""
         named = [location] if location else []
         judged, excluded = plans.survey_for_plan(world, named, powered_off, without, seen_revision, stores=False)
-    distributions.require_none(judged.survey)
+    refusals.require_no_distribution(judged.survey)
     search = stored.search if stored else recovery_stores.search_to_name(world.inventory, world.where.stores)
     survey, verdict = judged.survey, judged.verdict
     off = plans.expand_powered_off(world, survey, powered_off)

@@ -33,7 +33,7 @@ from requorum.run.state.journal import Journal
 from requorum.run.steps.power import record_state
 from requorum.run.support import power
 from requorum.survey import gather
-from requorum.verdict.checks import distributions
+from requorum.verdict.checks import refusals
 from requorum.verdict.cluster import shutdown_record
 
 __all__ = [
@@ -124,7 +124,7 @@ def _plan(
     only_cluster: bool,
 ) -> PlanReport:
     survey, unresponsive = _survey_within(access, powered_off, time_limit)
-    distributions.require_none(survey)
+    refusals.require_no_distribution(survey)
     if not options.force:  # a forced shutdown only warns, because the power may be about to fail
         surveys.require_files_in_place(survey)
     verdict, absent = surveys.assess(survey).verdict, (*powered_off, *unresponsive)

@@ -40,7 +40,7 @@ from requorum.run.steps.common import pin_images
 from requorum.run.steps.power import uncordon, verify_startup
 from requorum.run.support import live_guard, power
 from requorum.shellwords import quote
-from requorum.verdict.checks import distributions
+from requorum.verdict.checks import refusals
 from requorum.verdict.cluster import shutdown_record
 
 __all__ = [
@@ -410,7 +410,7 @@ def _survey_when_settled(cluster_access: ClusterAccess, off: Sequence[str], noti
     """Survey every disk in full. While etcd is still starting, repeat the survey for up to ``SELF_START_SECONDS``."""
     for attempt, _ in enumerate(attempts(SELF_START_SECONDS, 1)):
         survey = surveys.survey_hosts(cluster_access, (), off, in_full=True, stores=False)
-        distributions.require_none(survey)
+        refusals.require_no_distribution(survey)
         unreachable = {host.name: host.unreachable for host in survey.hosts if host.unreachable}
         if attempt == 0 and (unreachable or not survey.members):
             raise _unreachable_error(unreachable, off)

@@ -8,7 +8,7 @@ from requorum.evidence.model import Binaries, MemberEvidence, Survey, Unknown
 from requorum.procedures import authentication
 from requorum.procedures.model import Plan, PlanHost, PlanMember
 from requorum.reasons import Reason, with_warnings
-from requorum.verdict.checks import distributions, versions
+from requorum.verdict.checks import refusals, versions
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.model import Verdict
@@ -23,7 +23,7 @@ def new_plan(
     powered_off: tuple[str, ...],
 ) -> Plan:
     """Return a plan with the fields that all kinds of plan share. The caller sets the kind and adds the phases."""
-    distributions.require_none(survey)
+    refusals.require_no_distribution(survey)
     if not bin_dir:
         _require_binaries(members, survey)
     serving = [member for member in members if member.role != "leave fenced" or member.rejoins]

@@ -9,7 +9,7 @@ from requorum.grammar import format_count
 from requorum.proof.access import Problem
 from requorum.survey.member.endpoint import CREDENTIALS_HINT
 from requorum.verdict import model
-from requorum.verdict.checks import distributions, leftovers, settings, versions
+from requorum.verdict.checks import leftovers, refusals, settings, versions
 from requorum.verdict.checks.members import certificate_faults
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding, Level, Verdict
@@ -65,7 +65,7 @@ CheckResult = tuple[CheckName, Level, str]
 
 def setup_problem(member: MemberEvidence) -> str:
     """Return why the member's configuration, deployment or layout is unknown or unsupported, or an empty string."""
-    if managed := distributions.refusal([member]):
+    if managed := refusals.distribution_refusal([member]):
         return f"{managed.text}; {managed.hint}"
     unknown = [part for part in (member.config, member.deployment, member.place) if isinstance(part, Unknown)]
     return (

@@ -54,7 +54,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
     from requorum.inventory.inventory import SCHEMA, from_tree
     from requorum.operations.hosts import open_cluster
     from requorum.operations.survey import survey_hosts
-    from requorum.verdict.checks import distributions
+    from requorum.verdict.checks import refusals
 
     if save.exists():
         raise UsageError(f"{save} already exists", hint="choose another file name with `--save FILE`")
@@ -63,7 +63,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
         if problem := access.inventory.backups.problem:  # dropping a bad recipient would turn encryption off
             raise UsageError(problem, hint="correct the inventory's backup settings")
         survey = survey_hosts(access, in_full=False)
-        distributions.require_none(survey)
+        refusals.require_no_distribution(survey)
         members = {member.host: member for member in survey.members}
         surveyed = {host.name: host for host in survey.hosts}
         hosts = {

@@ -1,14 +1,21 @@
-"""Find conditions that block a recovery even if the data is recoverable."""
+"""Find conditions that block a recovery even if the data is recoverable.
+
+An etcd that a Kubernetes distribution runs is never changed, because the distribution rewrites and restarts it.
+"""
 
 from collections.abc import Sequence
 
+from requorum.abridge import abridged
+from requorum.distributions.values import TITLES
+from requorum.errors import Refused
 from requorum.evidence.model import (
     DbEvidence,
     MemberEvidence,
     Survey,
 )
+from requorum.shellwords import quote
 from requorum.verdict import model
-from requorum.verdict.checks import distributions, leftovers, settings, versions
+from requorum.verdict.checks import leftovers, settings, versions
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Refusal
 
@@ -19,7 +26,7 @@ def find_refusals(survey: Survey, cluster: ClusterView, kind: str) -> tuple[Refu
     An empty :class:`Refusal` means that the action is allowed. Both are empty if the cluster needs no recovery,
     unless a distribution runs it.
     """
-    if managed := distributions.refusal(survey.members):
+    if managed := distribution_refusal(survey.members):
         return managed, managed
     if kind in (model.HEALTHY, model.REPLACE_MEMBERS):
         return Refusal(), Refusal()
@@ -47,3 +54,24 @@ def for_snapshot(survey: Survey, snapshot: DbEvidence | None, without: Sequence[
 def _version_refusal(survey: Survey, members: Sequence[MemberEvidence], *, as_is: bool) -> Refusal:
     text, hint = versions.refusal(survey, members, as_is=as_is)
     return Refusal(code="version-mismatch", text=text, hint=hint) if text else Refusal()
+
+
+def distribution_refusal(members: Sequence[MemberEvidence]) -> Refusal | None:
+    """Return the refusal if a distribution runs any of the members."""
+    first = next((member for member in members if member.distribution), None)
+    if first is None:
+        return None
+    title = TITLES.get(first.distribution, first.distribution)
+    hosts = abridged([member.host for member in members if member.distribution == first.distribution])
+    return Refusal(
+        code="distribution-managed",
+        text=f"etcd on {hosts} belongs to {title}, so requorum cannot safely stop, start or change it",
+        hint=f"if the cluster needs a recovery, stop {title}, copy {quote(first.distribution_data)} from every server, "
+        f"and pass the copies to `requorum rebuild DIR... --for {quote(first.distribution)} -o FILE`",
+    )
+
+
+def require_no_distribution(survey: Survey) -> None:
+    """Raise Refused if a distribution runs any member."""
+    if found := distribution_refusal(survey.members):
+        raise Refused(found.text, code=found.code, hint=found.hint, changed="nothing was changed")
