@@ -15,7 +15,7 @@ from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_los
 from requorum.verdict.loss.divergent_writes import extending_copies, max_writes_through
 from requorum.verdict.loss.proof_gaps import check_replays
 from requorum.verdict.model import BARE_DB, SNAPSHOT, Loss, Source
-from requorum.verdict.recovery import backup_timelines, base_loss
+from requorum.verdict.recovery import backup_timelines, snapshot_match
 from requorum.verdict.recovery.candidates import FALLBACK_BUMP, Candidate, as_last_resort
 from requorum.verdict.recovery.snapshot_match import is_proven_base
 
@@ -59,7 +59,7 @@ def replay(merged: MergedWal, survey: Survey, cluster: ClusterView, baseline: Lo
     if unproven := next((wal_slice for wal_slice in merged.pieces if not wal_slice.proven), None):
         reason = f"{unproven.entries} came from {unproven.origin}: {unproven.why}"
         loss = replace(loss, exact=False).doubted(Reason("merge-unproven", reason))
-    loss = base_loss.add_fit_doubt(loss, survey.fit_of(merged.base, merged.follows))
+    loss = snapshot_match.add_fit_doubt(loss, survey.fit_of(merged.base, merged.follows))
     if merged.base in _partly_verified_bases(cluster):
         text = (
             f"{merged.base}'s db may not share the cluster's history: the member was removed, and the cluster's WAL "
@@ -67,8 +67,8 @@ def replay(merged: MergedWal, survey: Survey, cluster: ClusterView, baseline: Lo
         )
         loss = loss.doubted(Reason("replay-unproven", text))
     for snapshot in survey.snapshots:
-        if snapshot.name == merged.base and base_loss.may_be_torn(snapshot, survey, cluster):
-            loss = base_loss.add_checksum_doubt(loss)
+        if snapshot.name == merged.base and snapshot_match.may_be_torn(snapshot, survey, cluster):
+            loss = snapshot_match.add_checksum_doubt(loss)
     base_index = min(base.db.consistent_index, result.from_index) if base else 0
     return Candidate(
         id=_source_id(merged, survey),

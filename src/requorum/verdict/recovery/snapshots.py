@@ -13,7 +13,7 @@ from requorum.verdict.explain import rolled_back
 from requorum.verdict.loss.baseline import LossBaseline, entries_after
 from requorum.verdict.loss.divergent_writes import DivergentWrites
 from requorum.verdict.model import Finding, Level, Loss
-from requorum.verdict.recovery import backup_timelines, base_loss, candidates
+from requorum.verdict.recovery import backup_timelines, candidates, snapshot_match
 from requorum.verdict.recovery.backup_timelines import wal_fit
 from requorum.verdict.recovery.candidates import Candidate
 from requorum.verdict.recovery.snapshot_match import find_mismatch, possible_double_voter, revision_on_disks
@@ -89,13 +89,13 @@ def evaluate_snapshots(survey: Survey, baseline: LossBaseline, cluster: ClusterV
             ahead = max(ahead, lead)
             shared = shared_revision or (1 if survey.verified else disk_revision)  # an empty store is at revision 1
             lacking = max(lacking, revision_bumps.writes_between(min(disk_revision, shared), db.revision, records))
-        loss = base_loss.snapshot_loss(db, fit, baseline, shared_revision)
+        loss = snapshot_match.snapshot_loss(db, fit, baseline, shared_revision)
         if lead > 0:
             loss = _loss_if_ahead(loss, snapshot, db, lead, run, baseline)
-        if base_loss.may_be_torn(snapshot, survey, cluster):
-            text = base_loss.NO_CHECKSUM
+        if snapshot_match.may_be_torn(snapshot, survey, cluster):
+            text = snapshot_match.NO_CHECKSUM
             findings.append(Finding(code="snapshot-no-checksum", level="warning", subject=snapshot.path, text=text))
-            loss = base_loss.add_checksum_doubt(loss)
+            loss = snapshot_match.add_checksum_doubt(loss)
         # If the snapshot is ahead of the disks, no WAL shows how many revisions followed it.
         later_entries = None if lead > 0 else entries_after(0, baseline, cluster)
         offered.append(replace(candidate_of(snapshot, loss), entries_after=later_entries))
