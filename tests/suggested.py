@@ -1,7 +1,7 @@
 """Check that the real argument parser accepts every ``requorum ...`` command suggested in some output.
 
 The shared runners call :func:`check` on all output. No command is run. A command must also be marked as
-:mod:`requorum.cli.terminal.marked_commands` requires, or it would be printed without the current options.
+:mod:`requorum.cli.terminal.wrapping` requires, or it would be printed without the current options.
 """
 
 import difflib
@@ -15,7 +15,7 @@ import click
 from ruamel.yaml import YAML, YAMLError
 
 from requorum.cli.registry import cli
-from requorum.cli.terminal import marked_commands
+from requorum.cli.terminal import wrapping
 from requorum.errors import RequorumError
 
 _ANSI = re.compile(r"\x1b\[[\d;?]*[A-Za-z]")
@@ -32,7 +32,7 @@ def check(*outputs):
 
 def commands(message):
     """Return the requorum commands in one message."""
-    return [message[span.start : span.end] for span in marked_commands.find(message) if span.program == "requorum"]
+    return [message[span.start : span.end] for span in wrapping.find_commands(message) if span.program == "requorum"]
 
 
 def faults(message):
@@ -40,7 +40,7 @@ def faults(message):
     if "requorum " not in message:
         return []
     results = [(command, rejection(command)) for command in commands(message)]
-    marked = [range(span.start, span.end) for span in marked_commands.find(message)]
+    marked = [range(span.start, span.end) for span in wrapping.find_commands(message)]
     results += [
         (match[0], "no such command, or it needs backticks")
         for match in _MENTION.finditer(message)
@@ -99,7 +99,7 @@ def _parse(command, words):
 def _convert(context, param, value):
     if value in ("…", "...") or value.startswith("--"):
         raise click.BadParameter(f"{value!r} is neither a value nor a placeholder", context, param)
-    if value.rstrip("….") in marked_commands.PLACEHOLDERS or isinstance(param.type, click.Path | click.File):
+    if value.rstrip("….") in wrapping.PLACEHOLDERS or isinstance(param.type, click.Path | click.File):
         return
     converted = param.type.convert(value, param, context)
     if param.callback and param.expose_value:

@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 import requorum
-from requorum.cli.terminal import marked_commands
+from requorum.cli.terminal import wrapping
 
 SOURCE = Path(requorum.__file__).parent
 QUOTED = re.compile(r"(?<![\w.])(shellwords\.)?(quote|join|operand)\(|(\b|_)(quoted|flags)$")
@@ -26,7 +26,7 @@ def unquoted(tree):
             if isinstance(part, ast.FormattedValue) and not part.format_spec:
                 fields.append((len(text), part.value))
             text += part.value if isinstance(part, ast.Constant) else "/X"
-        spans = [(command.start, command.end) for command in marked_commands.find(text) if command.program != "etcd"]
+        spans = [(command.start, command.end) for command in wrapping.find_commands(text) if command.program != "etcd"]
         if re.match(r"(chmod|chown|cp|kill|ln|mkdir|mount|mv|rm) [-/]", text):  # a command that is marked later
             spans.append((0, len(text)))
         for offset, value in fields:

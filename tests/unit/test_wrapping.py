@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from requorum.cli.render import readiness_page as render_readiness_page
-from requorum.cli.terminal import marked_commands
+from requorum.cli.terminal import wrapping
 from requorum.cli.terminal.console import Screen
 from requorum.reports.ready import Ready, ReadyHost
 from requorum.run.manual_recovery import Section
@@ -81,7 +81,7 @@ def test_multiline_quoted_text_is_not_wrapped():
     ],
 )
 def test_commands_of_other_programs_are_recognized(message, commands):
-    assert [message[command.start : command.end] for command in marked_commands.find(message)] == commands
+    assert [message[command.start : command.end] for command in wrapping.find_commands(message)] == commands
 
 
 def test_errors_and_help_wrap_on_a_narrow_terminal(tmp_path):

@@ -13,7 +13,7 @@ import click
 
 from requorum import shellwords
 from requorum.cli import auth_options, registry
-from requorum.cli.terminal import marked_commands, wrapping
+from requorum.cli.terminal import wrapping
 from requorum.evidence.stores import BACKUP_ID
 from requorum.suggestion import Suggestion, suggest
 
@@ -71,12 +71,12 @@ class CallOptions:
         """Return ``message`` with the options added to each marked command that lacks them."""
         if not self.args or "requorum " not in message:
             return message
-        for marked in reversed(marked_commands.find(message)):
+        for marked in reversed(wrapping.find_commands(message)):
             if marked.program != "requorum" or wrapping.is_quoted(message, marked.start):
                 continue
             text = message[marked.start : marked.end]
             if (call := _parse(_arguments(text))) and (missing := self._missing(call)):
-                end = marked.start + marked_commands.end_of_options(text)
+                end = marked.start + wrapping.end_of_options(text)
                 message = f"{message[:end]} {shellwords.join(missing)}{message[end:]}"
         return message
 
@@ -153,10 +153,10 @@ def again(*more: str, without: Sequence[str] = ()) -> tuple[str, ...]:
 
 def marked_in(hint: str) -> Iterator[Suggestion]:
     """Yield the requorum commands that a hint marks."""
-    for marked in marked_commands.find(hint):
+    for marked in wrapping.find_commands(hint):
         text = hint[marked.start : marked.end]
         if marked.program == "requorum" and (args := _arguments(text)):
-            blanks = ", ".join(word for word in args if word.rstrip("….") in marked_commands.PLACEHOLDERS)
+            blanks = ", ".join(word for word in args if word.rstrip("….") in wrapping.PLACEHOLDERS)
             yield (
                 suggest(*args, purpose=f"after you have filled in {blanks}", needs="choice")
                 if blanks

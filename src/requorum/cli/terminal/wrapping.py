@@ -3,14 +3,36 @@
 Lines break at spaces. Each command gets its own line, with backslash continuations if it is too wide. An argument that
 is wider than the terminal is split after a comma or a quoted space. An argument with neither is left for the terminal
 to wrap, so copying it adds no line break.
+
+No prose is interpreted. A command must be marked in one of two ways:
+
+- It is enclosed in backticks.
+- It is a requorum command that starts its line, or follows a label, a prompt or a runbook's host. It ends with the
+  line, or at two spaces, a comment or a shell operator.
 """
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from requorum.cli.terminal import marked_commands, text
+import click
 
+from requorum.cli.registry import cli
+from requorum.cli.terminal import text
+
+PLACEHOLDERS = {"A,B,C", "COMMAND", "DATA-DIR", "DIR", "FILE", "HOST", "ID", "INVENTORY", "N", "NAME", "RUN", "TIME"}
+"""Words that the operator replaces with a value. Each may be followed by an ellipsis."""
+_PROGRAMS = (
+    "ansible-inventory|ansible-playbook|chattr|chmod|chown|cp|crictl|ctr|docker|etcd|etcdctl|etcdutl|journalctl|kill|"
+    "kubeadm|kubectl|ln|mkdir|mount|mv|nerdctl|nohup|podman|requorum|rm|scp|setsid|ssh|ssh-add|ssh-keygen|sudo|systemctl|umount"
+)
+_PREFIX = r"(?:[A-Z_0-9]+=\S+\s)*(?:/[\w./-]*/)?"
+_WORD = r"""(?!#)(?:'[^']*'|"[^"]*"|\\.|[^\s'"`\\])+"""
+_COMMAND = re.compile(
+    rf"`(?P<quoted>{_PREFIX}(?P<program>{_PROGRAMS})(?: {_WORD})+)`"
+    rf"|^\s*(?:\$ |\[\S+\] |[a-z ]+: +)?"
+    rf"(?P<line>{_PREFIX}requorum (?P<name>[a-z-]+)(?: (?![&|;>]){_WORD})*)(?=$| [ #&|;>])"
+)
 SCRIPT_INDENT = "    "
 """The indentation that marks a runbook line as a shell command."""
 _LABEL = re.compile(r"\s*(?:\$ |[a-z]+: +)")
@@ -47,7 +69,7 @@ def wrap_message(line: str, columns: int, mark: int = 0) -> list[Row]:
         return _wrap_shell_line(line, end, columns, indent + "  ", lead)
     rows: list[Row] = []
     position = 0
-    for command in marked_commands.find(line):
+    for command in find_commands(line):
         if command.start < position:
             continue
         start, end = _with_delimiters(line, command.start, command.end)
@@ -175,3 +197,26 @@ def _fill(line: str, words: Sequence[Span], columns: int, first: str, indent: st
             before = "" if "#" not in before else "# "  # it fits only without the indentation
         rows.append(Row(before, start, end, after))
     return rows
+
+
+@dataclass(frozen=True, slots=True)
+class Marked:
+    """A command at ``message[start:end]``."""
+
+    program: str
+    start: int
+    end: int
+
+
+def find_commands(message: str) -> list[Marked]:
+    """Return the commands in one line of a message, in order."""
+    return [
+        Marked(match["program"] or "requorum", *match.span("quoted" if match["quoted"] else "line"))
+        for match in _COMMAND.finditer(message)
+        if match["quoted"] or match["name"] in cli.list_commands(click.Context(cli))
+    ]
+
+
+def end_of_options(command: str) -> int:
+    """Return the offset in a command at which more options can be inserted."""
+    return next((word.start() - 1 for word in re.finditer(_WORD, command) if word[0] == "--"), len(command))
