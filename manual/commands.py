@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import click
 
 from manual import pages
-from requorum.cli import env_vars, log, options
+from requorum.cli import log, options, registry
 from requorum.cli.fleet import options as fleet_options
 from requorum.cli.registry import COMMANDS, cli
 
@@ -110,7 +110,7 @@ def _option_row(option: click.Option, context: click.Context) -> tuple[str, str,
     # The other names with the command's prefix are aliases, kept for compatibility.
     variables = [
         f"`{name}`"
-        for name in env_vars.names(option, context)
+        for name in registry.env_var_names(option, context)
         if name == main_variable or not name.startswith(f"{context.auto_envvar_prefix}_")
     ]
     return f"`{synopsis}`", pages.to_markdown(description), ", ".join(variables)

@@ -15,7 +15,7 @@ from typing import Any, TypedDict
 import click
 
 from requorum import operations, reports
-from requorum.cli import env_vars
+from requorum.cli import registry
 from requorum.cli.registry import cli
 
 RELEASED = Path(__file__).with_name("interface.json")
@@ -88,7 +88,7 @@ def _command_contract(context: click.Context) -> Contract:
         if isinstance(param, click.Option):
             label = next(flag for flag in param.opts if flag.startswith("--"))
             offers += [flag if param.is_flag else f"{flag} VALUE" for flag in (*param.opts, *param.secondary_opts)]
-            traits += [f"reads {name}" for name in env_vars.names(param, context)]
+            traits += [f"reads {name}" for name in registry.env_var_names(param, context)]
         else:
             label = f"argument {[argument.name for argument in arguments].index(param.name) + 1}"
             offers.append(label)
