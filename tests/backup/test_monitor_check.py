@@ -10,7 +10,7 @@ import pytest
 
 from lab import promtool
 from lab.programs import run
-from requorum.backups import catalog, freshness, key_proofs
+from requorum.backups import catalog, freshness
 from requorum.etcdfiles.wal import waldir
 from requorum.inventory.backups import Retention
 from requorum.operations.backup.prune import prune_store
@@ -131,7 +131,7 @@ def test_promtool_fires_each_backup_alert_on_real_metrics(one, store, ours, chec
     expect("Overdue")
     stored.write(store, 0.2, recipients=("age1a",), **ours)
     expect("KeyUntried")
-    key_proofs.record(stored.loaded(store)[0].entry, ["age1a"])
+    freshness.record_key_proof(stored.loaded(store)[0].entry, ["age1a"])
     stored.write(store, 0.1, recipients=("age1a",), **ours)
     expect()
     stored.write(store, 0, without="snapshot", **ours)
@@ -155,7 +155,7 @@ def test_a_key_counts_as_proven_only_for_the_same_recipients(one, store, ours, c
     stored.write(store, 0.3, recipients=("ssh-rsa AAAA old@host", "age1a"), **ours)
     assert backup_warnings(check()[0]) == ["backup-key-untried"]
     (opened,) = stored.loaded(store)
-    key_proofs.record(opened.entry, opened.manifest.recipients)
+    freshness.record_key_proof(opened.entry, opened.manifest.recipients)
     stored.write(store, 0.2, recipients=("age1a", "ssh-rsa AAAA new@host"), **ours)
     assert prune_store(store, "demo", Retention(last=1)).removed == (opened.entry.id,)
     assert backup_warnings(check()[0]) == []

@@ -15,7 +15,7 @@ from types import SimpleNamespace
 import pytest
 
 from lab import packers
-from requorum.backups import catalog, key_proofs
+from requorum.backups import catalog, freshness
 from requorum.backups.stores.opening import open_stores
 from requorum.inventory.backups import StoreSettings
 from requorum.polling import attempts
@@ -250,6 +250,6 @@ def test_db_over_the_default_quota_in_bounded_memory(verify, taken, tmp_path, et
 
 def test_only_a_decryption_proves_the_key(verify, backup):
     verify(key=None, code=3)
-    assert key_proofs.last_opened(loaded(backup)) == ""
+    assert freshness.last_opened(loaded(backup)) == ""
     verify()
-    assert key_proofs.last_opened(replace(loaded(backup), verifications=()))
+    assert freshness.last_opened(replace(loaded(backup), verifications=()))

@@ -1,15 +1,26 @@
-"""Find a cluster's newest verified backup in a store, reading as few records as possible."""
+"""Find a cluster's newest verified backup in a store, and when a private key last opened a backup there.
 
+As few records as possible are read.
+
+The record is ``CLUSTER/keys/HASH.json``. It is outside the backups, so that it outlasts the one that was opened.
+"""
+
+import contextlib
+import hashlib
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from requorum.backups import catalog, empty_stores, key_proofs
+import msgspec
+
+from requorum import decoding
+from requorum.backups import catalog, empty_stores, manifest
 from requorum.backups.archive import layout
 from requorum.backups.archive.layout import Span
-from requorum.backups.catalog import StoredBackup
-from requorum.backups.manifest import Manifest, format_time
+from requorum.backups.catalog import Entry, StoredBackup
+from requorum.backups.manifest import Manifest, format_time, timestamp
 from requorum.backups.selection import SKEW
-from requorum.backups.stores.base import Store
+from requorum.backups.stores.base import Archived, Denied, Missing, Store, take
 
 MAX_MANIFESTS = 25
 
@@ -112,7 +123,7 @@ def scan(store: Store, cluster: str, is_ours: Callable[[Manifest], bool], now: f
             if backup.manifest and not newest:
                 archived_at = _archived_at(backup.manifest, spans, entry.date)
             if dated.recipients and not newest:
-                key_opened_at = key_proofs.last_opened(backup)
+                key_opened_at = last_opened(backup)
             newest, verified = newest or dated, dated if backup.verified else None
         elif backup.entry.complete:  # otherwise it was pruned after the listing
             failed.append((entry.id, backup.problem))
@@ -148,5 +159,44 @@ def _dated(backup: StoredBackup, now: float) -> DatedBackup:
         revision=backup.manifest.revision,
         restored_at=restore.time if restore else "",
         restore_seconds=restore.seconds if restore else None,
-        recipients=key_proofs.canonical(backup.manifest.recipients),
+        recipients=_canonical_recipients(backup.manifest.recipients),
     )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeyProof:
+    """At ``time``, the private key of one of ``recipients`` opened the backup ``backup``."""
+
+    schema: str = "requorum/BackupKeyProof/v1"
+    time: str
+    backup: str
+    recipients: tuple[str, ...]
+
+
+def record_key_proof(entry: Entry, recipients: Sequence[str]) -> None:
+    """Record that a backup has just been decrypted. Raises StoreError."""
+    proof = KeyProof(time=format_time(time.time()), backup=entry.id, recipients=_canonical_recipients(recipients))
+    entry.store.put(_key(entry, recipients), [msgspec.json.format(msgspec.json.encode(proof)) + b"\n"])
+
+
+def last_opened(backup: StoredBackup) -> str:
+    """Return when a key for this backup's recipients was last proven in its store, or "" if never. Raises StoreError."""
+    assert backup.manifest
+    entry, recipients = backup.entry, backup.manifest.recipients
+    restores = (check for check in backup.verifications if (check.method, check.subject) == ("restore", "store"))
+    times = [timestamp(check.time) for check in restores if check.passed]
+    with contextlib.suppress(Missing, Denied, Archived, ValueError, *decoding.ERRORS):
+        proof = decoding.from_json(take(entry.store.get(_key(entry, recipients)), manifest.MAX_RECORD_BYTES), KeyProof)
+        if proof.recipients == _canonical_recipients(recipients):
+            times.append(timestamp(proof.time))
+    return format_time(max(times)) if times else ""
+
+
+def _canonical_recipients(recipients: Sequence[str]) -> tuple[str, ...]:
+    """Return the public keys in order, without the comments of ssh keys."""
+    return tuple(sorted({" ".join(recipient.split()[:2]) for recipient in recipients}))
+
+
+def _key(entry: Entry, recipients: Sequence[str]) -> str:
+    digest = hashlib.sha256("\n".join(_canonical_recipients(recipients)).encode()).hexdigest()
+    return f"{entry.cluster}/keys/{digest[:32]}.json"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from requorum.backups import catalog, host_archive, key_proofs, selection, spool
+from requorum.backups import catalog, freshness, host_archive, selection, spool
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import Manifest
 from requorum.backups.stores.base import StoreError
@@ -50,7 +50,7 @@ def get(target: Target, name: str, directory: Path, identities: Sequence[Path] =
         assert copy.manifest
         if copy.manifest.recipients:
             with contextlib.suppress(StoreError):  # a reader may have no right to write
-                key_proofs.record(entry, copy.manifest.recipients)
+                freshness.record_key_proof(entry, copy.manifest.recipients)
         problems = [failure.message for failure in failures]
         problems += [f"{entry.store.url}: {entry.id}: {copy.problem}"] if copy.problem else []
         warnings += [Reason(code="backup-copy-damaged", subject=entry.id, text=text) for text in problems]

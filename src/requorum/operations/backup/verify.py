@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from requorum import shellwords
-from requorum.backups import catalog, key_proofs, selection
+from requorum.backups import catalog, freshness, selection
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.stores.base import StoreError
@@ -146,7 +146,7 @@ class _Checker:
                 return replace(report, result="removed")
             report = replace(report, recorded=True)
             if manifest.recipients and check.passed and check.method == "restore":
-                key_proofs.record(entry, manifest.recipients)
+                freshness.record_key_proof(entry, manifest.recipients)
         except StoreError as err:
             self.warn("verification-not-recorded", f"the result for {entry.id} was not recorded: {err.message}")
         report = replace(report, verification=check)
