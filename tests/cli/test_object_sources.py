@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from requorum.datafiles.files import DataFiles
-from requorum.etcdfiles.mvcc import hot_pages
+from requorum.etcdfiles.mvcc import live_db
 from requorum.history import reading
 from requorum.hosts.connection import LocalConnection
 from requorum.rehearsal import cluster as members
@@ -152,9 +152,9 @@ def test_copy_of_a_busy_db_is_one_commit(live, requorum, monkeypatch):
         for history in map(reading.read, copies):
             assert (history.complete_from, history.notes) == (1, ())
             assert [item.value for item in history.changes()] == [written[n] for n in range(2, history.revision + 1)]
-    before = hot_pages.generation(str(live.db))
+    before = live_db.generation(str(live.db))
     live.call("/v3/kv/compaction", revision=100, physical=True)
-    assert hot_pages.generation(str(live.db)) != before
+    assert live_db.generation(str(live.db)) != before
 
 
 @pytest.mark.parametrize("damaged", [False, True])

@@ -22,7 +22,7 @@ from typing import IO, Any, ParamSpec, TypeVar
 
 from requorum import shell_scripts
 from requorum.errors import RequorumError
-from requorum.etcdfiles.mvcc import hot_pages
+from requorum.etcdfiles.mvcc import live_db
 from requorum.hosts import timeouts
 from requorum.hosts.connection import Connection
 from requorum.hosts.rpc import codec
@@ -157,11 +157,11 @@ class Mirror:
         host = self.host
         for _ in attempts(_RETRY_SECONDS, 0.2):
             head = host.call(files.read_head, Path(path), _META_BYTES)
-            hot = host.call(hot_pages.read, path) if host.has_python else None
+            hot = host.call(live_db.read_hot_pages, path) if host.has_python else None
             link = self.copy_file(path, in_use=True)
             if host.call(files.read_head, Path(path), _META_BYTES) == head:
                 return
-            if hot and host.call(hot_pages.generation, path) == hot[0]:
+            if hot and host.call(live_db.generation, path) == hot[0]:
                 for offset, page in hot[1]:
                     os.pwrite(self._files[link][1].fileno(), page, offset)
                 return

@@ -15,7 +15,7 @@ from requorum.errors import RequorumError
 from requorum.etcd import client, output
 from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles import datadir
-from requorum.etcdfiles.bolt import live_pages
+from requorum.etcdfiles.mvcc import live_db
 from requorum.hosts.connection import Connection
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.system import commands
@@ -57,7 +57,7 @@ class Endpoint:
         """Describe a page on which a hash request would crash the member. Return "" if none is known."""
         if self.host.has_python:
             with contextlib.suppress(RequorumError, OSError):  # the request that follows reports a lost host
-                return self.host.call(live_pages.find_bad_page, datadir.layout_of(self.config.data_dir).db)
+                return self.host.call(live_db.find_bad_page, datadir.layout_of(self.config.data_dir).db)
         return ""
 
     def json(self, words: Sequence[str], seconds: float = CALL_SECONDS, *, log_in: bool = True) -> Any:
