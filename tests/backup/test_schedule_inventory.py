@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from requorum import yaml_writer
 from requorum.errors import UsageError
-from requorum.inventory import backup_section, native_yaml
+from requorum.inventory import backup_section, yaml_tree
 from requorum.inventory.backups import Retention, StoreSettings, parse_period, parse_store
 from requorum.inventory.fields import Field
 from requorum.inventory.find import open_inventory
@@ -119,5 +119,5 @@ VALUES = st.recursive(SCALARS, lambda inner: st.lists(inner) | st.dictionaries(K
 @given(st.dictionaries(KEYS, VALUES, max_size=3))
 def test_whatever_is_read_can_be_written_and_read_again(section):
     settings, _ = backup_section.parse(Field(section, ("backups",)), Path("/base"))
-    written = native_yaml.value_of(native_yaml.parse(yaml_writer.config(backup_section.to_entry(settings))))
+    written = yaml_tree.value_of(yaml_tree.parse_native(yaml_writer.config(backup_section.to_entry(settings))))
     assert backup_section.parse(Field(written, ("backups",)), Path("/other")) == (settings, [])

@@ -12,7 +12,7 @@ from ruamel.yaml import YAML, YAMLError
 from requorum import yaml_writer
 from requorum.errors import UsageError
 from requorum.input_files import Malformed
-from requorum.inventory import find, inventory, native_yaml
+from requorum.inventory import find, inventory, yaml_tree
 from requorum.inventory.fields import Field
 from tests.inventories import SCHEMA, refusal, without_ansible, write  # noqa: F401
 from tests.limits import examples
@@ -121,7 +121,7 @@ WORDS = st.text("a01.e_-+:?,[]{}#&*!|>'\"%@~=< /é", max_size=6) | st.sampled_fr
 @settings(max_examples=examples(600))
 @given(WORDS | st.text(st.characters(min_codepoint=1, codec="utf-8")))
 def test_written_strings_read_back(word):
-    read_back = Field(native_yaml.value_of(native_yaml.parse(yaml_writer.config({word: [word]}))))
+    read_back = Field(yaml_tree.value_of(yaml_tree.parse_native(yaml_writer.config({word: [word]}))))
     assert [entry.argument() for entry in read_back[word].entries()] == [word]
 
 
@@ -133,11 +133,13 @@ def test_files_from_the_init_of_earlier_releases_read_back(word):
     writer.dump(data, buffer)
     with contextlib.suppress(YAMLError):
         if YAML(typ="safe", pure=True).load(buffer.getvalue()) == data:
-            assert native_yaml.value_of(native_yaml.parse(buffer.getvalue())) == data
+            assert yaml_tree.value_of(yaml_tree.parse_native(buffer.getvalue())) == data
 
 
 @settings(max_examples=examples(600))
 @given(st.integers(0, len(FULL)), st.integers(0, 8), WORDS | st.text(max_size=3))
 def test_any_edit_is_read_or_refused(start, length, insert):
     with contextlib.suppress(Malformed, UsageError):
-        inventory.from_tree(native_yaml.parse(FULL[:start] + insert + FULL[start + length :]), Path("requorum.yaml"))
+        inventory.from_tree(
+            yaml_tree.parse_native(FULL[:start] + insert + FULL[start + length :]), Path("requorum.yaml")
+        )

@@ -13,7 +13,7 @@ from requorum.deployments.systemd.values import UnitSpec
 from requorum.errors import UsageError
 from requorum.hosts.ssh.address import Address
 from requorum.input_files import Malformed
-from requorum.inventory import ansible_backups, ansible_hooks, backup_section, hooks, native_yaml, owners
+from requorum.inventory import ansible_backups, ansible_hooks, backup_section, hooks, owners, yaml_tree
 from requorum.inventory import inventory as native
 from requorum.inventory.ansible import files, settings
 from requorum.inventory.ansible import inventory as ansible
@@ -247,7 +247,7 @@ def parse_if_native(path: Path) -> Node | None:
         return None
     with input_files.parsing(path):
         try:
-            tree = native_yaml.parse(input_files.decode(raw))
+            tree = yaml_tree.parse_native(input_files.decode(raw))
         except Malformed:
             if likely:
                 raise

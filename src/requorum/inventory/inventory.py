@@ -32,7 +32,7 @@ from requorum.deployments.workload.values import WorkloadSpec
 from requorum.errors import Refused, UsageError
 from requorum.hosts.location import parse_location
 from requorum.hosts.ssh.address import HERE, Address
-from requorum.inventory import backup_section, hooks, limits, native_yaml, workloads
+from requorum.inventory import backup_section, hooks, limits, workloads, yaml_tree
 from requorum.inventory.backups import BackupSettings
 from requorum.inventory.fields import Field, Invalid, WrongType
 from requorum.inventory.yaml_tree import Node
@@ -160,18 +160,18 @@ def other_clusters(inventory: Inventory) -> dict[str, Inventory]:
 def load(path: Path) -> Inventory:
     """Read a ``requorum.yaml`` file. Raises UsageError with the line and key of an invalid value."""
     with input_files.parsing(path):
-        return from_tree(native_yaml.parse(input_files.decode(input_files.read(path))), path)
+        return from_tree(yaml_tree.parse_native(input_files.decode(input_files.read(path))), path)
 
 
 def from_tree(tree: Node | None, path: Path) -> Inventory:
     """Build an Inventory from the YAML tree of ``path``. Raises UsageError with the line and key of an invalid value."""
 
     def located(err: Invalid) -> str:
-        return f"{path}, line {native_yaml.line_of(tree, err.keys)}: {err}"
+        return f"{path}, line {yaml_tree.line_of(tree, err.keys)}: {err}"
 
     try:
         with input_files.parsing(path):
-            root = Field(native_yaml.value_of(tree))
+            root = Field(yaml_tree.value_of(tree))
             inventory = _inventory(root, path.resolve())
     except Invalid as err:
         raise UsageError(located(err), hint=err.hint) from err

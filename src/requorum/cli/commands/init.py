@@ -50,7 +50,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
     from requorum.backups.file_names import USUAL_DIRECTORIES
     from requorum.cli.terminal import console
     from requorum.hosts.system import files
-    from requorum.inventory import backup_section, entries, hooks, native_yaml
+    from requorum.inventory import backup_section, entries, hooks, yaml_tree
     from requorum.inventory.inventory import SCHEMA, from_tree
     from requorum.operations.hosts import open_cluster
     from requorum.operations.survey import survey_hosts
@@ -91,7 +91,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
         raise RequorumError("neither etcd nor an API server was found on any of the hosts")
     text = yaml_writer.config(data)
     try:
-        from_tree(native_yaml.parse(text), save)
+        from_tree(yaml_tree.parse_native(text), save)
     except UsageError as err:
         raise UsageError(
             f"the new inventory would be invalid: {err.message}", hint=err.hint, changed="nothing was written"

@@ -12,7 +12,7 @@ from requorum import input_files
 from requorum.errors import UsageError
 from requorum.fleet.definition import entries, names
 from requorum.fleet.model import DAY_SECONDS, Fleet, JobSettings
-from requorum.inventory import backups, native_yaml, owners
+from requorum.inventory import backups, owners, yaml_tree
 from requorum.inventory.fields import Field, Invalid
 
 _DNS_LABEL = r"[a-z0-9](?:[a-z0-9-]*[a-z0-9])?"
@@ -59,11 +59,11 @@ def load(path: Path | None, *, keep_unusable: bool = False) -> Fleet:
 def parse(content: bytes, path: Path) -> Fleet:
     """Parse ``content`` as the fleet file at ``path``. Raises UsageError for an invalid value."""
     with input_files.parsing(path):
-        tree = native_yaml.parse(input_files.decode(content))
+        tree = yaml_tree.parse_native(input_files.decode(content))
         try:
-            return _fleet(Field(native_yaml.value_of(tree)), Path(os.path.realpath(path)))
+            return _fleet(Field(yaml_tree.value_of(tree)), Path(os.path.realpath(path)))
         except Invalid as err:
-            raise UsageError(f"{path}, line {native_yaml.line_of(tree, err.keys)}: {err}", hint=err.hint) from err
+            raise UsageError(f"{path}, line {yaml_tree.line_of(tree, err.keys)}: {err}", hint=err.hint) from err
 
 
 def _locate(given: Path | None) -> Path:

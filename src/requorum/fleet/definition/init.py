@@ -13,7 +13,7 @@ from requorum.errors import RequorumError, UsageError
 from requorum.fleet.definition import entries, fleet_file, names
 from requorum.fleet.model import Fleet
 from requorum.hosts.system import files
-from requorum.inventory import find, kubespray, native_yaml
+from requorum.inventory import find, kubespray, yaml_tree
 from requorum.inventory import inventory as native
 from requorum.inventory.ansible import inventory as ansible
 from requorum.inventory.ansible.directories import Lister
@@ -114,7 +114,7 @@ def _read(path: Path, notes: list[str]) -> _Found:
         return _ansible(path)
     if inventory.backups_only:
         raise UsageError(f"{path}: the inventory is for backups only")
-    return _Found(path, Field(native_yaml.value_of(tree))["cluster"].text(), tuple(inventory.others))
+    return _Found(path, Field(yaml_tree.value_of(tree))["cluster"].text(), tuple(inventory.others))
 
 
 def _ansible(path: Path) -> _Found:

@@ -45,12 +45,12 @@ def load(path: Path) -> Keyring:
 
 def parse(raw: bytes, path: Path) -> Keyring:
     """Parse the content of the EncryptionConfiguration at ``path``. Raises UsageError if it is invalid."""
-    from requorum.inventory import native_yaml
+    from requorum.inventory import yaml_tree
 
     with input_files.parsing(path, _HINT):
         text = input_files.decode(raw)
         try:
-            config = native_yaml.value_of(native_yaml.parse(text))
+            config = yaml_tree.value_of(yaml_tree.parse_native(text))
         except OverLimit:
             raise
         except Malformed as err:
