@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from requorum.errors import UsageError
-from requorum.kubernetes.storage import applicable, decoding, encryption, keys, secrets
+from requorum.kubernetes.storage import applicable, decoding, encryption, fields, keys
 from tests.fixtures import kubernetes, store
 
 CONFIG = kubernetes.ENCRYPTION.read_text()
@@ -117,7 +117,7 @@ def test_damaged_values_raise_nothing(stored):
         at = rng.randrange(min(len(value), rng.choice([60, 1 << 20])))
         decoded = decoding.decode(key, value[:at] + rng.choice([b"", rng.randbytes(1) + value[at + 1 :]]), keyring)
         if decoded.object:
-            json.dumps([secrets.hide(obj) for obj in applicable.prepare([decoded.object]).objects])
+            json.dumps([fields.hide_secret(obj) for obj in applicable.prepare([decoded.object]).objects])
         else:
             assert decoded.problems
 
@@ -164,11 +164,11 @@ def test_bad_configuration_is_rejected_without_quoting_a_key(tmp_path, old, new)
 
 def test_secret_is_hidden_in_data_and_annotations(objects):
     secret = objects["Secret shop/tls"]
-    hidden = json.dumps(secrets.hide(secret))
+    hidden = json.dumps(fields.hide_secret(secret))
     for form in (kubernetes.PASSWORD, base64.b64encode(kubernetes.PASSWORD.encode()).decode()):
         assert form in json.dumps(secret)
         assert form not in hidden
-    assert secrets.hide({**secret, "data": {"password": ""}}, secret)["data"] == {"password": secrets.CHANGED}
+    assert fields.hide_secret({**secret, "data": {"password": ""}}, secret)["data"] == {"password": fields.CHANGED}
 
 
 def test_namespace_is_ordered_without_what_controllers_create(objects):

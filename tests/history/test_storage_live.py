@@ -5,7 +5,7 @@ import json
 import pytest
 
 from lab import apiserver, kubernetes
-from requorum.kubernetes.storage import applicable, decoding, encryption, keys, protobuf, secrets
+from requorum.kubernetes.storage import applicable, decoding, encryption, fields, keys, protobuf
 from requorum.rehearsal.cluster import free_ports
 from tests.fixtures.kubernetes import DIRECTORY, ENCRYPTION, comparable, create_widget, kubectl, read_all
 from tests.history.kind_samples import samples
@@ -96,12 +96,12 @@ def test_each_provider_is_decrypted(server):
     "command", ["apply", "apply --validate=false", "apply --server-side --force-conflicts", "replace"]
 )
 def test_hidden_secret_is_never_stored(server, command):
-    before = [obj for obj in read_objects(server).values() if secrets.is_secret(obj)]
-    hidden = [secrets.hide(obj) for obj in applicable.prepare(before).objects]
+    before = [obj for obj in read_objects(server).values() if fields.is_secret(obj)]
+    hidden = [fields.hide_secret(obj) for obj in applicable.prepare(before).objects]
     renamed = [{**obj, "metadata": {**obj["metadata"], "namespace": "default"}} for obj in hidden]
     result = server.kubectl(*command.split(), "-f", "-", stdin=as_stream(hidden + renamed))
     assert (len(hidden), result.returncode, result.stdout) == (2, 1, "")
-    assert [obj for obj in read_objects(server).values() if secrets.is_secret(obj)] == before
+    assert [obj for obj in read_objects(server).values() if fields.is_secret(obj)] == before
 
 
 def test_every_kind_can_be_created_in_an_empty_cluster_with_another_prefix(server, request):

@@ -9,7 +9,7 @@ from functools import cached_property
 
 from requorum.abridge import abridged
 from requorum.history.model import History, Version
-from requorum.kubernetes.storage import decoding, encryption, keys, secrets
+from requorum.kubernetes.storage import decoding, encryption, fields, keys
 from requorum.kubernetes.storage.fields import Object
 from requorum.kubernetes.storage.problems import Undecodable
 from requorum.reasons import Reason
@@ -122,7 +122,7 @@ class Catalog:
             return _field("key", version.key) | _field("value", version.value)
         decoded = decoding.decode(version.key, version.value, self._keyring)
         obj, problems = decoded.object, [problem.text for problem in decoded.problems]
-        if obj and (name.group, name.kind) == ("", "Secret") and not secrets.is_secret(obj):
+        if obj and (name.group, name.kind) == ("", "Secret") and not fields.is_secret(obj):
             obj, problems = None, ["the value is not a Secret"]
         for problem in problems:
             if warnings:

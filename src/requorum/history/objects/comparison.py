@@ -8,7 +8,7 @@ from typing import Literal
 from requorum import yaml_writer
 from requorum.history.model import Version
 from requorum.history.objects.catalog import Catalog, Identity, Warnings
-from requorum.kubernetes.storage import secrets
+from requorum.kubernetes.storage import fields
 from requorum.kubernetes.storage.fields import Object, mapping
 
 
@@ -58,7 +58,7 @@ def _document(catalog: Catalog, version: Version | None, warnings: Warnings, sho
 
 def _unified(old: Object, new: Object, title: str, show_secrets: bool) -> str:
     if not show_secrets:
-        old, new = secrets.hide(old), secrets.hide(new, previous=old)
+        old, new = fields.hide_secret(old), fields.hide_secret(new, previous=old)
     before, after = ([*yaml_writer.object_lines(document)] if document else [] for document in (old, new))
     title = title.replace("\n", "\\n")
     return "".join(f"{line}\n" for line in difflib.unified_diff(before, after, f"a/{title}", f"b/{title}", lineterm=""))

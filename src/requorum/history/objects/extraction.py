@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from requorum.abridge import abridged
 from requorum.history.model import Version
 from requorum.history.objects.catalog import Catalog, Warnings
-from requorum.kubernetes.storage import applicable, secrets
+from requorum.kubernetes.storage import applicable, fields
 from requorum.kubernetes.storage.fields import Object, entries, text
 
 _HIDDEN = "left out: add `--show-secrets` to include Secrets; Pods that need a missing Secret do not start"
@@ -51,7 +51,7 @@ def documents(
         else:
             warnings.add("object-left-out", f"left out: {note.text}; to get one, name it as KIND/NAME", note.title)
     notes = [f"left out what Kubernetes generates: {abridged(generated)}"] if generated else []
-    unprinted = {applicable.title_of(obj) for obj in prepared.objects if secrets.is_secret(obj) and not show_secrets}
+    unprinted = {applicable.title_of(obj) for obj in prepared.objects if fields.is_secret(obj) and not show_secrets}
     advice = Warnings()
     for note in prepared.notes:
         if note.title not in unprinted:
@@ -59,10 +59,10 @@ def documents(
     notes += [reason.text for reason in advice.reasons()]
     items, hidden = [], []
     for obj in prepared.objects:
-        if show_secrets or not secrets.is_secret(obj):
+        if show_secrets or not fields.is_secret(obj):
             items.append(obj)
         else:
-            hidden.append(secrets.hide(obj))
+            hidden.append(fields.hide_secret(obj))
             title = f"Secret {text(obj, 'metadata', 'namespace')}/{text(obj, 'metadata', 'name')}"
             warnings.add("secret-hidden", _HIDDEN, title)
     return Documents(tuple(items), tuple(hidden), tuple(notes), tuple(generated))
