@@ -16,7 +16,7 @@ class KeyTable:
 
     def __init__(self, typecode: str, numbers: Dict[int, int]) -> None:
         self.typecode = typecode
-        self.shards: List[Shard] = [(array("Q"), array(typecode)) for _ in range(SHARDS)]
+        self.shards: List[Shard] = [(array("q"), array(typecode)) for _ in range(SHARDS)]
         for key, value in numbers.items():
             keys, values = self.shards[key % SHARDS]
             keys.append(key)
@@ -37,31 +37,33 @@ class KeyTable:
         if not len(self):
             self._copy(other)
             return
-        for index, shard in enumerate(self._dicts()):
-            for key, value in zip(*other.shards[index]):
-                shard.setdefault(key, value)
+        for index, (keys, values) in enumerate(self.shards):
+            shard = dict(zip(*other.shards[index]))
+            shard.update(zip(keys, values))
             self._set(index, shard)
 
     def replace(self, touched: "KeyTable", current: "KeyTable") -> Iterator[Tuple[int, int]]:
-        """Remove the keys in ``touched``, and then insert those in ``current``.
+        """Remove the keys in ``touched``, and then insert those in ``current``, which must all be in ``touched``.
 
         For each removed key, yield a pair: its value in ``touched``, and the value that it had in this table.
         """
         if not len(self):
             self._copy(current)
             return
-        for index, shard in enumerate(self._dicts()):
-            for key, value in zip(*touched.shards[index]):
-                if key in shard:
-                    yield value, shard.pop(key)
-            shard.update(zip(*current.shards[index]))
+        for index, (keys, values) in enumerate(self.shards):
+            new_keys, new_values = current.shards[index]
+            if set(touched.shards[index][0]).isdisjoint(keys):
+                keys.extend(new_keys)
+                values.extend(new_values)
+                continue
+            shard, positions = dict(zip(keys, values)), dict(zip(*touched.shards[index]))
+            for key in shard.keys() & positions.keys():
+                yield positions[key], shard.pop(key)
+            shard.update(zip(new_keys, new_values))
             self._set(index, shard)
 
     def _copy(self, other: "KeyTable") -> None:
         self.shards = [(keys[:], values[:]) for keys, values in other.shards]
 
-    def _dicts(self) -> Iterator[Dict[int, int]]:
-        return (dict(zip(*part)) for part in self.shards)
-
     def _set(self, index: int, shard: Dict[int, int]) -> None:
-        self.shards[index] = array("Q", shard.keys()), array(self.typecode, shard.values())
+        self.shards[index] = array("q", shard.keys()), array(self.typecode, shard.values())

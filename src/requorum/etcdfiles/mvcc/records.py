@@ -24,13 +24,8 @@ It is large enough that members that crashed at the same time have a revision in
 BATCH_KEYS = 200_000
 """The minimum number of changed keys that a db scan buffers before it calls :meth:`Records.flush`."""
 _SPREAD = 0x9E3779B97F4A7C15
-"""A multiplier that spreads a checksum over all 64 bits. It is odd, so the multiplication loses no information."""
+"""A multiplier that spreads a sum over all 64 bits. It is odd, so the multiplication loses no information."""
 _MASK = 0xFFFFFFFFFFFFFFFF
-
-
-def key_id(key: bytes) -> int:
-    """Return a 64-bit hash of an etcd key. Its seed is random, so it is valid only in this process and its forks."""
-    return hash(key) & _MASK
 
 
 @dataclass(frozen=True)
@@ -77,7 +72,9 @@ class RevisionDigests:
     def at(self, revision: int) -> Optional[Tuple[int, int]]:
         """Return the ``live`` and ``totals`` digests at ``revision``, or None if it predates all stored digests."""
         position = bisect_right(self.revisions, revision) - 1
-        return (self.live[position], self.totals[position]) if position >= 0 else None
+        if position < 0:
+            return None
+        return self.live[position] * _SPREAD & _MASK, self.totals[position] * _SPREAD & _MASK
 
 
 class Records:
@@ -85,7 +82,8 @@ class Records:
 
     - ``compact``: the db's compact revision.
     - ``last_main``: the last main revision read.
-    - ``live_checksums``: the checksum of each live record by :func:`key_id`, as of the last :meth:`flush`.
+    - ``live_checksums``: the checksum of each live record by ``hash(key)``, as of the last :meth:`flush`. The hash's
+      seed is random, so the table is valid only in this process and its forks.
     - ``live``: the live records that match the filter ``wanted``.
     - ``gaps``: the inclusive ranges of main revisions that have no record.
     - ``touched``: for a scan that starts mid-bucket, the position in the digest arrays at which each key first changed.
@@ -148,11 +146,11 @@ class Records:
             next_sub = sub + 1
             if start == end:
                 if not tombstone:
-                    live[key_id(b"")] = 0  # the marker from --bump-revision, which etcd 3.6 counts as a key
-                    first_at.setdefault(key_id(b""), 0)
+                    live[hash(b"")] = 0  # the marker from --bump-revision, which etcd 3.6 counts as a key
+                    first_at.setdefault(hash(b""), 0)
                 continue
             checksum = crc32c(data[start - len(revision_key) : end])
-            self._total += checksum * _SPREAD
+            self._total += checksum
             if not tombstone and mod != main:
                 report(
                     leaves.pgid_at(start),
@@ -160,18 +158,18 @@ class Records:
                     f"the record stored at revision {main} has a mismatched mod_revision of {mod}",
                 )
                 continue
-            key_hash = key_id(key)
+            key_hash = hash(key)
             old_checksum = live.get(key_hash)
             if old_checksum is None:
                 old_checksum = 0
                 if key_hash not in first_at:
                     first_at[key_hash] = self._dropped + len(self._revisions)
             if tombstone:
-                self._sum -= old_checksum * _SPREAD
+                self._sum -= old_checksum
                 live.pop(key_hash, None)
                 self.live.pop(key, None)
                 continue
-            self._sum += (checksum - old_checksum) * _SPREAD
+            self._sum += checksum - old_checksum
             live[key_hash] = checksum
             if wanted is None:
                 continue
@@ -180,11 +178,13 @@ class Records:
             elif self.live:
                 self.live.pop(key, None)
         self._next_sub = next_sub
+        self._drop_old_digests()
 
     def finish(self) -> RevisionDigests:
         """Finish the scan and return the digests of the most recent revisions."""
         self.flush()
         self._append_digests()
+        self._drop_old_digests()
         return RevisionDigests(self._revisions, self._sums, self._totals)
 
     def flush(self) -> None:
@@ -213,9 +213,9 @@ class Records:
         changes: Dict[int, int] = {}
         for position, old_checksum in self.live_checksums.replace(touched, current):
             if position <= begin:
-                total -= old_checksum * _SPREAD
+                total -= old_checksum
             else:
-                changes[position] = changes.get(position, 0) - old_checksum * _SPREAD
+                changes[position] = changes.get(position, 0) - old_checksum
         return total, changes
 
     def join(self, other: "Records") -> bool:
@@ -238,7 +238,7 @@ class Records:
         # Skip the continuation's first digest: it describes the state before that range, which this scan has.
         begin = max(other._dropped, 1)
         if self.live:
-            ids = {key_id(key): key for key in self.live}
+            ids = {hash(key): key for key in self.live}
             for key_hash in other.touched.intersection(ids):
                 del self.live[ids[key_hash]]
         total, changes = self._replace_keys(other.touched, other.live_checksums, begin)
@@ -278,7 +278,6 @@ class Records:
         self._revisions.append(self.last_main)
         self._sums.append(self._sum & _MASK)
         self._totals.append(self._total & _MASK)
-        self._drop_old_digests()
 
     def _drop_old_digests(self) -> None:
         while len(self._revisions) > 2 * DIGESTS_KEPT:

@@ -211,6 +211,7 @@ class Walk:
                 break
         if self.tree.damage:
             raise ParallelReadError
+        self.records.flush()  # otherwise the parent would do this for every part, while the other processes are idle
 
     def _child_task(self, subtrees: Sequence[Subtree]) -> Callable[[], object]:
         """Return a function that reads ``subtrees`` in a forked child process, starting with fresh scan state."""
