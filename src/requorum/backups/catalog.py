@@ -1,7 +1,7 @@
 """Name and read the backups in a store. Objects are only ever added, so writers need no lock or delete permission.
 
 README.md
-CLUSTER/keys/HASH.json               see key_proofs; the only object that is replaced
+CLUSTER/keys/HASH.json               see freshness.py; the only object that is replaced
 CLUSTER/ID/snapshot.db.zst[.age]     and the other files that the manifest lists
 CLUSTER/ID/SHA256SUMS
 CLUSTER/ID/verified-ID.json          one for each check

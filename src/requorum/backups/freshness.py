@@ -1,8 +1,6 @@
 """Find a cluster's newest verified backup in a store, and when a private key last opened a backup there.
 
 As few records as possible are read.
-
-The record is ``CLUSTER/keys/HASH.json``. It is outside the backups, so that it outlasts the one that was opened.
 """
 
 import contextlib
@@ -174,7 +172,10 @@ class KeyProof:
 
 
 def record_key_proof(entry: Entry, recipients: Sequence[str]) -> None:
-    """Record that a backup has just been decrypted. Raises StoreError."""
+    """Record that a backup has just been decrypted. Raises StoreError.
+
+    The record is ``CLUSTER/keys/HASH.json``. It is outside the backups, so that it outlasts the one that was opened.
+    """
     proof = KeyProof(time=format_time(time.time()), backup=entry.id, recipients=_canonical_recipients(recipients))
     entry.store.put(_key(entry, recipients), [msgspec.json.format(msgspec.json.encode(proof)) + b"\n"])
 

@@ -1,8 +1,4 @@
-"""The root command and its table of subcommands. Subcommands are imported on demand to keep help fast.
-
-click derives variable names from Python parameter names, which often differ from the option names. Earlier releases
-accepted click's names, so both forms are supported.
-"""
+"""The root command and its table of subcommands. Subcommands are imported on demand to keep help fast."""
 
 import difflib
 import importlib
@@ -220,7 +216,11 @@ def _enable_env_vars(command: click.Command) -> None:
 
 
 def env_var_names(option: click.Option, ctx: click.Context) -> list[str]:
-    """Return the names of an option's environment variables, in order of precedence."""
+    """Return the names of an option's environment variables, in order of precedence.
+
+    click derives variable names from Python parameter names, which often differ from the option names. Earlier releases
+    accepted click's names, so both forms are supported.
+    """
 
     def variable(word: str) -> str:
         return f"{ctx.auto_envvar_prefix}_{word}".upper().replace("-", "_")

@@ -1,6 +1,6 @@
 """Read kubelet's settings from its systemd unit and config files, and check whether it can run static pods.
 
-The defaults come from the Kubernetes documentation pages "Node-pressure Eviction" and "Garbage Collection".
+A run's files may also fill a disk enough for kubelet to delete images or evict pods. That is predicted here.
 """
 
 import fnmatch
@@ -91,6 +91,8 @@ def thresholds_of(flags: Mapping[str, str], config: Mapping[str, object]) -> tup
     """Return kubelet's disk thresholds, most severe first.
 
     Setting any hard eviction threshold disables the default ones, unless ``mergeDefaultEvictionSettings`` is true.
+
+    The defaults come from the Kubernetes documentation pages "Node-pressure Eviction" and "Garbage Collection".
     """
     hard, soft = _signals(flags, config, "Hard"), _signals(flags, config, "Soft")
     if hard is None or config.get("mergeDefaultEvictionSettings"):

@@ -1,9 +1,9 @@
 """Locate the files in a data dir, and detect which kind of etcd file or directory a path is.
 
-They are POSIX extended regular expressions, so that ``find -regex`` can use them on hosts without Python. They are
-derived from etcd's server/storage/wal (wal.go, repair.go, file_pipeline.go), server/etcdserver/api/snap
-(snapshotter.go, db.go), server/storage/backend (defrag), server/embed (``--auto-tls`` fixtures) and client/pkg/fileutil
-(``.touch``).
+The patterns for etcd's own paths are POSIX extended regular expressions, so that ``find -regex`` can use them on hosts
+without Python. They are derived from etcd's server/storage/wal (wal.go, repair.go, file_pipeline.go),
+server/etcdserver/api/snap (snapshotter.go, db.go), server/storage/backend (defrag), server/embed (``--auto-tls``
+fixtures) and client/pkg/fileutil (``.touch``).
 """
 
 import os

@@ -1,7 +1,4 @@
-"""Sample each member's db size and clocks at every check, to predict a full quota and to detect a suspended host.
-
-Comparing these samples shows whether a db is growing or a host was suspended.
-"""
+"""Sample each member's db size and clocks at every check, to predict a full quota and to detect a suspended host."""
 
 import contextlib
 import datetime

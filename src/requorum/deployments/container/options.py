@@ -2,9 +2,6 @@
 
 The rules are those of pflag, the parser that the engines use. Unknown options are rejected, because they could change
 the meaning of a path or the ownership of files.
-
-Each line is either ``NAME=value`` or a name whose value comes from the engine's environment. Quotes and backslashes
-have no special meaning.
 """
 
 import os
@@ -187,6 +184,9 @@ def env_assignments(raw: bytes, engine: str, path: str) -> list[tuple[int, str]]
     """Return the line number and text of each line that sets a variable in an env file.
 
     Raises RequorumError if the container engine would reject the file.
+
+    Each line is either ``NAME=value`` or a name whose value comes from the engine's environment. Quotes and backslashes
+    have no special meaning.
     """
     text, entries = hostfile.decode(raw), []
     for number, raw_line in enumerate((text.removeprefix("\ufeff") if engine == "docker" else text).split("\n"), 1):

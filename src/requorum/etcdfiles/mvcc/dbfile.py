@@ -2,14 +2,6 @@
 
 Buckets and keys are defined in server/mvcc/buckets/bucket.go (3.5) and server/storage/schema/bucket.go (3.6). A
 revision key has 17 bytes: the main revision, ``_`` and the sub revision. A tombstone's key has a trailing ``t``.
-
-The file's mtime is unsuitable, because a crash-looping etcd commits an empty transaction on every start. The
-fingerprint uses each bucket's root page id instead, since bbolt moves the root whenever the bucket changes. A later
-change can reuse the old page (freelist.go), so the fingerprint also includes the consistent index, which every write
-advances.
-
-A db with an unfinished compaction has no fingerprint, because compaction deletes records in the background without
-advancing the consistent index.
 """
 
 import os
@@ -358,7 +350,16 @@ def _decode_alarm(key: bytes) -> Alarm:
 
 
 def fingerprint_of(path: str) -> Optional[Fingerprint]:
-    """Return a fingerprint that stays the same while the db's data is unchanged, or None if none can be computed."""
+    """Return a fingerprint that stays the same while the db's data is unchanged, or None if none can be computed.
+
+    The file's mtime is unsuitable, because a crash-looping etcd commits an empty transaction on every start. The
+    fingerprint uses each bucket's root page id instead, since bbolt moves the root whenever the bucket changes. A later
+    change can reuse the old page (freelist.go), so the fingerprint also includes the consistent index, which every
+    write advances.
+
+    A db with an unfinished compaction has no fingerprint, because compaction deletes records in the background without
+    advancing the consistent index.
+    """
     try:
         with Bolt(path) as bolt:
             info = os.fstat(bolt.fd)

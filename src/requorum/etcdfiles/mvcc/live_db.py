@@ -1,11 +1,4 @@
-"""Read the db of a running etcd: the few pages that it may reuse during a slow copy, and any page that would crash it.
-
-Between compactions, etcd only appends to the ``key`` bucket, which rewrites only that tree's rightmost path. Writing
-the hot pages of one commit over a later copy of the same generation therefore gives the buckets of that commit.
-
-etcd reuses pages while they are read here, so a walk of a healthy db can meet stale ones. A page therefore counts as bad
-only if it is invalid by itself, the current tree refers to it, and its bytes did not change during that walk.
-"""
+"""Read the db of a running etcd: the few pages that it may reuse during a slow copy, and any page that would crash it."""
 
 import contextlib
 import os
@@ -20,7 +13,12 @@ _ATTEMPTS = 20
 
 
 def read_hot_pages(path: str) -> Optional[Tuple[str, List[Tuple[int, bytes]]]]:
-    """Return the generation, and the hot pages with their offsets. Return None during a compaction, or on damage."""
+    """Return the generation, and the hot pages with their offsets. Return None during a compaction, or on damage.
+
+    Between compactions, etcd only appends to the ``key`` bucket, which rewrites only that tree's rightmost path.
+    Writing the hot pages of one commit over a later copy of the same generation therefore gives the buckets of that
+    commit.
+    """
     for _ in range(_ATTEMPTS):
         with contextlib.suppress(bbolt.BadPage, EtcdFileError), bbolt.Bolt(path) as bolt:
             txid, name, pages = bolt.meta.txid, _generation(bolt), _pages(bolt)
@@ -65,6 +63,10 @@ def find_bad_page(path: str) -> str:
     """Describe the first bad page of the key bucket, in words that follow the member's name.
 
     Return "" if there is none, or if the file cannot be examined.
+
+    etcd reuses pages while they are read here, so a walk of a healthy db can meet stale ones. A page therefore counts
+    as bad only if it is invalid by itself, the current tree refers to it, and its bytes did not change during that
+    walk.
     """
     try:
         with Bolt(path) as bolt:

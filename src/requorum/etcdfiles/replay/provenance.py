@@ -1,13 +1,8 @@
-"""Check that every record in a db was written by an entry in the member's WAL.
+"""Check that every record in a db was written by an entry in the member's WAL, and that etcd did not recreate that WAL.
 
 bbolt has no page checksums, so etcd cannot detect a flipped bit in a key or value, and there may be no other db to
 compare with. WAL entries do have checksums. As far back as the WAL goes, each record must match an entry, and the
 versions of each key must be consecutive.
-
-A member that lost its WAL but kept its db bootstraps the cluster again if its configuration allows. For example, the
-first host of a kubeadm cluster is configured as the only initial member, so it bootstraps with its old member and
-cluster ids. etcd treats new entries up to the db's consistent index as already applied, and does not respond to their
-clients (server.go, applyEntryNormal). Such a WAL therefore says nothing about the cluster's history.
 """
 
 import os
@@ -283,6 +278,11 @@ def is_recreated_wal(facts: DbFacts, wal: Log, *, in_full: bool) -> bool:
 
     Such a WAL starts at index 1, ends before the db's consistent index, and has no writes in common with the db. A WAL
     that merely lost its tail does not qualify, because its first writes match the db's oldest records.
+
+    A member that lost its WAL but kept its db bootstraps the cluster again if its configuration allows. For example,
+    the first host of a kubeadm cluster is configured as the only initial member, so it bootstraps with its old member
+    and cluster ids. etcd treats new entries up to the db's consistent index as already applied, and does not respond to
+    their clients (server.go, applyEntryNormal). Such a WAL therefore says nothing about the cluster's history.
     """
     end = max([wal.last[1], *(last for _, last in wal.unreadable.ranges)])
     if facts.damage or not wal.runs or wal.runs[0].first != 1 or end >= facts.consistent_index:

@@ -1,7 +1,4 @@
-"""Turn the ``clusters`` list of a fleet file into clusters, and find the inventories that its globs match.
-
-Python's ``glob`` has no limits, and it ignores unreadable directories, whose clusters would silently leave the fleet.
-"""
+"""Turn the ``clusters`` list of a fleet file into clusters, and find the inventories that its globs match."""
 
 import fnmatch
 import os
@@ -169,7 +166,11 @@ def _distrust(inventory: Path, fleet_path: Path) -> Refused | UsageError | None:
 
 
 def _expand_glob(directory: Path, pattern: Path, lister: Lister) -> dict[Path, str]:
-    """Return each match of ``pattern`` in ``directory``, with a cluster name made of what the wildcards matched."""
+    """Return each match of ``pattern`` in ``directory``, with a cluster name made of what the wildcards matched.
+
+    Python's ``glob`` has no limits, and it ignores unreadable directories, whose clusters would silently leave the
+    fleet.
+    """
     if len(pattern.parts) > input_files.MAX_DEPTH:
         raise input_files.OverLimit(f"a glob is {input_files.TOO_DEEP}")
     parts = (*pattern.parts, "*") if pattern.name == "**" else pattern.parts

@@ -1,7 +1,4 @@
-"""Read ``fleet.yaml``. The inventories are not opened, so a broken one affects only its own cluster.
-
-No error quotes a value, which may be a credential that was pasted in place of a Secret's name.
-"""
+"""Read ``fleet.yaml``. The inventories are not opened, so a broken one affects only its own cluster."""
 
 import os
 import re
@@ -115,7 +112,10 @@ def _period(field: Field) -> int:
 
 
 def _parse_job_settings(section: Field) -> JobSettings:
-    """Return the settings, with defaults for those that are unset. Raises Invalid for a bad value."""
+    """Return the settings, with defaults for those that are unset. Raises Invalid for a bad value.
+
+    No error quotes a value, which may be a credential that was pasted in place of a Secret's name.
+    """
     section.allow(*(field.name for field in fields(JobSettings)))
     return JobSettings(
         context=section["context"].name(),

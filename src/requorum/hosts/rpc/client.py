@@ -1,9 +1,4 @@
-"""Send calls to a host's agent and receive the responses over one ssh session.
-
-An unsupported interpreter exits with status 97 before reading any input, so the same ssh session can try the next one.
-An interpreter that crashes may have consumed the input, so trying the next one takes a new login. If none works,
-requorum falls back to shell commands.
-"""
+"""Choose the Python that runs a host's agent, and send it calls over one ssh session."""
 
 import contextlib
 import json
@@ -124,7 +119,12 @@ class Channel:
 
 
 class Interpreters:
-    """The Python interpreters left to try on a host. ``rejection`` explains why the first unsuitable one was skipped."""
+    """The Python interpreters left to try on a host. ``rejection`` explains why the first unsuitable one was skipped.
+
+    An unsupported interpreter exits with status 97 before reading any input, so the same ssh session can try the next
+    one. An interpreter that crashes may have consumed the input, so trying the next one takes a new login. If none
+    works, requorum falls back to shell commands.
+    """
 
     def __init__(self, configured: str) -> None:
         self.candidates = [*dict.fromkeys(filter(None, (configured, *_DEFAULT_CANDIDATES)))]

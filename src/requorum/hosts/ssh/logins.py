@@ -2,8 +2,6 @@
 
 By default, sshd starts dropping connections at random once ten are unauthenticated (``MaxStartups 10:30:100``). The
 operator's ssh_config may route any hosts through the same bastion, so one limit applies to all hosts.
-
-A slot is a lock on a file, so the kernel frees the slots of a killed process.
 """
 
 import contextlib
@@ -160,6 +158,8 @@ class SharedSlots:
     - ``limit``: the slots for each bastion, and for each host without one; 0 turns the limit off
     - ``hold_seconds``: the longest that a login keeps its slot. By then it has usually passed the bastion and is
       waiting for a dead host, which must not delay other clusters.
+
+    A slot is a lock on a file, so the kernel frees the slots of a killed process.
     """
 
     limit: int = 0

@@ -1,9 +1,6 @@
 """Prepare to run hooks: check that they can run, and build the variables that describe the run to them.
 
 The API servers must be ready or, without Kubernetes, etcd must respond.
-
-Variables named ``REQUORUM_<COMMAND>_<OPTION>`` set CLI options, and a hook may call requorum. No command is named
-``hook``, so the prefix ``REQUORUM_HOOK_`` cannot set an option by accident.
 """
 
 import os
@@ -114,6 +111,9 @@ def environment(journal: Journal, hook: str) -> dict[str, str]:
     """Return the environment variables for a hook, with empty strings for unknown values.
 
     All values are sanitized, because some come from the hosts.
+
+    Variables named ``REQUORUM_<COMMAND>_<OPTION>`` set CLI options, and a hook may call requorum. No command is named
+    ``hook``, so the prefix ``REQUORUM_HOOK_`` cannot set an option by accident.
     """
     plan = journal.plan
     startup_check = verify_startup.STEP.result_in(journal)

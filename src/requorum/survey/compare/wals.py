@@ -1,14 +1,6 @@
 """Compare the contents of the members' WALs. Entries with the same index and term must be identical.
 
 If two WALs share no entry, the members' dbs show whether they are on the same timeline.
-
-For each index range that several WALs share, each host returns the sum of its entries' keyed hashes, so no entries are
-transferred. (For a host without Python, the sum is computed locally.) A range whose sums differ is split repeatedly
-until the first differing entry is found.
-
-If most members are reverted to an older state or restored by hand, the cluster continues without some acknowledged
-writes. A stopped member may have the only copy of those writes. Once the cluster passes that member's index and
-revision, the member appears to be merely lagging. If the WALs no longer overlap, only the dbs reveal the difference.
 """
 
 import itertools
@@ -31,7 +23,12 @@ _Sums = dict[str, tuple[int | None, ...]]
 
 
 def find_forks(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -> tuple[Fork, ...]:
-    """Return the fork points at which members of one cluster have different entries with the same index and term."""
+    """Return the fork points at which members of one cluster have different entries with the same index and term.
+
+    For each index range that several WALs share, each host returns the sum of its entries' keyed hashes, so no entries
+    are transferred. (For a host without Python, the sum is computed locally.) A range whose sums differ is split
+    repeatedly until the first differing entry is found.
+    """
     clusters = sorted({member.wal.cluster_id for member in members if member.wal})
     fork_points: list[Fork] = []
     for cluster in clusters:
@@ -126,6 +123,11 @@ def compare_disjoint(
 
     Each db is compared with the one that has the highest revision. If ``live`` is set, stopped members are instead
     compared with the running voter that has the highest revision.
+
+    If most members are reverted to an older state or restored by hand, the cluster continues without some acknowledged
+    writes. A stopped member may have the only copy of those writes. Once the cluster passes that member's index and
+    revision, the member appears to be merely lagging. If the WALs no longer overlap, only the dbs reveal the
+    difference.
     """
     pairs = _live_pairs(members, connection_of, forks) if live else _stopped_pairs(members, connection_of, forks)
     return tuple(result for a, b in pairs for result in pairwise.compare(a, b, a.db.revision, "fork-point"))

@@ -1,13 +1,6 @@
 """Find which entries a db has really applied, and the revisions that it gained by applying some twice.
 
-Its consistent index may be ahead of its data (etcd#13766).
-
-etcd applies entries again if its consistent index is too low. The db then passes a full read, and has a higher revision
-than the other members without having newer data.
-
-The db's revisions are read newest first, for as long as some entry could have written each. An entry writes at most one
-revision, so any surplus was applied twice. Clients can repeat a write that is older than the entries, so a surplus
-counts only back to a known point: a put that occurs in exactly one entry, or the empty store.
+A db's consistent index may be ahead of its data (etcd#13766).
 """
 
 from __future__ import annotations
@@ -149,6 +142,13 @@ def read_reapplied(
 
     The entries start at index ``first``. They come from ``wal_dir`` or, if that is empty, from ``peer_entries``. Set
     ``begins_empty`` if the store was empty before them.
+
+    etcd applies entries again if its consistent index is too low. The db then passes a full read, and has a higher
+    revision than the other members without having newer data.
+
+    The db's revisions are read newest first, for as long as some entry could have written each. An entry writes at most
+    one revision, so any surplus was applied twice. Clients can repeat a write that is older than the entries, so a
+    surplus counts only back to a known point: a put that occurs in exactly one entry, or the empty store.
     """
     try:
         entries = [messages.decode_entry(raw) for raw in peer_entries]

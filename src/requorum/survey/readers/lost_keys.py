@@ -1,4 +1,4 @@
-"""List the keys of a member's latest writes. Runs on the member's host, and returns no values."""
+"""List the keys of a member's latest writes, and their kinds. Runs on the member's host, and returns no values."""
 
 from __future__ import annotations
 
