@@ -59,6 +59,11 @@ QUOTA = 2 << 30
 """etcd's default backend quota in bytes. The benchmark raises it for larger dbs."""
 UNTIMED_STEPS = ("finish snapshot", "unpin images", "unlock")
 """The recovery steps that run after the cluster is back in service. They are timed, but excluded from the total time."""
+API_PHASE = "then API servers"
+"""The time from a script's end until kubeadm's API servers are ready.
+
+It is excluded from the script's total. requorum's total includes this wait, as part of "start services".
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -358,6 +363,9 @@ def _time_script(lab: Lab, work: Path, megabytes: int, *, parallel: bool) -> Tim
     names = [" ".join(words[1:-1]) for words in markers]
     times = [float(words[-1]) for words in markers]
     phases = {name: round(times[number + 1] - times[number], 2) for number, name in enumerate(names[:-1])}
+    if lab.options.kubeadm:
+        lab.wait_api()
+        phases[API_PHASE] = round(time.time() - times[-1], 2)
     return Timing(total=times[-1] - times[0], phases=phases)
 
 
