@@ -150,7 +150,11 @@ def test_killed_command_continues_without_repeating_work(fleet, requorum, operat
     os.kill(command.pid, signal.SIGKILL)
     requorum.end(command, code=-9, answers=True)
     killed = time.time()
-    found = {row["name"]: row["results"][0] for row in rows(requorum, operation, code=(0, 3))}
+    listed = rows(requorum, operation, code=1 if operation == "check" else (0, 3))
+    duplicates = {row["name"] for row in listed if "the same cluster as" in row["summary"]}
+    assert duplicates == ({"c2", "copy"} if operation == "check" else set())
+    found = {row["name"]: row["results"][0] for row in listed}
+    assert {result["exit_code"] for result in found.values()} <= {0, 3}
     assert results.seconds(found["c1"]["finished"]) < killed
     assert len({result["batch"] for result in found.values()}) == 1
     assert len([*requorum.state.glob("backups/*/*/manifest.json")]) == (3 if operation == "backup" else 0)
