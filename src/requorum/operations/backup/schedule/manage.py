@@ -23,7 +23,7 @@ from requorum.reasons import Reason, with_warnings
 from requorum.reports.backup_change import BackupProbe
 from requorum.reports.backup_schedule import BackupSchedule, Change, ScheduleFile, Timer
 
-__all__ = ["Result", "install", "remove", "show"]
+__all__ = ["install", "remove", "show"]
 
 Result = tuple[Timer, list[Reason]]
 _OWN_FILES = "environment requorum.yaml ca-*.pem etcd-client.pem .*.part"
