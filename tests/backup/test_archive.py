@@ -303,9 +303,10 @@ def _state(url, revision=0):
 
 
 @slow
-@pytest.mark.parametrize("version", ["3.5", "3.6", "3.7"])
+@pytest.mark.versions
+@pytest.mark.parametrize("version", [etcds.NEWEST, "3.6.16", "3.7.3"])
 def test_twenty_points_equal_the_original(start, version):
-    site, rng, points = start(3, etcds.for_tests(version), **{"bcrypt-cost": 4}), Random(version), []
+    site, rng, points = start(3, etcds.directory_for(version), **{"bcrypt-cost": 4}), Random(version), []
     site.rounds(1)
     for number in range(20):
         if number % 7 == 3:
