@@ -73,7 +73,7 @@ def test_run_stops_if_a_repeated_salvage_differs(etcd):
         terminal.expect(r"\)\s+to\s+continue")  # the snapshot is built
     lose_page(db, "/old/240")
     before = db.read_bytes()
-    assert "since the snapshot was built" in requorum.fails("plan-outdated", "resume", run, *yes).err
+    assert "salvaging the db again gave other data" in requorum.fails("plan-outdated", "resume", run, *yes).err
     requorum("rollback", run, *yes, code=(0, 3))
     assert db.read_bytes() == before
 
