@@ -1,5 +1,7 @@
 """etcd binaries that are missing, have the wrong version, or hang."""
 
+import contextlib
+import os
 from pathlib import Path
 
 import pytest
@@ -79,11 +81,12 @@ def test_broken_binary_is_named(requorum: Requorum, one: Cluster, tmp_path: Path
 
 def _sleeping(seconds: str) -> list[str]:
     """Return the PIDs of the processes that are running ``sleep SECONDS``."""
-    return [
-        path.parent.name
-        for path in Path("/proc").glob("[0-9]*/cmdline")
-        if path.exists() and path.read_bytes() == f"sleep\0{seconds}\0".encode()
-    ]
+    pids = []
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the process has exited
+            if Path("/proc", pid, "cmdline").read_bytes() == f"sleep\0{seconds}\0".encode():
+                pids.append(pid)
+    return pids
 
 
 @pytest.mark.etcd

@@ -58,7 +58,10 @@ def test_password_is_not_in_the_process_list() -> None:
     session = client.Session(["sh", "-c"], client.as_root("echo; cat; :", ["a-word"], password=True), SECRET)
     try:
         assert session.stdout.readline()
-        command_lines = b"".join(path.read_bytes() for path in Path("/proc").glob("[0-9]*/cmdline") if path.exists())
+        command_lines = b""
+        for pid in filter(str.isdigit, os.listdir("/proc")):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the process has exited
+                command_lines += Path("/proc", pid, "cmdline").read_bytes()
         assert SECRET.encode() not in command_lines
         assert b"a-word" in command_lines
     finally:
