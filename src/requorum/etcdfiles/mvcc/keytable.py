@@ -43,7 +43,9 @@ class KeyTable:
             self._set(index, shard)
 
     def replace(self, touched: "KeyTable", current: "KeyTable") -> Iterator[Tuple[int, int]]:
-        """Remove the keys in ``touched``, and then insert those in ``current``, which must all be in ``touched``.
+        """Remove the keys in ``touched``, and then insert those in ``current``.
+
+        Unless this table is empty, every key in ``current`` must be in ``touched``. Otherwise it could be stored twice.
 
         For each removed key, yield a pair: its value in ``touched``, and the value that it had in this table.
         """
