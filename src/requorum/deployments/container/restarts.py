@@ -27,8 +27,12 @@ nerdctl is omitted because it does not report restart policies.
 _INSPECT_FORMAT = "{{.HostConfig.RestartPolicy.Name}}\t{{.Name}}{{range .Mounts}}{{if .RW}}\t{{.Source}}{{end}}{{end}}"
 
 
+class EngineError(RequorumError):
+    """Raised when a container engine is installed, but is stopped, does not respond or rejects a command."""
+
+
 def refuse_socket_activation(host: Connection, engine: str, location: str) -> None:
-    """Raise RequorumError if a ``docker`` command would start the stopped Docker daemon by socket activation.
+    """Raise EngineError if a ``docker`` command would start the stopped Docker daemon by socket activation.
 
     The daemon could then restart the etcd container.
     """
@@ -40,12 +44,12 @@ def refuse_socket_activation(host: Connection, engine: str, location: str) -> No
     except commands.ProgramError as err:
         if isinstance(err, commands.NotFound) or "not been booted with systemd" in err.detail:
             return  # there is no socket activation without systemd
-        raise RequorumError(
+        raise EngineError(
             f"{location}: cannot determine whether docker is stopped: {err}",
             hint="check `systemctl status docker` on the host",
         ) from err
     if would_socket_activate(states):
-        raise RequorumError(
+        raise EngineError(
             f"{location}: docker is stopped; inspecting the etcd container would start docker, which could then "
             "start etcd",
             hint="if it is safe for etcd to start, run `systemctl start docker`; otherwise run "
