@@ -9,22 +9,34 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from requorum.errors import RequorumError
+from requorum.errors import RequorumError, Unreachable
 from requorum.etcd import versions
 from requorum.hosts import timeouts
 from requorum.hosts.system import commands, files
 
 _VERSION = re.compile(r"(\d+)\.(\d+)\.(\d+)")
 VERSION_SECONDS = 10.0
+NEEDED = ("etcd", "etcdctl")
+"""The binaries that requorum runs."""
+USUAL_DIRECTORIES = (
+    *commands.PATH.split(":"),
+    "/opt/bin",
+    "/opt/etcd",
+    "/opt/etcd/bin",
+    "/opt/kube/bin",
+    "/opt/k8s/bin",
+    "/opt/kubernetes/bin",
+)
+"""The directories in which packages and installers put etcd's binaries."""
 _SCRIPT_BYTES = 1 << 16
 _CONTAINER_ENGINE = re.compile(rb"(?<![\w-])(?:docker|podman|nerdctl|ctr|crictl|rkt|runc)(?![\w-])")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Binaries:
-    """The paths of the binaries of one etcd version.
+    """The paths of etcd and its tools. ``version`` is etcd's; etcdctl may have another.
 
-    If a 3.5 image has no etcdutl, ``etcdutl`` is the path of etcdctl, which can also restore snapshots.
+    ``etcdutl`` is empty unless one of etcd's minor version is installed.
     """
 
     etcd: str
@@ -57,10 +69,10 @@ class Binaries:
 def find(directories: Sequence[Path | str], *, of_image: bool = False) -> Binaries:
     """Return the etcd binaries from the first of ``directories`` that contains ``etcd``.
 
-    Set ``of_image`` if the directories are in a container image. Before etcd 3.6, this lets etcdctl replace a missing
-    etcdutl. Wrapper scripts that start a container are skipped, because even ``--version`` would start a member.
+    etcdctl is also searched for in :data:`USUAL_DIRECTORIES`, unless ``of_image`` says that the directories are in a
+    container image. Wrapper scripts that start a container are skipped, because even ``--version`` would start a member.
 
-    Raises RequorumError if a binary is missing, does not run or has an incompatible version.
+    Raises RequorumError if etcd or etcdctl is missing or does not run.
     """
     directories = [Path(directory).absolute() for directory in directories or commands.PATH.split(":")]
     for directory in directories:
@@ -70,37 +82,53 @@ def find(directories: Sequence[Path | str], *, of_image: bool = False) -> Binari
     else:
         raise RequorumError(
             "etcd was not found in " + ", ".join(str(path) for path in directories),
-            hint="specify the directory that contains etcd, etcdctl and etcdutl with `--etcd-dir DIR`, or with "
+            hint="specify the directory that contains etcd and etcdctl with `--etcd-dir DIR`, or with "
             "`tools:` in the inventory",
         )
-    paths = {name: commands.find_executable(name, [etcd.parent, *directories]) for name in ("etcdctl", "etcdutl")}
-    if (
-        of_image
-        and paths["etcdutl"] is None
-        and versions.parse(version_of([etcd, "--version"])) < versions.NO_RESTORE_IN_CTL
-    ):
-        paths["etcdutl"] = paths["etcdctl"]
-    for name, path in paths.items():
-        if path is None:
-            raise RequorumError(
-                f"{name} was not found next to {etcd}",
-                hint=f"install {name} in {etcd.parent}; its version must match etcd's",
-            )
-    etcdctl, etcdutl = paths["etcdctl"], paths["etcdutl"]
-    assert etcdctl is not None
-    assert etcdutl is not None
     version = version_of([etcd, "--version"])
-    for binary in (etcdutl, etcdctl):
-        binary_version = version_of([binary, "version"])
-        minors = versions.parse(version)[:2], versions.parse(binary_version)[:2]
-        # 3.4 has no etcdutl and its etcdctl restores incorrectly, so it needs the etcdutl of 3.5.
-        mismatch_allowed = binary is etcdutl and minors == ((3, 4), (3, 5))
-        if minors[0] != minors[1] and not mismatch_allowed:
-            raise RequorumError(
-                f"{binary} is version {binary_version}, but {etcd} is {version}",
-                hint="use etcd, etcdctl and etcdutl from the same minor version",
-            )
-    return Binaries(etcd=str(etcd), etcdctl=str(etcdctl), etcdutl=str(etcdutl), version=version)
+    nearby = [etcd.parent, *directories]
+    if not of_image:
+        # Often only etcd is linked from an unpacked release, which also contains the tools.
+        nearby = [etcd.parent, files.resolve(etcd).parent, *directories, *map(Path, USUAL_DIRECTORIES)]
+    etcdctl = _search("etcdctl", nearby, version)
+    # The v3 API is the same in every supported version, so another minor version's etcdctl also works.
+    client = etcdctl.matching or etcdctl.other
+    if not client:
+        raise etcdctl.error or RequorumError(
+            f"etcdctl was not found next to {etcd}" + ("" if of_image else " or in the usual directories"),
+            hint=f"install etcdctl {version} in {etcd.parent}, and rerun the command; it is in etcd's release archive "
+            "and in Debian's etcd-client package",
+        )
+    found = _search("etcdutl", nearby, version)
+    etcdutl = found.matching or found.other or (client if versions.parse(version) < versions.NO_RESTORE_IN_CTL else "")
+    return Binaries(etcd=str(etcd), etcdctl=client, etcdutl=etcdutl, version=version)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Found:
+    """The first copy of a tool with etcd's minor version, the first with another, and why the first broken one fails."""
+
+    matching: str = ""
+    other: str = ""
+    error: RequorumError | None = None
+
+
+def _search(name: str, directories: Sequence[Path], version: str) -> _Found:
+    """Try each copy of a tool in ``directories``, until one has the minor version of ``version``."""
+    remaining, other, error = list(dict.fromkeys(directories)), "", None
+    while (path := commands.find_executable(name, remaining)) is not None and path.parent in remaining:
+        del remaining[: remaining.index(path.parent) + 1]
+        if _starts_container(path):
+            continue
+        try:
+            if versions.minor_of(version_of([path, "version"])) == versions.minor_of(version):
+                return _Found(matching=str(path))
+            other = other or str(path)
+        except Unreachable:
+            raise
+        except RequorumError as err:
+            error = error or err
+    return _Found(other=other, error=error)
 
 
 def _starts_container(path: Path) -> bool:

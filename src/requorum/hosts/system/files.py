@@ -106,6 +106,7 @@ def list_dir(path: Path) -> list[str]:
         return []
 
 
+@primitive
 def resolve(path: Path) -> Path:
     """Return a path without links. It need not exist."""
     return Path(os.path.realpath(path))
