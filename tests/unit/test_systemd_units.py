@@ -137,6 +137,7 @@ class TestWords:
         [
             "/bin/sh -c 'exec etcd --name m1 --data-dir \"/d\"'",
             '/bin/bash -ec "exec /usr/local/bin/etcd --name=m1 --data-dir=${D}"',
+            r'/bin/bash -c "GOMAXPROCS=$(nproc) /usr/bin/etcd --name=m1 --data-dir=\"${D}\""',
             "/usr/bin/env ETCD_NAME=m1 /usr/bin/etcd --data-dir=/d",
             "/bin/sh -c 'ETCD_NAME=m1 etcd --data-dir /d'",
         ],

@@ -21,6 +21,8 @@ _ETCD = re.compile(r"etcd(?:[-_]?v?[0-9][0-9a-z._-]*)?")
 _ETCD_IN_SCRIPT = re.compile(r"(?:^|[\s;&|({'\"`])(?:[\w./-]*/)?etcd(?:[-_]?v?[0-9][0-9a-z._-]*)?(?=$|[\s;&|)}'\"`\\])")
 _ASSIGNMENT = re.compile(r"([A-Za-z_][A-Za-z0-9_]*)=(.*)", re.DOTALL)
 _SHELL_SYNTAX = re.compile(r"[;&|<>()`$*?\[\]{}~!#\n]")
+_COMPUTED = re.compile(r"""(?:\s*(?!ETCD_|PATH=)[A-Za-z_]\w*=("?)(?:\$\([^()'"]*\)|`[^`]*`)\1[ \t]+)+""")
+"""Leading assignments such as ``GOMAXPROCS=$(nproc)``, which cannot affect etcd's settings."""
 DATA_DIRS_HINT = (
     "find each member's data dir on its host; inspect the data dirs with `requorum survey DIR DIR DIR`, then "
     "build a snapshot from them with `requorum rebuild DIR DIR DIR -o FILE`"
@@ -41,6 +43,7 @@ class Command:
     - ``prefix``: the ``env`` command and the variable assignments that precede ``argv``
     - ``shell``: the shell and its options, if etcd is started from an inline script such as ``sh -c``
     - ``uses_exec``: whether that script starts with ``exec``
+    - ``computed``: the script's leading assignments of computed values that are not etcd settings, as written
     """
 
     argv: tuple[str, ...]
@@ -48,6 +51,7 @@ class Command:
     prefix: tuple[str, ...] = ()
     shell: tuple[str, ...] = ()
     uses_exec: bool = False
+    computed: str = ""
 
     @property
     def wrapped(self) -> bool:
@@ -71,7 +75,7 @@ class Command:
         exec_count = 1 if self.uses_exec else 0
         assignment_count = sum(1 for word in prefix if _ASSIGNMENT.fullmatch(word))
         script = shlex.join(words) if not assignment_count else _join_script(words)
-        return [*self.shell, "exec " * exec_count + script]
+        return [*self.shell, self.computed + "exec " * exec_count + script]
 
 
 def _join_script(words: Sequence[str]) -> str:
@@ -164,7 +168,8 @@ def _parse_shell(words: Sequence[str], location: str) -> Command:
     if engine:
         refuse_container([engine], location)
     excerpt = " ".join(script.split())[:120]
-    parts = split_simple_command(script, words[0], location)
+    computed = match[0] if (match := _COMPUTED.match(script)) else ""
+    parts = split_simple_command(script.removeprefix(computed), words[0], location)
     first = parts[0] if parts else ""
     uses_exec = first == "exec"
     rest = parts[1:] if uses_exec else parts
@@ -189,6 +194,7 @@ def _parse_shell(words: Sequence[str], location: str) -> Command:
         prefix=(*rest[:count], *prefix),
         shell=tuple(words[:position]),
         uses_exec=uses_exec,
+        computed=computed,
     )
 
 
