@@ -78,6 +78,7 @@ ERRORS: Mapping[str, str] = {
     "prune-unsafe": "No backup was deleted, because an upload failed, a backup is damaged, or its cluster is in doubt.",
     "not-a-member": "The cluster has no member with the given name.",
     "members-unknown": "No running member could list the cluster's members.",
+    "members-not-examined": "The cluster may be serving: the members that could not be queried are enough for a quorum.",
     "no-quorum": "Too few voters are serving to change the membership.",
     "quorum-at-risk": "Removing the member would cause the cluster to lose quorum.",
     "member-db-damaged": "No backup was taken, because the member's db has a bad page.",

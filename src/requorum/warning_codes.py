@@ -81,6 +81,7 @@ WARNINGS: Mapping[str, str] = {
     "member-not-rejoined": "The member was meant to rejoin the cluster with an empty data dir, but failed to join.",
     "member-not-started": "The member and the services on its host were not started.",
     "member-behind": "The member is lagging and did not catch up before the timeout.",
+    "members-not-examined": "The restore stops members that could not be queried, and that may be serving.",
     "member-not-serving": "Some members of the cluster are not serving.",
     "member-db-damaged": "A running member's db has a bad page, so the member was not compared.",
     "members-differ": "The members serve different data.",

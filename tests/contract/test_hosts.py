@@ -384,6 +384,20 @@ def test_probe_port_detects_a_listener(host: Connection) -> None:
     assert host.call(net.probe_port, f"https://127.0.0.1:{port}") is False
 
 
+def test_probe_reaction_tells_silence_from_a_hangup_and_a_refusal(host: Connection) -> None:
+    import socket
+    import threading
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        url = f"https://127.0.0.1:{server.getsockname()[1]}"
+        hangup = threading.Thread(target=lambda: server.accept()[0].close(), daemon=True)
+        hangup.start()
+        assert host.call(net.probe_reaction, url, 30.0) is True
+        hangup.join()
+        assert host.call(net.probe_reaction, url, 1.0) is False
+    assert host.call(net.probe_reaction, url, 1.0) is None
+
+
 def test_shell_waits_only_for_scripts_of_other_connections(directory: Path) -> None:
 
     def opener(tag: str) -> Opener:

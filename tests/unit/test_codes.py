@@ -220,6 +220,7 @@ CASES = [
     ("layout-obstacle left:read-only", m1(place={"obstacle": "read-only", "read_only": True})),
     ("fenced", m1(deployment={"fenced_by": MANUAL_FENCE_PREFIX})),
     ("start-blocked", m1(hindrance="its port is in use")),
+    ("member-not-examined", m1(live=Unknown(code="no-answer", unknown="timed out"))),
     ("process-holds-files", m1(process={"pids": (7,)})),
     ("alarm-active", m1(db={"alarms": ("NOSPACE",)})),
     ("wal-missing left:wal-unreadable", with_sound_peers(member(1, db(90), GONE))),

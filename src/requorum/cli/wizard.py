@@ -215,7 +215,9 @@ def _choose_action(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
     ):
         return ["startup", *answers.host_args]
     if not gates.members_with_leader(judged.survey):
-        judged = _ask_for_backup(answers, _resolve_missing_members(answers, judged))
+        judged = _resolve_missing_members(answers, judged)
+    if gates.is_down(judged.survey):
+        judged = _ask_for_backup(answers, judged)
     verdict, args = judged.verdict, ["recover", *answers.recovery_args]
     if next_step.can_choose_source(judged.survey, verdict):
         _print(

@@ -20,6 +20,7 @@ UNKNOWN: Mapping[str, str] = {
     "not-installed": "etcd is not installed on the host.",
     "no-python": "Reading this value requires Python, which the host does not have.",
     "not-running": "The member's etcd is not running.",
+    "not-ready": "The member's etcd is running, but has not started to serve clients, because it waits for a quorum.",
     "auth-denied": "The member's etcd is running, but denied the request because credentials are missing or wrong.",
     "no-answer": "The member's etcd is running, but returned no usable response.",
     "no-identity": "The backup is encrypted with age, and no `--identity` was given.",
@@ -43,6 +44,9 @@ UnknownCode = codes_of(UNKNOWN)
 
 NO_DATA_CODES: tuple[UnknownCode, ...] = ("absent", "empty")
 """The reason codes that prove that a member's db or WAL is missing or empty, rather than just unreadable."""
+
+DOWN_CODES: tuple[UnknownCode, ...] = ("not-running", "not-ready")
+"""The reason codes that show that a member without a status is not serving. With any other, it may be."""
 
 KEY_CODES = ("no-identity", "wrong-identity")
 """The codes of a backup that only lacks its private key."""

@@ -11,6 +11,7 @@ from requorum.deployments import controlplane, kinds, kubelet
 from requorum.deployments.run_names import held_by, is_power_run
 from requorum.deployments.values import MANUAL_FENCE_PREFIX, is_plain_process
 from requorum.errors import Locked, Refused, RequorumError, Unreachable, UsageError
+from requorum.evidence.member_state import describe_not_examined
 from requorum.evidence.model import HostEvidence, MemberEvidence, Survey, Unknown
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
@@ -28,6 +29,8 @@ from requorum.run.support import leftover_fences
 from requorum.shellwords import quote
 from requorum.survey import gather
 from requorum.verdict.checks import refusals
+from requorum.verdict.checks.live_cluster import may_be_serving
+from requorum.verdict.cluster.wal_checks import is_running
 from requorum.verdict.explain.text import describe_serving
 
 __all__ = ["Target", "fence", "lift"]
@@ -62,6 +65,8 @@ def fence(world: ClusterAccess, operator: Operator, *, powered_off: Sequence[str
     has_quorum = verdict.has_quorum
     if serving or has_quorum:
         _confirm_outage(verdict.cluster, verdict.summary if has_quorum else describe_serving(serving), operator)
+    elif may_be_serving(assessment.survey) and any(map(is_running, assessment.survey.members)):
+        _confirm_outage(verdict.cluster, describe_not_examined(assessment.survey), operator, certain=False)
     for member in assessment.survey.members:
         if member.known_deployment and (
             refusal := kinds.takeover_refusal(world.connections[member.host], member.known_deployment)
@@ -145,8 +150,8 @@ def _targets(survey: Survey) -> list[Target]:
     return [*survey.members, *(host for host in survey.hosts if "etcd" not in host.roles)]
 
 
-def _confirm_outage(cluster: str, summary: str, operator: Operator) -> None:
-    text = f"fencing would take down a live cluster: {summary}"
+def _confirm_outage(cluster: str, summary: str, operator: Operator, *, certain: bool = True) -> None:
+    text = f"fencing {'would' if certain else 'may'} take down a live cluster: {summary}"
     if not operator.yes and not operator.attended:
         raise Refused(
             text, code="cluster-live", hint=f"add `--yes --confirm {quote(cluster)}` to fence the cluster anyway"

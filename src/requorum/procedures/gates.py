@@ -6,6 +6,7 @@ from dataclasses import replace
 from requorum.errors import NoSource, Refused, Unreachable, UsageError
 from requorum.evidence.bases import salvaged_name
 from requorum.evidence.codes import NO_DATA_CODES
+from requorum.evidence.member_state import describe_not_examined, is_examined
 from requorum.evidence.model import DbEvidence, MemberEvidence, Survey, Unknown, known
 from requorum.evidence.stores import is_stored
 from requorum.procedures import names
@@ -13,6 +14,7 @@ from requorum.reasons import Reason
 from requorum.shellwords import operand, quote
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers, members, packing, refusals, settings
+from requorum.verdict.checks.live_cluster import may_be_serving
 from requorum.verdict.checks.members import certificate_findings, is_inaccessible, is_not_located
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster.wal_checks import majority
@@ -20,6 +22,11 @@ from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import describe_serving, loss_text
 from requorum.verdict.model import Finding, Source, Verdict
 from requorum.verdict.recovery import stores
+
+NOT_EXAMINED_HINT = (
+    "change nothing while clients still work; fix what keeps etcd from being queried on its own host, then run "
+    "`requorum survey --verify`. If etcd hangs, see `members-not-examined` in the manual's page on undecided verdicts"
+)
 
 
 class NothingToRecover(Refused):
@@ -48,6 +55,14 @@ def check_all(
     if source_id and verdict.rebuild_refusal and not snapshot:
         raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
     _refuse_live_cluster(survey, verdict)
+    if may_be_serving(survey) and (verdict.sources or verdict.rule_code == "members-not-examined"):
+        _check_members(survey, without)  # an unread setting or an expired certificate has a more precise remedy
+        raise Refused(
+            f"the cluster may be serving: {describe_not_examined(survey)}",
+            code="members-not-examined",
+            changed="nothing was changed",
+            hint=NOT_EXAMINED_HINT,
+        )
     require_backups_opened(survey, verdict, source_id)
     if verdict.rule_code == "disks-not-read" and not any(is_inaccessible(survey, member) for member in survey.members):
         _check_members(replace(survey, members=tuple(filter(is_not_located, survey.members))), without)
@@ -147,6 +162,11 @@ def members_with_leader(survey: Survey) -> tuple[str, ...]:
     return tuple(member.name for member in survey.members if member.status and member.status.leader)
 
 
+def is_down(survey: Survey) -> bool:
+    """Return whether no member has a leader, and the reachable members that were not examined cannot be a quorum."""
+    return not members_with_leader(survey) and not may_be_serving(survey)
+
+
 def fence_hint(verdict: Verdict) -> str:
     """Return a hint that explains how to stop a live cluster. A recovery never stops a live cluster itself."""
     return (
@@ -175,19 +195,25 @@ def _refuse_live_cluster(survey: Survey, verdict: Verdict) -> None:
         raise Refused(
             f"cannot recover a live cluster: {describe_serving(serving)} ({verdict.summary})",
             code="cluster-live",
-            hint=f"run `requorum check` to inspect the running members; {fence_hint(verdict)}",
+            hint="run `requorum check` to inspect the running members"
+            + _unless_unexamined(survey, fence_hint(verdict)),
         )
+
+
+def _unless_unexamined(survey: Survey, advice: str) -> str:
+    """Return advice that stops etcd as a further clause, or nothing if a reachable member was not examined."""
+    return f"; {advice}" if all(is_examined(member) or not member.reachable for member in survey.members) else ""
 
 
 def _live_cluster_hint(survey: Survey, verdict: Verdict) -> str:
     """Return advice on what to do instead of a recovery while the cluster has quorum."""
-    advice = f"a restore would discard the data of the running members; {fence_hint(verdict)}"
+    advice = "a restore would discard the data of the running members" + _unless_unexamined(survey, fence_hint(verdict))
     if verdict.kind != model.REPLACE_MEMBERS:
         return advice
     down = [
         member
         for member in survey.members
-        if not (member.status and member.status.leader) and not is_inaccessible(survey, member)
+        if is_examined(member) and not (member.status and member.status.leader) and not is_inaccessible(survey, member)
     ]
     if not down:
         return advice
@@ -294,6 +320,8 @@ def _check_members(survey: Survey, without: Sequence[str]) -> None:
 def _certificate_hint(survey: Survey, finding: Finding) -> str:
     if finding.code != "certificate-unreadable":
         return "renew the certificate or correct the clock first; doing so does not affect etcd's data"
+    if may_be_serving(survey):
+        return "put the file back first; if a stored backup has it, `requorum backup get latest DIRECTORY` unpacks it"
     hints = ["put the file back first; requorum does that if a stored backup has it, and you pass `--identity FILE`"]
     hints += [f"the store {store.subject} cannot be read: {store.text}" for store in survey.stores.failures]
     if running := [member.name for member in survey.members if member.known_process and member.known_process.running]:

@@ -10,6 +10,7 @@ from requorum.evidence.backup_order import taken_at
 from requorum.evidence.bases import find_base
 from requorum.evidence.codes import KEY_CODES
 from requorum.evidence.lineage import Lineage
+from requorum.evidence.member_state import describe_not_examined
 from requorum.evidence.model import DbEvidence, SnapshotEvidence, Survey, Unknown
 from requorum.history.losses.model import suffix
 from requorum.history.rewind.route import Route, Users
@@ -182,6 +183,9 @@ def make_plan(
     )
     if serving:
         plan = replace(plan, source=source, loss_at_most=source.loss.at_most)
+    elif not gates.is_down(survey):
+        text = f"the restore stops a cluster that may be serving: {describe_not_examined(survey)}"
+        plan = add_warnings(plan, Reason(code="members-not-examined", text=text))
     if snapshot is None or db is None:
         return plan
     return add_warnings(

@@ -6,6 +6,7 @@ copy of acknowledged writes, or if the serving members are not the original clus
 
 from requorum import shellwords
 from requorum.errors import RequorumError
+from requorum.evidence.member_state import describe_not_examined, is_examined, may_have_quorum
 from requorum.evidence.model import MemberEvidence, Survey
 from requorum.procedures import gates
 from requorum.procedures.replace import replace_plan
@@ -13,7 +14,6 @@ from requorum.verdict import model
 from requorum.verdict.checks.members import is_inaccessible
 from requorum.verdict.checks.stopped_disk import describe_ignored_db, reason_to_keep_disk
 from requorum.verdict.cluster import shutdown_record
-from requorum.verdict.cluster.wal_checks import majority
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.explain.text import describe_serving
 from requorum.verdict.model import Finding, Verdict
@@ -47,18 +47,10 @@ def quorum_findings(survey: Survey, verdict: Verdict, fault: str) -> tuple[Findi
         )
         findings.append(Finding(code="shut-down", level="danger", subject="cluster", text=text))
     elif not verdict.all_serving:
-        leader_note = f" ({describe_serving([member.name for member in serving])})" if serving else ""
-        prefix = "" if serving and verdict.rule != "F" else "quorum is lost: "
-        code: FindingCode = "quorum-lost" if prefix else "quorum-in-doubt"
-        uninspected = [member for member in missing if member.reachable and is_inaccessible(survey, member)]
-        if prefix and len(serving) + len(uninspected) >= majority(len(survey.members)):
-            code, prefix = "quorum-unknown", "cannot determine whether the cluster has quorum: "
-        findings.append(
-            Finding(code=code, level="danger", subject="cluster", text=f"{prefix}{verdict.summary}{leader_note}")
-        )
+        findings.append(_quorum_finding(survey, verdict, serving))
     for member in missing:
         if reason := reason_to_keep_disk(survey, member) or other_cluster_warning(survey, member):
-            code = "stopped-disk-ahead" if reason_to_keep_disk(survey, member) else "other-cluster"
+            code: FindingCode = "stopped-disk-ahead" if reason_to_keep_disk(survey, member) else "other-cluster"
             findings.append(Finding(code=code, level="danger", subject=member.name, text=reason))
     newest = max((member.status.revision for member in serving if member.status), default=0)
     if serving and newest < survey.seen_revision:
@@ -70,12 +62,28 @@ def quorum_findings(survey: Survey, verdict: Verdict, fault: str) -> tuple[Findi
     return tuple(findings)
 
 
+def _quorum_finding(survey: Survey, verdict: Verdict, serving: list[MemberEvidence]) -> Finding:
+    """Describe a cluster without a confirmed quorum. Quorum is lost only if enough members were shown to be down."""
+    code: FindingCode
+    if serving and verdict.rule != "F":
+        code, text = "quorum-in-doubt", verdict.summary
+    elif may_have_quorum(survey, count_unlisted=True):
+        code = "quorum-unknown"
+        text = f"cannot determine whether the cluster has quorum: {describe_not_examined(survey)}"
+    else:
+        code, text = "quorum-lost", f"quorum is lost: {verdict.summary}"
+    if serving:
+        text += f" ({describe_serving([member.name for member in serving])})"
+    return Finding(code=code, level="danger", subject="cluster", text=text)
+
+
 def members_to_replace(survey: Survey, verdict: Verdict) -> list[str]:
     """Return the members to replace in a cluster with quorum: those that cannot start and hold no unique data."""
     return [
         member.name
         for member in (survey.members if verdict.kind == model.REPLACE_MEMBERS else ())
         if (disk_start_blocker_text(member) or describe_ignored_db(survey, member))
+        and is_examined(member)
         and not (member.status and member.status.leader)
         and not (
             is_inaccessible(survey, member)
@@ -106,7 +114,7 @@ def _replacement_hint(survey: Survey, verdict: Verdict, missing: list[MemberEvid
 
     Even a member with an intact disk may need replacing if its etcd keeps failing.
     """
-    for member in missing:
+    for member in filter(is_examined, missing):
         arguments = repair_command(survey, verdict, member.name)
         if arguments[0] == "member" and not other_cluster_warning(survey, member):
             condition = f"if {member.name} does not stay up, run" if member.name in verdict.startable else "run"

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from requorum import shellwords
 from requorum.backups.freshness import BackupFreshness
+from requorum.evidence.member_state import is_examined
 from requorum.evidence.model import MemberEvidence, Peer, Survey
 from requorum.procedures import names
 from requorum.procedures.replace import is_serving_voter
@@ -29,14 +30,13 @@ def findings(
     """Yield the health findings for a live cluster, or nothing if no serving member returned a member list."""
     if not (listed := _member_list(survey)):
         return
-    unchecked = _not_in_inventory(survey, listed)
-    for peer in unchecked:
+    for peer in _not_in_inventory(survey, listed):
         text = (
             "the member was not checked because it is not in the inventory; add its host (peer URL "
             f"{', '.join(peer.peer_urls)})"
         )
         yield Finding(code="member-not-surveyed", level="warning", subject=peer.name, text=text)
-    yield _tolerance_finding(listed, _serving_ids(survey), {peer.id for peer in unchecked})
+    yield _tolerance_finding(listed, _serving_ids(survey), {peer.id for peer in _not_checked(survey, listed)})
     for peer in (peer for peer in listed if not peer.name):
         role = "a learner" if peer.learner else "a voter, so etcd counts it when calculating the quorum size"
         hint = _unstarted_hint(survey, verdict or decide(survey), peer)
@@ -54,10 +54,10 @@ def findings(
 
 
 def not_serving_findings(survey: Survey, proof: Proof | None) -> Iterator[Finding]:
-    """Yield a finding that lists the members that are not serving. Members outside the inventory are ignored."""
+    """Yield a finding that lists the members that are not serving. Unchecked members are ignored."""
     warnings = [reason for reason in (reasons_of(proof) if proof else ()) if reason.code == "member-not-serving"]
     listed = _member_list(survey)
-    if warnings and (unchecked := _not_in_inventory(survey, listed)):
+    if warnings and (unchecked := _not_checked(survey, listed)):
         serving_ids = {member.status.member_id for member in survey.members if member.status and member.status.leader}
         down = sorted(
             peer.name or f"{peer.id:x}" for peer in listed if peer.id not in serving_ids and peer not in unchecked
@@ -87,6 +87,13 @@ def _member_list(survey: Survey) -> tuple[Peer, ...]:
 
 def _serving_ids(survey: Survey) -> set[int]:
     return {member.status.member_id for member in survey.members if is_serving_voter(member) and member.status}
+
+
+def _not_checked(survey: Survey, listed: Sequence[Peer]) -> list[Peer]:
+    """Return the cluster members that have no host in the inventory, or were not examined."""
+    hosts = {member.host for member in survey.members if not is_examined(member)}
+    ids = {peer_id for node in names.from_survey(survey).nodes if node.host in hosts for peer_id in node.ids}
+    return [*_not_in_inventory(survey, listed), *(peer for peer in listed if peer.id in ids)]
 
 
 def _not_in_inventory(survey: Survey, listed: Sequence[Peer]) -> list[Peer]:

@@ -17,6 +17,7 @@ from requorum.proof import advice
 from requorum.suggestion import KEY_NEEDED, Need, Suggestion, on_host, suggest
 from requorum.verdict import model
 from requorum.verdict.checks import packing
+from requorum.verdict.checks.live_cluster import may_be_serving
 from requorum.verdict.checks.members import is_inaccessible
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster import shutdown_record
@@ -30,6 +31,7 @@ _VERDICT_REFUSALS: tuple[ErrorCode, ...] = (
     "cluster-live",
     "disks-not-read",
     "member-unreachable",
+    "members-not-examined",
     "no-source",
     "nothing-to-recover",
     "stopped-disk-ahead",
@@ -51,6 +53,8 @@ def after_verdict(survey: Survey, verdict: Verdict, choices: Choices = NO_CHOICE
     """Return the command that addresses a verdict."""
     if gates.members_with_leader(survey):
         return _while_serving(survey, verdict, choices)
+    if may_be_serving(survey) and all(member.reachable for member in survey.members):
+        return _survey(choices, "repair", "after the members can be examined")
     if is_shut_down(survey, verdict) and not (choices.source or choices.snapshots or choices.seen_revision):
         return suggest("startup", *_powered_off(choices), purpose="start the cluster after its shutdown")
     if missing := _missing_input(survey, verdict, choices):
@@ -179,6 +183,6 @@ def start_commands(survey: Survey, verdict: Verdict) -> list[Suggestion]:
 def can_choose_source(survey: Survey, verdict: Verdict) -> bool:
     """Return whether the operator can resolve an undecided verdict with ``--source``.
 
-    This requires at least one recovery source, and is not possible while a member is serving.
+    This requires at least one recovery source, and is not possible while the cluster may be serving.
     """
-    return verdict.kind == model.UNDECIDED and bool(verdict.sources) and not gates.members_with_leader(survey)
+    return verdict.kind == model.UNDECIDED and bool(verdict.sources) and gates.is_down(survey)

@@ -41,7 +41,7 @@ from requorum.inventory.inventory import Host, Inventory
 from requorum.shellwords import quote
 from requorum.survey.comparison import WAL_HASH_KEY, ComparisonResults, compare_with_backups
 from requorum.survey.member import binaries as member_binaries
-from requorum.survey.member import distribution, leftovers, shell_fallback, shutdown_record, status
+from requorum.survey.member import distribution, leftovers, liveness, shell_fallback, shutdown_record, status
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import causes, data_dir, disk_layout
 from requorum.survey.snapshots.candidates import BackupReader
@@ -385,18 +385,13 @@ def read_dir(
     layout = datadir.layout_of(path, wal_dir or None, inner)
     port = _port_of(config.endpoint) if config else 0
     process = connection.call(data_dir.read_process, [layout.data_dir, layout.wal_dir], port)
-    live: LiveEvidence | Unknown = Unknown(code="not-running", unknown="etcd is not running")
-    if (
-        config is not None
-        and isinstance(binaries, Binaries)
-        and (process.running or status.is_listening(connection, config.endpoint))
-    ):
-        configured_endpoint = config.endpoint
-        config = dataclasses.replace(config, endpoint=status.find_endpoint(connection, config, binaries, process.ports))
-        live = status.query(connection, config, binaries)
-        if isinstance(live, LiveEvidence) and config.endpoint != configured_endpoint:
-            live = dataclasses.replace(live, next_at=configured_endpoint)
-        if isinstance(live, LiveEvidence):
+    binaries = binaries or Unknown(code="skipped", unknown="the survey did not search for etcd binaries")
+    live: LiveEvidence | Unknown
+    if config is None:
+        live = liveness.without_config(process)
+    else:
+        config, live = liveness.examine(connection, config, binaries, process)
+        if isinstance(live, LiveEvidence) and isinstance(binaries, Binaries):
             bad_page = Endpoint(host=connection, binaries=binaries, config=config).find_bad_page()
             live = dataclasses.replace(live, bad_page=bad_page)
     db, wal, replay = (reader or connection).call(
@@ -430,7 +425,7 @@ def read_dir(
         db=db,
         log=wal,
         tail=replay,
-        tools=binaries or Unknown(code="skipped", unknown="the survey did not search for etcd binaries"),
+        tools=binaries,
         disk=connection.call(data_dir.disk_identity, layout) if connection.has_python else (),
         around=leftovers.scan(connection, layout, wal, process, deployment, others),
     )

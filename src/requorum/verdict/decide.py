@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
+from requorum.evidence.member_state import describe_not_examined, is_examined, state_of
 from requorum.evidence.model import (
     Survey,
     Unknown,
@@ -69,9 +70,11 @@ class _Observed:
     def facts(self) -> Facts:
         """The inputs to the rule table, without their explanations."""
         at_risk = self.hazards and (self.live.alive, self.live.conflict) == ("all", "none")
+        # With no disk read and no source, the unread disks are the first problem, and there is nothing to act on.
+        nothing_read = self.live.alive == "unknown" and self.unread is not None and not (self.sources or self.start)
         return Facts(
             clusters=self.clusters.code if self.clusters else "one",
-            alive=self.live.alive,
+            alive="none" if nothing_read else self.live.alive,
             conflict="hazard" if at_risk else self.live.conflict,
             data="tie" if self.tie else "same",
             histories=self.histories.code,
@@ -149,6 +152,7 @@ def decide(survey: Survey, *, keep_source: str = "", only_set_aside: Doubt | Non
         startable=startable_members(observed.live, survey, cluster) if rule.outcome == model.REPLACE_MEMBERS else (),
         rolled_back_writes=set_aside,
         since=find_origin(cluster),
+        member_states=tuple(map(state_of, survey.members)),
     )
 
 
@@ -308,6 +312,8 @@ def _explain_rule(
         return f"rebuild from {describe_source(best)}: {loss_text(best.loss)}{loss_caveat}", proof
     if rule.outcome == model.REPLACE_MEMBERS:
         return describe_down_members(observed.live, survey, cluster), ()
+    if rule.code == "members-not-examined":
+        return f"the cluster may be serving: {describe_not_examined(survey)}", ()
     live, serving = observed.live, [member.name for member in observed.live.serving]
     disagreement = (
         f"two independent counts of lost writes disagree: {observed.disagreement}; you must choose which data to keep"
@@ -315,6 +321,8 @@ def _explain_rule(
     all_serving = f"all {len(serving)} members are serving" if len(serving) > 1 else "the only member is serving"
     if rule.code == "live-at-risk":
         return f"{all_serving}, but there is a problem: {observed.hazards[0]}", ()
+    if rule.code == "leader-without-quorum" and not all(map(is_examined, survey.members)):
+        return f"{describe_serving(serving)}; {describe_not_examined(survey)}", ()
     trust = "may be missing data" if live.conflict == "disk may be ahead" else "cannot be trusted"
     return {
         "A": text_of(observed.clusters),

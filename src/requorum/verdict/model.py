@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
+from requorum.evidence.member_state import MemberState
 from requorum.evidence.model import Comparison, IndexRange, WalSlice
 from requorum.evidence.salvage import SalvageSummary
 from requorum.verdict.codes import (
@@ -301,6 +302,7 @@ class Verdict:
     - ``rolled_back_writes``: writes that ``requorum rollback`` set aside. The recommended recovery neither restores
       them nor counts them as lost.
     - ``since``: how far back the loss is counted, or None if no WAL reaches back to the cluster's beginning.
+    - ``member_states``: whether each member is serving, is down or was not examined. Older verdicts lack it.
     """
 
     schema: Literal["requorum/Verdict/v1"] = "requorum/Verdict/v1"
@@ -329,6 +331,7 @@ class Verdict:
     startable: tuple[str, ...] = ()
     rolled_back_writes: tuple[RolledBackWrites, ...] = ()
     since: Origin | None = None
+    member_states: tuple[MemberState, ...] = ()
 
     @property
     def all_serving(self) -> bool:

@@ -13,7 +13,7 @@ from requorum.verdict import model
 from requorum.verdict.codes import RuleCode
 
 ANY = ""
-Liveness = Literal["none", "led", "quorum", "all"]
+Liveness = Literal["none", "unknown", "led", "quorum", "all"]
 Clusters = Literal["one", "equal", "minority ahead", "lone member", "uncounted"]
 Conflict = Literal[
     "none",
@@ -55,7 +55,8 @@ class Facts:
     """The facts about a surveyed cluster that determine its verdict.
 
     - ``clusters``: "one" if it is clear which cluster to recover, or else the reason why it is unclear.
-    - ``alive``: how many members report a leader. "led" means some, but fewer than a quorum.
+    - ``alive``: how many members report a leader. "led" means some, but fewer than a quorum. "unknown" means none,
+      but the members that were not examined may be a quorum.
     - ``conflict``: why the running members' data may be wrong or incomplete, or "none". It is "hazard" if all
       members serve, and the only problem is a danger or an alarm.
     - ``data``: "tie" if members that applied the same WAL have different data and no majority agrees, or else "same".
@@ -245,6 +246,14 @@ RULES = (
         conflict="none",
     ),
     Rule(
+        letter="F",
+        code="members-not-examined",
+        outcome=model.UNDECIDED,
+        why="the cluster may still be running: the members that were not examined are enough for a quorum",
+        clusters="one",
+        alive="unknown",
+    ),
+    Rule(
         letter="G",
         code="data-tie",
         outcome=model.UNDECIDED,
@@ -401,6 +410,7 @@ _FACT_DESCRIPTIONS = {
     },
     "alive": {
         "none": "no member reports a leader",
+        "unknown": "too few members were examined to rule out a quorum",
         "led": "some members report a leader, but too few to form a quorum",
         "quorum": "a quorum of members reports having a leader",
         "all": "every member reports a leader",

@@ -13,6 +13,7 @@ from rich.table import Table
 from requorum.cli.render import finding_groups
 from requorum.cli.render.common import new_table
 from requorum.cli.terminal import console
+from requorum.evidence.member_state import is_examined
 from requorum.evidence.model import SHORT_END, DbEvidence, MemberEvidence, Survey, Unknown
 from requorum.evidence.revision_bumps import may_include_bump
 from requorum.grammar import format_count
@@ -20,7 +21,7 @@ from requorum.reports.status import Item
 from requorum.shellwords import quote
 from requorum.verdict import model
 from requorum.verdict.checks.leftovers import set_aside_paths, unfinished_run_findings
-from requorum.verdict.checks.members import describe_unusable, is_inaccessible
+from requorum.verdict.checks.members import describe_unusable, is_inaccessible, is_not_located
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.summary import Headline, describe_tie, summarize
 from requorum.verdict.model import Finding, Source, Verdict
@@ -261,7 +262,7 @@ class _VerdictPage:
     def _print_sources(self, omit: _Detail) -> list[str]:
         verdict = self.verdict
         shown: Sequence[Source] = verdict.sources
-        if verdict.has_quorum or (verdict.start and not self.explain):
+        if verdict.has_quorum or ((verdict.start or verdict.rule_code == "members-not-examined") and not self.explain):
             return []
         if not _should_print("sources", [(source.id, source.revision, source.loss) for source in shown]):
             return []
@@ -284,10 +285,9 @@ def _member_table(survey: Survey, *, wide: bool) -> Table:
     result = new_table(*columns, *(("data dir", "member ID") if wide else ()))
     for member in survey.members:
         wal, replay = member.wal, member.replay
-        running = member.status or (member.known_process and member.known_process.running)
         result.add_row(
             member.name,
-            "running" if running else "unknown" if is_inaccessible(survey, member) else "stopped",
+            _process_state(member),
             f"{wal.last_term}/{wal.last_index}" if wal else "-",
             str(member.readable_db.revision) if member.readable_db else "-",
             f"{'<= ' if replay.doubts else ''}{replay.revision}" if replay else "-",
@@ -297,8 +297,14 @@ def _member_table(survey: Survey, *, wide: bool) -> Table:
     return result
 
 
+def _process_state(member: MemberEvidence) -> str:
+    if not is_examined(member):
+        return "not examined"
+    return "running" if member.status or (member.known_process and member.known_process.running) else "stopped"
+
+
 def _file_state(survey: Survey, member: MemberEvidence) -> str:
-    if is_inaccessible(survey, member):
+    if is_inaccessible(survey, member) or is_not_located(member):
         return "not read" if member.reachable else "unreachable"
     problems = []
     for name, file in (("WAL", member.log), ("db", member.db)):

@@ -18,8 +18,8 @@ from requorum.verdict.recovery import stores
 
 
 def is_down(judged: SurveyAndVerdict) -> bool:
-    """Return whether no member was found to have a leader."""
-    return not judged.verdict.all_serving and not gates.members_with_leader(judged.survey)
+    """Return whether the members were shown to have no leader."""
+    return not judged.verdict.all_serving and gates.is_down(judged.survey)
 
 
 def grade(judged: SurveyAndVerdict) -> tuple[ClusterState, int]:

@@ -340,6 +340,12 @@ def _probe_port(host: Shell, url: str, seconds: float = net.RESPONSE_SECONDS) ->
     return status == 0
 
 
+def _probe_reaction(host: Shell, url: str, seconds: float) -> bool | None:
+    parts = urlsplit(url)
+    _, output, _ = host.sh(_script("probe_reaction"), parts.hostname or "localhost", parts.port or 2379, seconds)
+    return b"reacted" in output if b"connected" in output else None
+
+
 def _read_owner(host: Shell, path: Path) -> ownership.Owner:
     output = host.check_output("exec stat -L -c '%u:%g:%a:%U:%G' -- \"$1\"", path)
     uid, gid, mode, user, group = output.strip().replace("UNKNOWN", "").split(":", 4)
@@ -358,6 +364,7 @@ SHELL_FALLBACKS: dict[Callable[..., Any], Callable[..., Any]] = {
     net.probe_health: lambda host, url, ca, cert, key: _raise_no_http(f"{url}/health"),
     net.diagnose_apiserver: lambda host, url: "" if _probe_port(host, url) else f"nothing is listening at {url}",
     net.probe_port: _probe_port,
+    net.probe_reaction: _probe_reaction,
     net.find_unresolvable: _find_unresolvable,
     net.find_local_names: _find_local_names,
     files.read_file: _read_file,

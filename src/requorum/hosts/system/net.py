@@ -31,6 +31,25 @@ def probe_port(url: str, seconds: float = RESPONSE_SECONDS) -> bool:
         return False
 
 
+def probe_reaction(url: str, seconds: float) -> bool | None:
+    """Return whether a server reacts to a request within ``seconds``, or None if no connection is made.
+
+    A TLS server reacts by closing the connection, so the probe needs no certificate.
+    """
+    try:
+        parts = urlsplit(url)
+        connection = socket.create_connection((parts.hostname or "localhost", parts.port or 2379), timeout=seconds)
+    except (OSError, ValueError):
+        return None
+    with connection:
+        try:
+            connection.sendall(b"GET /version HTTP/1.0\r\nHost: localhost\r\n\r\n")
+            connection.recv(1)
+        except OSError as err:
+            return not isinstance(err, socket.timeout)
+    return True
+
+
 def find_unresolvable(names: Sequence[str]) -> tuple[str, ...]:
     """Look up names in parallel, and return those that this host cannot resolve within the timeout."""
     resolved: set[str] = set()

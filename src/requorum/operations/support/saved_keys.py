@@ -85,7 +85,7 @@ def find(
             raise UsageError("--replace-keys found no keys to compare", changed="nothing was changed", hint=hint)
         return Repairs()
     if not restoring and (running := {host.keys.host for host in in_need if _may_be_serving(host)}):
-        why = "etcd is running there, and may have a leader; run `requorum fence` first"
+        why = "etcd is running there, and may have a leader"
         return Repairs(problems=_not_compared(dict.fromkeys(sorted(running), why)))
     try:
         hosts = _with_same_roots(files, [_with_saved(files, host, manifests) for host in hosts], manifests)

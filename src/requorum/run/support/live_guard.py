@@ -7,12 +7,14 @@ stop a live cluster, the operator must run ``requorum fence`` or confirm a resto
 from collections.abc import Sequence
 
 from requorum.errors import Refused, RequorumError
-from requorum.evidence.model import Peer, known
+from requorum.evidence.member_state import State, state_from
+from requorum.evidence.model import Peer
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.parallel import parallel_map
+from requorum.procedures import gates
 from requorum.procedures.model import Plan, PlanMember
 from requorum.run.support.context import Context
-from requorum.survey.member import health, status
+from requorum.survey.member import health, liveness, status
 from requorum.verdict.explain.text import describe_serving
 
 
@@ -23,7 +25,7 @@ class ClusterLive(Refused):
 
 
 def refuse_if_live(context: Context, members: Sequence[PlanMember], changed: str = "") -> None:
-    """Raise Refused if any of ``members`` reports a leader.
+    """Raise Refused if any of ``members`` reports a leader, or if a quorum of them cannot be queried.
 
     ``changed`` describes what the run may already have stopped, if anything. The check is skipped once the run has
     moved data or started a member. It is also skipped for replacements, shutdowns and startups, which work on a live
@@ -33,8 +35,21 @@ def refuse_if_live(context: Context, members: Sequence[PlanMember], changed: str
         return
     if context.plan.stops_live_cluster:  # the operator has confirmed this
         return
-    responses = parallel_map(lambda member: _has_leader(context, member), members)
-    alive = [member.name for member, response in zip(members, responses, strict=True) if response]
+    states = parallel_map(lambda member: _state_of(context, member), members)
+    alive = [member.name for member, state in zip(members, states, strict=True) if state == "serving"]
+    unasked = [member.name for member, state in zip(members, states, strict=True) if state == "not examined"]
+    # The plan of a restore has warned of such members.
+    if (
+        not alive
+        and not context.plan.restore
+        and 2 * len(unasked) > len(context.plan.members) + len(context.plan.powered_off)
+    ):
+        raise (Refused if changed else ClusterLive)(
+            f"the cluster may be serving: etcd is running on {', '.join(unasked)}, but cannot be queried",
+            code="members-not-examined",
+            changed=changed or "nothing was stopped or changed",
+            hint=gates.NOT_EXAMINED_HINT,
+        )
     if alive:
         has_changes = bool(changed)
         rollback_hint = (
@@ -104,15 +119,15 @@ def _probe_urls(probes: Sequence[tuple[Connection, str]]) -> list[bool]:
     return results
 
 
-def _has_leader(context: Context, member: PlanMember) -> bool:
-    """Return whether a member reports a leader, in its health check or in its endpoint status."""
+def _state_of(context: Context, member: PlanMember) -> State | None:
+    """Return a member's state now, or None if its host fails. The step itself reports that."""
     host, config = context.host(member), member.config
     try:
         if health.check(host, config, lambda: context.binaries_of(member)).serving:
-            return True
+            return "serving"
         if not status.is_listening(host, config.endpoint):
-            return False
-        response = known(status.query(host, config, context.binaries_of(member)))
+            return "down"
+        _, live = liveness.examine(host, config, context.binaries_of(member), liveness.read_process(host, config))
     except RequorumError:
-        return False  # the step itself will report the unreachable host
-    return bool(response and response.leader)
+        return None
+    return state_from(member.name, live).state

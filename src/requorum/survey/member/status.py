@@ -71,14 +71,14 @@ def query(connection: Connection, config: MemberConfig, binaries: Binaries) -> L
         return _request_status(member, log_in=False)
     measured = health.read_metrics(connection, config)
     if not isinstance(measured, Unknown) and (measured.learner or not measured.has_leader):
-        return _from_metrics(measured)  # a learner or a member without a leader cannot serve a login
+        return from_metrics(measured)  # a learner or a member without a leader cannot serve a login
     try:
         response = _request_status(member, log_in=True)
     except Denied as err:
         if isinstance(measured, Unknown):
             return Unknown(code="auth-denied", unknown=f"{err.message}; {measured.unknown}")
-        return replace(_from_metrics(measured), denied=err.message)
-    return response if isinstance(response, LiveEvidence) or isinstance(measured, Unknown) else _from_metrics(measured)
+        return replace(from_metrics(measured), denied=err.message)
+    return response if isinstance(response, LiveEvidence) or isinstance(measured, Unknown) else from_metrics(measured)
 
 
 def _request_status(member: Endpoint, *, log_in: bool) -> LiveEvidence | Unknown:
@@ -107,7 +107,8 @@ def _request_status(member: Endpoint, *, log_in: bool) -> LiveEvidence | Unknown
         return Unknown(code="no-answer", unknown=f"etcd is running, but its response cannot be parsed: {err!r}")
 
 
-def _from_metrics(measured: health.MemberMetrics) -> LiveEvidence:
+def from_metrics(measured: health.MemberMetrics) -> LiveEvidence:
+    """Return the part of a member's status that its metrics show."""
     return LiveEvidence(
         member_id=measured.member_id,
         cluster_id=0,

@@ -9,6 +9,7 @@ import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from requorum.evidence.member_state import is_examined, may_have_quorum
 from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey, Unknown
 from requorum.grammar import join_names
 from requorum.shellwords import operand
@@ -70,7 +71,7 @@ def check_live_cluster(survey: Survey, cluster: ClusterView, snapshots: Sequence
     serving = [member for member in members if _has_leader(member) and _belongs_to(member, cluster)]
     foreign = [member for member in members if _has_leader(member) and member not in serving]
     if not serving and not foreign:
-        return LiveState(serving=(), alive="none", conflict="none", text="")
+        return LiveState(serving=(), alive="unknown" if may_be_serving(survey) else "none", conflict="none", text="")
     if not serving:
         return LiveState(
             serving=tuple(foreign),
@@ -110,13 +111,25 @@ def check_live_cluster(survey: Survey, cluster: ClusterView, snapshots: Sequence
     )
 
 
+def may_be_serving(survey: Survey) -> bool:
+    """Return whether members on reachable hosts were not examined, and may be part of a serving quorum.
+
+    Unreachable and unlisted hosts alone do not count here. The operator needs a verdict on the other disks to decide
+    whether to wait for them, and no run starts until they are examined or declared powered off.
+    """
+    unasked = [member for member in survey.members if member.reachable and not is_examined(member)]
+    # `survey DIR` judges only files, and cannot stop anything.
+    on_hosts = [member for member in unasked if member.known_config or not member.data_dir]
+    return bool(on_hosts) and may_have_quorum(survey, count_unlisted=False)
+
+
 def startable_members(live: LiveState, survey: Survey, cluster: ClusterView) -> tuple[str, ...]:
     """Return the names of the stopped members whose disks are intact, so that they only need to be started."""
     return tuple(member.name for member in _intact_down_members(live, survey, cluster) if not is_running(member))
 
 
 def _intact_down_members(live: LiveState, survey: Survey, cluster: ClusterView) -> list[MemberEvidence]:
-    down = [member for member in survey.members if member not in live.serving]
+    down = [member for member in survey.members if member not in live.serving and is_examined(member)]
     return [member for member in down if member in cluster.counted and not start_blocker(member, cluster)]
 
 
@@ -124,7 +137,7 @@ def describe_down_members(live: LiveState, survey: Survey, cluster: ClusterView)
     """Describe each member that is down in a cluster that has quorum, and what to do about it."""
     down = [member for member in survey.members if member not in live.serving]
     sound = {member.name for member in _intact_down_members(live, survey, cluster)}
-    inaccessible = [member.name for member in down if is_inaccessible(survey, member)]
+    inaccessible = [member.name for member in down if is_inaccessible(survey, member) or not is_examined(member)]
     removed = [member.name for member in down if member in cluster.former_members]
     running = [member.name for member in down if member.name in sound and is_running(member)]
     broken = [member.name for member in down if member.name not in (*sound, *inaccessible, *removed)]
@@ -180,7 +193,7 @@ def _find_outlier(survey: Survey, serving: Sequence[MemberEvidence], voters: int
             outliers.append(member)
     if len(outliers) != 1:
         return ""
-    stopped = replace(outliers[0], live=Unknown(code="absent", unknown="assumed to be stopped"))
+    stopped = replace(outliers[0], live=Unknown(code="not-running", unknown="assumed to be stopped"))
     members = tuple(stopped if member is outliers[0] else member for member in survey.members)
     return "" if ahead_of_live(replace(survey, members=members), stopped) else stopped.name
 

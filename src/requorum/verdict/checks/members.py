@@ -5,6 +5,7 @@ from dataclasses import replace
 from requorum.etcd.versions import fixed_in, serious_bugs
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.majority import could_not_compare, max_unconfirmed_writes
+from requorum.evidence.member_state import is_examined, state_of
 from requorum.evidence.model import (
     MANUAL_FENCE_PREFIX,
     SHORT_END,
@@ -59,7 +60,7 @@ def describe_unusable(part: str, evidence: Unknown) -> str:
         return f"{part} unusable"
     if evidence.code in ("io-error", "denied", "failed"):
         return f"{part} unreadable"
-    return f"{part} not read" if evidence.code == "changed" else f"no {part}"
+    return f"no {part}" if evidence.code == "absent" else f"{part} not read"
 
 
 def certificate_faults(member: MemberEvidence) -> tuple[tuple[str, str], ...]:
@@ -224,7 +225,7 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
             )
             findings.append(Finding(code="writes-not-confirmed", level="info", subject=member.name, text=text))
         if member.reachable or not any(host.unreachable for host in survey.hosts if host.name == member.host):
-            findings += _file_findings(member, unseen=is_inaccessible(survey, member))
+            findings += _file_findings(member, unseen=is_inaccessible(survey, member) or is_not_located(member))
         if member in cluster.counted and member.wal and member.readable_db:
             reason = disk_start_blocker(member)
             if reason and not (member.wal.faults and reason.code == "wal-damaged"):
@@ -238,6 +239,9 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
                         text=text,
                     )
                 )
+        if member.known_config and not is_examined(member) and not is_inaccessible(survey, member):
+            text = f"not examined, and may be serving: {state_of(member).reason}"
+            findings.append(Finding(code="member-not-examined", level="warning", subject=member.name, text=text))
         if member.status is None and member.known_process and member.known_process.running:
             pids = ", ".join(str(pid) if pid else "in another container" for pid in member.known_process.pids)
             ports = ", ".join(str(port) for port in member.known_process.ports)
