@@ -12,6 +12,7 @@ import pytest
 import requorum
 from requorum.deployments import kinds
 from requorum.deployments.container.values import ContainerDeployment, RunCommand
+from requorum.deployments.existing.values import ExistingDeployment
 from requorum.deployments.process.values import ProcessDeployment
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd.values import SystemdDeployment
@@ -56,6 +57,9 @@ def test_every_deployment_type_implements_the_info_and_spec_protocols(tmp_path: 
         SystemdDeployment(),
         ContainerDeployment(service=SystemdDeployment(), run=run, run_at="/etc/etcd.service:3", command=("etcd",)),
         StaticPodDeployment(),
+        ExistingDeployment(
+            engine="docker", name="etcd", image="etcd", version="", data_dir="/d", user="root", policy="no", wanted=True
+        ),
         WorkloadDeployment(target=Target(name="etcd"), label="container etcd", data_dir="/d", wanted=True),
     )
     assert {type(deployment) for deployment in deployments} == set(get_args(Deployment))

@@ -1,5 +1,6 @@
 """A common interface to all kinds of deployment, so that callers do not need to know how a member is deployed."""
 
+import contextlib
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,6 +11,10 @@ from requorum.deployments.container import discovery
 from requorum.deployments.container import driver as _container
 from requorum.deployments.container import manual_commands as _container_commands
 from requorum.deployments.container.values import ContainerDeployment
+from requorum.deployments.existing import discovery as _existing_discovery
+from requorum.deployments.existing import driver as _existing
+from requorum.deployments.existing import manual_commands as _existing_commands
+from requorum.deployments.existing.values import ContainerSpec, ExistingDeployment
 from requorum.deployments.process import driver as _process
 from requorum.deployments.process import manual_commands as _process_commands
 from requorum.deployments.process.values import ProcessDeployment
@@ -23,7 +28,7 @@ from requorum.deployments.values import AnySpec, Deployment
 from requorum.deployments.workload import driver as _workload
 from requorum.deployments.workload import manual_commands as _workload_commands
 from requorum.deployments.workload.values import WorkloadDeployment, WorkloadSpec
-from requorum.errors import Refused
+from requorum.errors import Refused, RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import ownership
 from requorum.shellwords import Line
@@ -108,12 +113,14 @@ class Kind(Generic[D_contra]):
 _PROCESS: Kind[ProcessDeployment] = Kind(_process, _process_commands)
 _SYSTEMD: Kind[SystemdDeployment] = Kind(_systemd, _systemd_commands)
 _CONTAINER: Kind[ContainerDeployment] = Kind(_container, _container_commands)
+_EXISTING: Kind[ExistingDeployment] = Kind(_existing, _existing_commands)
 _STATIC_POD: Kind[StaticPodDeployment] = Kind(_staticpod, _staticpod_commands)
 _WORKLOAD: Kind[WorkloadDeployment] = Kind(_workload, _workload_commands)
 KINDS: dict[str, Kind[Never]] = {
     "process": _PROCESS,
     "systemd": _SYSTEMD,
     "container": _CONTAINER,
+    "existing-container": _EXISTING,
     "static-pod": _STATIC_POD,
     "workload": _WORKLOAD,
 }
@@ -137,21 +144,54 @@ def _kind(deployment: D) -> Kind[D]:
 def find(host: Connection, spec: AnySpec) -> Deployment | None:
     """Discover how etcd is deployed on a host. Return None if no deployment is found.
 
-    If the specified systemd unit is missing, or is neither running nor enabled, prefer a static pod that runs etcd.
+    If the specified systemd unit is missing, or is neither running nor enabled, prefer a static pod that runs etcd,
+    and then an existing container. Raises RequorumError if the host may have a member that could not be examined.
     """
     if isinstance(spec, WorkloadSpec):
         return _workload.find(host)
+    if isinstance(spec, ContainerSpec):
+        return _existing_discovery.find(host, spec)
     if isinstance(spec, UnitSpec):
-        unit = _systemd.find(host, spec)
-        deployment = unit and discovery.find_container(host, unit)
-        return deployment if deployment and deployment.wanted else _staticpod.find(host, StaticPodSpec()) or deployment
+        deployment = _find_through_unit(host, spec)
+        if deployment and deployment.wanted:
+            return deployment
+        return _staticpod.find(host, StaticPodSpec()) or _find_container_instead(host, spec, deployment) or deployment
     return _staticpod.find(host, spec) if isinstance(spec, StaticPodSpec) else _process.find(host, spec)
+
+
+def _find_through_unit(host: Connection, spec: UnitSpec) -> Deployment | None:
+    """Return the member that a unit runs: directly, in a container that it creates, or in one that it only starts."""
+    if (unit := _systemd.find(host, spec)) is None:
+        return None
+    only_starts = unit.starts_container and "start" in " ".join(unit.argv).split()
+    existing = _existing_discovery.find(host, ContainerSpec(), unit.unit) if only_starts else None
+    return existing or discovery.find_container(host, unit)
+
+
+def _find_container_instead(host: Connection, spec: UnitSpec, idle: Deployment | None) -> ExistingDeployment | None:
+    """Return the container that runs etcd in place of the default unit, which is missing or ``idle``.
+
+    An idle unit may come from a package that was installed for etcdctl, or the operator may have just disabled the
+    member. So only a container that is itself named etcd, and in use, takes precedence over it.
+    """
+    if spec != UnitSpec() or (idle and (idle.fenced_by or idle.image)):
+        return None
+    if idle is None:
+        return _existing_discovery.find(host, ContainerSpec())
+    with contextlib.suppress(RequorumError):
+        if (found := _existing_discovery.find(host, ContainerSpec(name="etcd"))) and (found.wanted or found.fenced_by):
+            return found
+    return None
 
 
 def not_found_message(spec: AnySpec) -> str:
     """Return the message for a host on which :func:`find` found no deployment."""
+    if isinstance(spec, ContainerSpec):
+        missing = f"is named {spec.name}" if spec.name else "runs etcd"
+        return f"etcd was not found: no container {missing}; check that this is an etcd host"
+    containers = ", nor does any container" if spec == UnitSpec() else ""
     unit = f"{spec.unit} is not installed and " if isinstance(spec, UnitSpec) else ""
-    return f"etcd was not found: {unit}no static pod manifest runs etcd; check that this is an etcd host"
+    return f"etcd was not found: {unit}no static pod manifest runs etcd{containers}; check that this is an etcd host"
 
 
 def as_workload(deployment: Deployment) -> WorkloadDeployment:
@@ -172,6 +212,11 @@ def start_hazard(host: Connection, deployment: Deployment) -> str:
     if not isinstance(deployment, WorkloadDeployment):
         return ""
     return _workload.start_hazard(host, deployment)
+
+
+def container_stop_command(deployment: Deployment) -> tuple[str, ...]:
+    """Return the command that stops a member whose engine would restart it after a signal, or an empty tuple."""
+    return (deployment.engine, "stop", deployment.name) if isinstance(deployment, ExistingDeployment) else ()
 
 
 def denied_paths(host: Connection, deployment: Deployment, config: MemberConfig) -> list[str]:

@@ -1,7 +1,7 @@
 """The types that describe a deployment, both as an inventory specifies it and as it is discovered on a host.
 
 Code outside this package uses these protocols and never checks the kind of deployment. Not every kind can be specified
-in an inventory: a container is discovered through its systemd unit.
+in an inventory: a container that a systemd unit creates is discovered through that unit.
 """
 
 from __future__ import annotations
@@ -10,19 +10,28 @@ from collections.abc import Mapping
 from typing import Protocol, Union
 
 from requorum.deployments.container.values import ContainerDeployment
+from requorum.deployments.existing.values import ContainerSpec, ExistingDeployment
 from requorum.deployments.process.values import ProcessDeployment, ProcessSpec
 from requorum.deployments.run_names import MANUAL_FENCE_PREFIX as MANUAL_FENCE_PREFIX
 from requorum.deployments.staticpod.values import StaticPodDeployment, StaticPodSpec
 from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
 from requorum.deployments.workload.values import WorkloadDeployment, WorkloadSpec
 
-AnySpec = Union[ProcessSpec, UnitSpec, StaticPodSpec, WorkloadSpec]
-Deployment = Union[ProcessDeployment, SystemdDeployment, ContainerDeployment, StaticPodDeployment, WorkloadDeployment]
+AnySpec = Union[ProcessSpec, UnitSpec, StaticPodSpec, WorkloadSpec, ContainerSpec]
+Deployment = Union[
+    ProcessDeployment,
+    SystemdDeployment,
+    ContainerDeployment,
+    StaticPodDeployment,
+    WorkloadDeployment,
+    ExistingDeployment,
+]
 
-SPEC_TYPES: Mapping[str, type[ProcessSpec | UnitSpec | StaticPodSpec]] = {
+SPEC_TYPES: Mapping[str, type[ProcessSpec | UnitSpec | StaticPodSpec | ContainerSpec]] = {
     "systemd": UnitSpec,
     "static-pod": StaticPodSpec,
     "process": ProcessSpec,
+    "container": ContainerSpec,
 }
 """The spec class for each value of the inventory's ``deployment`` key."""
 
@@ -113,6 +122,11 @@ class DeploymentInfo(Protocol):
 
         Return an empty string for a plain process, because its etcd binary is chosen with ``--etcd-dir``.
         """
+
+
+def has_fixed_settings(deployment: DeploymentInfo | None) -> bool:
+    """Return whether a member always starts with the settings of its installer, even during a run."""
+    return isinstance(deployment, ExistingDeployment)
 
 
 def is_plain_process(deployment: DeploymentInfo) -> bool:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from requorum.deployments import kinds
+from requorum.deployments.values import has_fixed_settings
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import processes
@@ -51,6 +52,13 @@ def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -
     assessment, run = _require_healthy(world), f"harden-{plans.new_run_id()}"
     members = []
     for evidence in check.bootstrapping_members(assessment.survey):
+        if has_fixed_settings(evidence.known_deployment):
+            raise Refused(
+                f"{evidence.name} runs in a container whose settings requorum does not edit",
+                code="not-applicable",
+                changed="nothing was changed",
+                hint="set initial-cluster-state to existing with the tool that created the container",
+            )
         if reason := readiness.setup_problem(evidence) or settings.refusal(assessment.survey, [evidence])[0]:
             raise Refused(
                 f"cannot change the configuration of {evidence.name}: {reason}",

@@ -1,5 +1,6 @@
 """Choose the etcd settings for each member's first start, and decide whether to stagger the members' starts."""
 
+from requorum.deployments.values import has_fixed_settings
 from requorum.procedures.model import Plan, PlanMember
 
 CORRUPT_CHECK = "experimental-initial-corrupt-check"
@@ -10,6 +11,8 @@ def permanent_settings(plan: Plan, member: PlanMember) -> dict[str, str]:
 
     If the data dir is wiped later, these settings make etcd refuse to start instead of bootstrapping a new cluster.
     """
+    if has_fixed_settings(member.deployment):
+        return {}
     if plan.kind == "replace member":
         return {"initial-cluster": plan.initial_cluster, "initial-cluster-state": "existing"}
     if plan.kind == "rebuild":

@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.backups.freshness import BackupFreshness
+from requorum.deployments.values import has_fixed_settings
 from requorum.etcd import versions
 from requorum.evidence.model import MemberEvidence, Survey, Unknown
 from requorum.inventory.inventory import Accepted
@@ -30,6 +31,7 @@ _FINDING_CODES: dict[WarningCode, FindingCode] = {
 """Maps warning codes from cluster verification to the finding codes that ``requorum check`` reports."""
 _HARDEN = "run `requorum harden` to change the setting to 'existing'"
 _EDIT_CHART = "set it to 'existing' in the chart or Compose file, if that is possible"
+_EDIT_CONTAINER = "set it to 'existing' with the tool that created the container, if that is possible"
 STATE_NEW_WARNING = (
     "initial-cluster-state is 'new': if a member's data dir is wiped or not mounted, etcd may bootstrap an "
     "empty cluster instead of refusing to start; "
@@ -114,12 +116,14 @@ def evaluate(
         findings += _member_findings(member, survey)
     findings += _minor_bug_findings(survey)
     if bootstrapping := bootstrapping_members(survey):
+        is_fixed = any(has_fixed_settings(member.known_deployment) for member in bootstrapping)
+        manual_remedy = _EDIT_CHART if survey.has_workloads else _EDIT_CONTAINER if is_fixed else ""
         findings.append(
             Finding(
                 code="initial-cluster-state-new",
-                level="info" if survey.has_workloads else "warning",  # several charts cannot change the setting
+                level="info" if manual_remedy else "warning",  # several charts and installers cannot change the setting
                 subject=", ".join(member.name for member in bootstrapping),
-                text=STATE_NEW_WARNING + (_EDIT_CHART if survey.has_workloads else _HARDEN),
+                text=STATE_NEW_WARNING + (manual_remedy or _HARDEN),
                 name="initial-cluster-state",
             )
         )

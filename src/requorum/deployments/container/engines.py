@@ -51,6 +51,16 @@ class Container:
         """Whether the container has a process, or is between two automatic restarts."""
         return self.status in ("running", "restarting", "paused", "stopping")
 
+    @property
+    def title(self) -> str:
+        """The container's name for messages."""
+        return f"container {self.name}"
+
+    @property
+    def folder(self) -> str:
+        """The working directory inside the container."""
+        return str(self.details["Config"].get("WorkingDir") or "/")
+
 
 def run(host: Connection, engine: str, *args: str, seconds: float = restarts.QUERY_SECONDS) -> str:
     """Run the engine's client, and return its output. Raises EngineError."""
@@ -146,6 +156,21 @@ def read_log(host: Connection, engine: str, name: str, lines: int) -> str:
         return host.call(commands.run, argv, seconds=restarts.QUERY_SECONDS, tied=False).out
     except commands.ProgramError as err:
         return f"cannot read the log of container {name}: {commands.last_line(err.detail) or err.outcome}"
+
+
+def copy_command(container: Container, path: str, target: str) -> list[str]:
+    """Return the command that copies a file out of a container, running or not. Podman always follows a link."""
+    follow = ["-L"] if os.path.basename(container.engine) == "docker" else []
+    return [container.engine, "cp", *follow, f"{container.name}:{path}", target]
+
+
+def read_file(host: Connection, container: Container, path: str) -> str:
+    """Return the first 256 KiB of a file in a container, or an empty string if it cannot be copied."""
+    argv = ["sh", "-c", '"$@" | tar -xOf - | head -c 262144', "sh", *copy_command(container, path, "-")]
+    try:
+        return host.call(commands.run, argv, seconds=restarts.QUERY_SECONDS, tied=False).out
+    except commands.ProgramError as err:
+        raise EngineError(f"{host.name}: cannot read {path} in {container.title}: {err}") from err
 
 
 def list_engine_units(host: Connection) -> tuple[systemd.Unit, ...]:

@@ -50,6 +50,11 @@ def record_path(engine: str, name: str, run: str) -> Path:
     return DIRECTORY / f"{os.path.basename(engine)}@{name}@{run}.json"
 
 
+def encode(before: Supervision) -> bytes:
+    """Return the content of a record."""
+    return msgspec.json.encode(replace(before, fences=()))
+
+
 def list_runs(host: Connection, engine: str, name: str) -> tuple[str, ...]:
     """Return the runs that have fenced a container, without querying the engine."""
     prefix = record_path(engine, name, "").stem
@@ -96,7 +101,7 @@ def fence(
         )
     if run not in before.fences:
         host.call(files.make_dir, DIRECTORY)
-        host.call(files.write_durably, record_path(engine, name, run), msgspec.json.encode(replace(before, fences=())))
+        host.call(files.write_durably, record_path(engine, name, run), encode(before))
     if container.policy != "no":
         _disable_restarts(host, container, blocked=blocked)
     host.call(systemd.fence, before.units, run, shared=True)

@@ -22,6 +22,7 @@ import msgspec
 
 from requorum import decoding
 from requorum.deployments.config import MemberConfig
+from requorum.deployments.existing.values import FENCE_NOTE
 from requorum.deployments.run_names import MANUAL_FENCE_PREFIX
 from requorum.deployments.workload import bitnami, launch
 from requorum.deployments.workload.values import WorkloadDeployment
@@ -63,7 +64,11 @@ def _released_file(deployment: WorkloadDeployment) -> Path:
 def _read_fence(host: Connection, deployment: WorkloadDeployment) -> _Fence | None:
     for path in (Path(deployment.fence_file), _released_file(deployment)):
         try:
-            return decoding.from_json(host.call(files.read_head, path, 1 << 16), _Fence)
+            raw = host.call(files.read_head, path, 1 << 16)
+            if raw.startswith(FENCE_NOTE.encode()):
+                hint = "rerun the command with `--hosts` alone, without `--container` or `--compose`"
+                raise RequorumError(f"the {deployment.label} was fenced from its host", hint=hint)
+            return decoding.from_json(raw, _Fence)
         except (FileNotFoundError, IsADirectoryError):
             continue
         except decoding.ERRORS as err:

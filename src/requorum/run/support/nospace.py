@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from requorum.deployments import kinds, probes
+from requorum.deployments.values import has_fixed_settings
 from requorum.errors import RequorumError
 from requorum.etcd import output
 from requorum.hosts.system import processes
@@ -54,6 +55,8 @@ def clear_alarm(context: Context, members: Sequence[Endpoint], proof: Proof) -> 
         ]
         for row in _full_members(context, after):
             if context.plan.lost or (context.plan.adds_member and row.member != context.plan.replaced.name):
+                return ()
+            if has_fixed_settings(context.plan.member(row.member).deployment):
                 return ()
             quota = -(-QUOTA_FACTOR * row.db_size // _MIB) * _MIB
             _raise_quota(context, clients[row.member], quota)

@@ -39,7 +39,8 @@ _MESSAGES = (
 def read(source: Sequence[str]) -> ServerLogMarks:
     """Return the highest commit index and revision in etcd's server log. Both are 0 if there is no log.
 
-    ``source`` is ``("unit", name)``, ``("pod", namespace, name, container)`` or ``("file", path)``.
+    ``source`` is ``("unit", name)``, ``("pod", namespace, name, container)``, ``("container", engine, name)`` or
+    ``("file", path)``.
     """
     if not source:
         return ServerLogMarks()
@@ -50,6 +51,12 @@ def read(source: Sequence[str]) -> ServerLogMarks:
         except commands.ProgramError as err:
             return ServerLogMarks(unread=f"{systemd.NO_JOURNAL}: {err}")
         return parse(journal.splitlines(), f"the systemd journal of {names[0]}")
+    if kind == "container":
+        try:
+            logged = commands.run([names[0], "logs", f"--tail={MAX_LINES}", names[1]], seconds=30.0)
+        except commands.ProgramError as err:
+            return ServerLogMarks(unread=f"cannot read the log of container {names[1]}: {err}")
+        return parse(f"{logged.out}\n{logged.err}".splitlines(), f"the log of container {names[1]}")
     path = pod_logs.find_newest_log(*names) if kind == "pod" else Path(names[0])
     try:
         end = files.read_tail(path, MAX_BYTES) if path is not None else b""

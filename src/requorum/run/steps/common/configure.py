@@ -3,12 +3,14 @@
 from dataclasses import dataclass, field
 
 from requorum.deployments import kinds
+from requorum.deployments.values import has_fixed_settings
+from requorum.errors import RequorumError
 from requorum.procedures import configuration
 from requorum.procedures.model import Plan, PlanMember
-from requorum.run.support import leftover_fences
+from requorum.run.support import joining_wal, leftover_fences, member_api
 from requorum.run.support.context import Context, member_directories, require_stopped, set_aside_new_data
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line
+from requorum.shellwords import Line, comment
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,9 +25,27 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
         configuration.permanent_settings(plan, member),
         configuration.first_start_settings(plan, member),
     )
-    return kinds.manual_commands_for(member.deployment).lift_fence(
+    lines = kinds.manual_commands_for(member.deployment).lift_fence(
         member.deployment, plan.run, changes, temporary, member.config
     )
+    if not _needs_joining_wal(plan, member):
+        return lines
+    flags = f"--initial-cluster={plan.initial_cluster} --initial-cluster-state=existing"
+    flags += f" --initial-advertise-peer-urls={','.join(member.config.peer_urls)}"
+    return *lines, comment(f"run a copy of the container with {flags} until it has joined, then remove the copy")
+
+
+def _needs_joining_wal(plan: Plan, member: PlanMember) -> bool:
+    return plan.kind == "replace member" and has_fixed_settings(member.deployment)
+
+
+def _write_joining_wal(context: Context, member: PlanMember) -> None:
+    header = member_api.run_etcdctl(context, member_api.kept_members(context), "member", "list")["header"]
+    if (learner := member_api.find_new_member(context)) is None:
+        raise RequorumError(f"{member.name} was added, but is no longer in the member list")
+    data_dir, wal_dir = member_directories(member)
+    host, user = context.host(member), member.deployment.user
+    joining_wal.write(host, data_dir, wal_dir, user, member_id=learner.id, cluster_id=int(header["cluster_id"]))
 
 
 def do(context: Context, member: PlanMember) -> Configured:
@@ -33,6 +53,8 @@ def do(context: Context, member: PlanMember) -> Configured:
     driver, host = kinds.driver_for(member.deployment), context.host(member)
     if driver.fenced_by(host, member.deployment):
         require_stopped(context, member)
+        if _needs_joining_wal(context.plan, member):
+            _write_joining_wal(context, member)
     if member.role == "replace" and member.deployment.supervised:  # its host may have missed the end of an earlier run
         layouts = [(other.host, other.place) for other in context.members]
         is_finished = leftover_fences.finished_on(context.connections, layouts)

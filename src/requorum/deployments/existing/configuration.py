@@ -1,0 +1,96 @@
+"""Read the configuration of etcd in an existing container, with the host's paths."""
+
+import posixpath
+from dataclasses import replace
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from requorum.deployments import command, settings
+from requorum.deployments.config import MemberConfig
+from requorum.deployments.container import options
+from requorum.deployments.container.engines import Container
+from requorum.deployments.existing import entrypoint
+from requorum.deployments.existing.entrypoint import Start
+from requorum.deployments.systemd import unitsettings
+from requorum.deployments.systemd.values import SystemdDeployment
+from requorum.errors import RequorumError
+from requorum.hosts.connection import Connection
+from requorum.hosts.system import files
+
+_ANY_ADDRESS = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
+_LOOPBACK = ("localhost", "127.0.0.1", "::1")
+_KOLLA_AUTHORITIES = "/var/lib/kolla/config_files/ca-certificates"
+
+
+def read(host: Connection, container: Container, start: Start) -> MemberConfig:
+    """Return the member's configuration. Raises RequorumError if it is unreadable, or uses a path that is not mounted."""
+    title, container_paths = container.title, {}
+
+    def on_host(path: str) -> str:
+        path = posixpath.normpath(posixpath.join(container.folder, path))
+        host_path = options.host_path(path, start.paths, title)
+        container_paths[host_path] = path
+        return host_path
+
+    variables = {
+        name: value
+        for name, value in start.variables.items()
+        if name.startswith("ETCD_") or (name.startswith("ETCDCTL_") and entrypoint.is_mounted(value, start.paths))
+    }
+    invocation = unitsettings.Invocation(command=command.Command(argv=start.argv), variables=variables, locations={})
+    origin = SystemdDeployment(unit=title, exec_at=title, working_dir=container.folder)
+    config = unitsettings.build_config(host, invocation, origin, lambda _: title, on_host)
+    for target, source in container.mounts:
+        if f"{target}/".startswith(f"{container_paths[config.data_dir]}/member/") and source != config.wal_dir:
+            raise RequorumError(f"{title}: {source} is mounted inside etcd's data dir, at {target}")
+    recreate = ", by creating the container again with the same volumes"
+    return replace(
+        config,
+        peer_urls=peer_urls(config),
+        listen_peer_urls=config.listen_peer_urls if container.host_network else (),
+        ca=config.ca or (_kolla_authority(host, start) if config.cert else ""),
+        hazards=tuple(
+            replace(hazard, remedy=hazard.remedy + recreate) if hazard.refuses and hazard.where == title else hazard
+            for hazard in config.hazards
+        ),
+    )
+
+
+def config_files(container: Container, start: Start) -> tuple[str, ...]:
+    """Return the host's files that configure the member."""
+    path = (settings.from_variables(start.variables) | settings.from_flags(start.argv)).get("config-file")
+    if not path:
+        return start.files
+    return *start.files, options.host_path(posixpath.join(container.folder, path), start.paths, container.title)
+
+
+def peer_urls(config: MemberConfig) -> tuple[str, ...]:
+    """Return the URLs at which a member's peers reach it.
+
+    etcd needs ``initial-advertise-peer-urls`` only at its first start, and kolla-ansible removes it afterward. The
+    default, localhost, is then wrong, so the listeners are used. The survey compares the result with the disk.
+    """
+    if any(setting.name == "initial-advertise-peer-urls" for setting in config.settings):
+        return config.peer_urls
+    client_host = urlsplit(config.endpoint).netloc.rpartition(":")[0]
+    urls = [
+        urlsplit(f"{url.scheme}://{client_host}:{url.netloc.rpartition(':')[2]}")
+        if url.hostname in _ANY_ADDRESS
+        else url
+        for url in map(urlsplit, config.listen_peer_urls)
+    ]
+    return tuple(url.geturl() for url in urls if url.hostname not in (*_ANY_ADDRESS, *_LOOPBACK)) or config.peer_urls
+
+
+def _kolla_authority(host: Connection, start: Start) -> str:
+    """Return the CA that kolla adds to the container's trust store, in place of a ``trusted-ca-file``.
+
+    kolla-ansible names its own CA root.crt. Among several others none is chosen, and the host's trust store applies.
+    """
+    if not entrypoint.is_mounted(_KOLLA_AUTHORITIES, start.paths):
+        return ""
+    directory = Path(options.host_path(_KOLLA_AUTHORITIES, start.paths, ""))
+    names = host.call(files.list_dir, directory)
+    if "root.crt" in names:
+        return str(directory / "root.crt")
+    return str(directory / names[0]) if len(names) == 1 else ""
