@@ -1,4 +1,4 @@
-"""Extract each host's roles, connection settings and etcd deployment from a Kubespray inventory."""
+"""Extract each host's roles, connection settings and etcd deployment from Kubespray's or a similar inventory."""
 
 import functools
 import re
@@ -20,6 +20,12 @@ ROLE_OF_GROUP = {
     "kube_master": CONTROL_PLANE,
 }
 WORKER_GROUPS = ("kube_node", "kube-node", "calico_rr", "calico-rr")
+_OTHER_GROUPS = {
+    ETCD: re.compile(r"(k8s[-_]|kube[-_])?etcd(s|[-_]?(cluster|nodes?|servers?|hosts|members))?"),
+    CONTROL_PLANE: re.compile(r"(k8s[-_]|kube[-_])?(master|control[-_]?plane)s?|k8s[-_]controllers?"),
+    WORKER: re.compile(r"(k8s[-_]|kube[-_])?(node|worker)s?"),
+}
+"""The names that other installers give to the group of each role."""
 DERIVED_GROUPS = {
     "kube_control_plane": ("kube-master",),
     "kube_node": ("kube-node",),
@@ -82,10 +88,11 @@ def kubespray_hosts(
     bastion = next(
         (_host(host, (), defaults) for host in inventory.hosts if BASTION in (host.name, *host.groups)), None
     )
+    role_of_group = _role_of_group({group for host in inventory.hosts for group in host.groups})
     hosts = [
         _host(host, roles, defaults)
         for host in inventory.hosts
-        if (roles := _roles(host)) and (roles == (WORKER,)) == workers
+        if (roles := _roles(host, role_of_group)) and (roles == (WORKER,)) == workers
     ]
     return tuple(_with_bastion(bastion, host) if bastion is not None else host for host in hosts)
 
@@ -101,11 +108,22 @@ def _with_bastion(bastion: KubesprayHost, host: KubesprayHost) -> KubesprayHost:
     return replace(host, bastion=replace(bastion, user=bastion.user or host.user, private_key_file=key))
 
 
-def _roles(host: AnsibleHost) -> tuple[str, ...]:
-    roles = {ROLE_OF_GROUP[group] for group in host.groups if group in ROLE_OF_GROUP}
-    return tuple(role for role in (ETCD, CONTROL_PLANE) if role in roles) or (WORKER,) * any(
-        group in WORKER_GROUPS for group in host.groups
-    )
+def _role_of_group(groups: set[str]) -> dict[str, str]:
+    """Return the role of each group that has one. Other installers' names count only where Kubespray's are absent."""
+    known = ROLE_OF_GROUP | dict.fromkeys(WORKER_GROUPS, WORKER)
+    roles = {group: known[group] for group in groups if group in known}
+    others = {role: [*filter(pattern.fullmatch, groups)] for role, pattern in _OTHER_GROUPS.items()}
+    if ETCD not in roles.values() and len(others[ETCD]) == 1:  # two such groups may be two clusters
+        roles[others[ETCD][0]] = ETCD
+    is_database = "replica" in groups or "postgres_cluster" in groups  # Autobase's `master` is PostgreSQL's primary
+    if CONTROL_PLANE not in roles.values() and others[CONTROL_PLANE] and not is_database:
+        roles |= dict.fromkeys(others[CONTROL_PLANE], CONTROL_PLANE) | dict.fromkeys(others[WORKER], WORKER)
+    return roles
+
+
+def _roles(host: AnsibleHost, role_of_group: Mapping[str, str]) -> tuple[str, ...]:
+    roles = {role_of_group[group] for group in host.groups if group in role_of_group}
+    return tuple(role for role in (ETCD, CONTROL_PLANE) if role in roles) or (WORKER,) * (WORKER in roles)
 
 
 @dataclass(slots=True)
