@@ -118,7 +118,7 @@ def _padded(cells: Sequence[str], widths: Sequence[int]) -> list[str]:
 
 def _print_row(screen: console.Screen, cells: console.StyledText, summary: console.StyledText) -> None:
     """Print a row. On a terminal, wrap the summary in its column, or put it below if that is too narrow."""
-    room = screen.columns() - cells.cell_len
+    room = screen.width - cells.cell_len
     if not screen.is_terminal or summary.cell_len <= room:
         lines = [cells + summary]
     elif room < _MIN_SUMMARY_COLUMNS:

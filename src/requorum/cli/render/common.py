@@ -52,6 +52,8 @@ def new_table(*columns: str, gap: int = 2) -> Table:
     result = Table(box=None, pad_edge=False, header_style="bold", padding=(0, gap, 0, 0))
     for name in columns:
         result.add_column(name.lstrip(">"), justify="right" if name.startswith(">") else "left", overflow="fold")
+    if columns[:1] in (("member",), ("host",)):
+        result.columns[0].no_wrap = True  # names often differ only in their last character
     return result
 
 

@@ -54,7 +54,7 @@ class Screen(Console):
             lines = [part if isinstance(part, Text) else self.render_str(part) for part in objects]
             separator = kwargs.pop("sep", " ")
             lines = lines if separator == "\n" else [Text(separator).join(lines)]
-            plain, columns = [line.plain for line in lines], self.columns()
+            plain, columns = [line.plain for line in lines], self.width
             layouts = (
                 wrapping.wrap_script(plain, columns)
                 if soft_wrap
@@ -67,15 +67,8 @@ class Screen(Console):
         """Print ``text`` after a label, with a hanging indent on a terminal."""
         line = Text.assemble(mark, text if isinstance(text, Text) else _display_text(text))
         if self.is_terminal:
-            line = _apply_layout(line, wrapping.wrap_message(line.plain, self.columns(), len(mark)))
+            line = _apply_layout(line, wrapping.wrap_message(line.plain, self.width, len(mark)))
         super().print(line, soft_wrap=True)
-
-    def columns(self) -> int:
-        """Return the terminal width. Measure a dumb terminal directly, because rich assumes that it has 80 columns."""
-        if self.is_dumb_terminal:
-            with contextlib.suppress(OSError, ValueError):
-                return int(os.environ.get("COLUMNS") or os.get_terminal_size(self.file.fileno()).columns) or self.width
-        return self.width
 
     def render_str(self, text: str, **kwargs: Any) -> Text:
         return super().render_str(_display_text(text), **kwargs)
@@ -104,7 +97,12 @@ def console(*, err: bool = False) -> Screen:
     """Return a console for standard output or, with ``err``, for standard error."""
     stream = sys.stdout if not err else log.NoteStream() if log.is_json() else sys.stderr
     width = None if stream.isatty() else 200
-    return Screen(file=stream, highlight=False, width=width, emoji=False, markup=False)
+    screen = Screen(file=stream, highlight=False, width=width, emoji=False, markup=False)
+    if screen.is_dumb_terminal:  # rich assumes that it has 80 columns
+        with contextlib.suppress(OSError, ValueError):
+            columns = int(os.environ.get("COLUMNS") or os.get_terminal_size(stream.fileno()).columns)
+            screen.size = (columns or screen.width, screen.height)
+    return screen
 
 
 StyledText = Text
