@@ -575,6 +575,8 @@ def test_every_code_of_the_verdict_has_a_case():
     used = {kind + code for kind, (_, table) in TABLES.items() for code in table if kind or f'"{code}"' in source}
     tested = {code for expected, _ in CASES for code in expected.split()}
     assert used - tested == {
+        "backup-job-skipped",  # these two are in test_backup_jobs.py
+        "places-searched",
         "doubt:cross-check-disagrees",
         "doubt:only-set-aside-data",  # set by `rebuild`
         "refusal:auth-enabled",  # only in stored reports

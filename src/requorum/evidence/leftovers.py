@@ -127,6 +127,27 @@ class UnreadPath:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SearchedPlace:
+    """A directory or glob that a survey searched for backups. An empty host name is the operator's machine."""
+
+    pattern: str
+    hosts: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupJob:
+    """A place that a cron job or timer saves snapshots to.
+
+    ``job`` is the crontab or timer file. ``pattern`` is a glob, or empty if it is unknown. ``skipped`` is the reason
+    why the place is not searched, if any.
+    """
+
+    job: str
+    pattern: str
+    skipped: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ServerLogMarks:
     """The highest commit index and revision in etcd's server log since its last start. Each is 0 if not logged.
 
@@ -162,3 +183,4 @@ class Leftovers:
     created: float = 0.0
     v2_requests: int = 0
     """The number of clients' v2 API requests that etcd would replay at its next start."""
+    backup_jobs: tuple[BackupJob, ...] = ()

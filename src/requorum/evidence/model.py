@@ -34,6 +34,7 @@ from requorum.evidence.host import OffHost as OffHost
 from requorum.evidence.host import ProcessEvidence as ProcessEvidence
 from requorum.evidence.host import Service as Service
 from requorum.evidence.leftovers import Leftovers as Leftovers
+from requorum.evidence.leftovers import SearchedPlace
 from requorum.evidence.packing import Packing
 from requorum.evidence.salvage import SalvageSummary
 from requorum.evidence.shutdown_record import ShutdownRecord
@@ -658,6 +659,7 @@ class Survey:
       first, followed by the live cluster or the most advanced db. Its kind may be ``not-compared``.
     - ``other_backups``: the number of backups that were seen but not chosen for ``snapshots``.
     - ``assumed_restores``: the most plausible first.
+    - ``searched``: the places that were searched for backups without being named.
     """
 
     schema: Literal["requorum/Survey/v1"] = "requorum/Survey/v1"
@@ -684,6 +686,7 @@ class Survey:
     stores: StoreEvidence = field(default_factory=StoreEvidence)
     salvaged: tuple[SalvagedDb, ...] = ()
     assumed_restores: tuple[AssumedRestore, ...] = ()
+    searched: tuple[SearchedPlace, ...] = ()
 
     @property
     def has_workloads(self) -> bool:

@@ -467,8 +467,9 @@ def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str]
         for finding in verdict.findings
         if finding.code in ("snapshot-unreadable", "snapshot-damaged")
     ]
+    searched = [finding.text for finding in verdict.findings if finding.code == "places-searched"]
     raise NoSource(
-        "; ".join([verdict.summary, *snapshot_faults]),
+        "; ".join([verdict.summary, *snapshot_faults, *searched]),
         hint="find another snapshot and supply it with `--snapshot FILE`",
     )
 

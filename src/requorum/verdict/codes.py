@@ -140,6 +140,8 @@ FINDINGS: Mapping[str, str] = {
     "shutdown-snapshot": "A snapshot was saved before the cluster was shut down.",
     "members-not-compared": "The data of the running members could not be compared.",
     "member-behind": "A member is lagging behind the others in applying raft entries.",
+    "places-searched": "No recovery source was found. The finding lists the places that were searched for backups.",
+    "backup-job-skipped": "A cron job or timer may save snapshots to a place that was not searched.",
     "member-not-examined": "The member's etcd is running, but could not be queried. It may be serving.",
     "member-not-serving": "The cluster has quorum, but some members are not serving.",
     "shut-down": "The cluster was shut down and has not been started since.",

@@ -10,7 +10,7 @@ from requorum.evidence.model import (
     Unknown,
 )
 from requorum.verdict import model
-from requorum.verdict.checks import failed_start, leftovers, packing
+from requorum.verdict.checks import backup_search, failed_start, leftovers, packing
 from requorum.verdict.checks.live_cluster import LiveState, check_live_cluster, describe_down_members, startable_members
 from requorum.verdict.checks.members import is_inaccessible, is_not_located, member_findings
 from requorum.verdict.checks.refusals import find_refusals
@@ -110,6 +110,7 @@ def decide(survey: Survey, *, keep_source: str = "", only_set_aside: Doubt | Non
         *member_findings(survey, cluster),
         *packing.findings(survey),
         *stores.findings(survey, case.findings),
+        *_search_findings(survey, observed),
     )
     observed = replace(observed, hazards=model.hazards_among(findings))
     rule = rule_for(observed.facts)
@@ -154,6 +155,15 @@ def decide(survey: Survey, *, keep_source: str = "", only_set_aside: Doubt | Non
         since=find_origin(cluster),
         member_states=tuple(map(state_of, survey.members)),
     )
+
+
+def _search_findings(survey: Survey, observed: _Observed) -> list[Finding]:
+    """Describe the search for backups, if another backup could improve the outcome."""
+    if observed.live.serving or observed.start:
+        return []
+    if not observed.sources:
+        return [*backup_search.skipped_findings(survey), *backup_search.places_findings(survey)]
+    return [] if observed.sources[0].loss.proven_none else backup_search.skipped_findings(survey)
 
 
 def _quorum_proof(survey: Survey, case: TimelineCase) -> QuorumProof | None:
@@ -232,7 +242,7 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
         candidates=candidates,
         sources=sources,
         disagreement=disagreement,
-        unread=unread or salvages.unread_reason(survey),
+        unread=unread or salvages.unread_reason(survey) or backup_search.unread_reason(survey),
     )
 
 

@@ -15,6 +15,7 @@ _MISSING_FILE_CODES = ("wal-missing", "wal-not-read", "db-missing", "db-not-read
 _DAMAGE_CODES = ("wal-damaged", "wal-truncated", "db-damaged")
 _BROAD_CODES = ("hazardous-setting", "wal-recreated")
 """Finding codes with several possible causes. Their generic description is too vague to replace a finding's text."""
+_SEARCH_CODES = ("places-searched", "backup-job-skipped")
 _DATA_AT_RISK_CODES = (
     "data-not-compared",
     "db-revision-untrusted",
@@ -27,7 +28,7 @@ _DATA_AT_RISK_CODES = (
 def is_essential(finding: Finding) -> bool:
     """Return whether a finding must be printed in full: its level is "danger", or it explains how to preserve data."""
     truncated_wal = finding.code == "leftover-wal" and finding.level != "info"
-    return finding.level == "danger" or truncated_wal or finding.code in _DATA_AT_RISK_CODES
+    return finding.level == "danger" or truncated_wal or finding.code in (*_DATA_AT_RISK_CODES, *_SEARCH_CODES)
 
 
 def print_findings(screen: console.Screen, findings: Iterable[Finding]) -> None:

@@ -34,7 +34,7 @@ from requorum.evidence.leftovers import (
 from requorum.evidence.model import LogEvidence
 from requorum.hosts.system import open_files, processes
 from requorum.hosts.timeouts import time_limit
-from requorum.survey.readers import leftover_runs, server_log
+from requorum.survey.readers import backup_jobs, leftover_runs, server_log
 from requorum.survey.readers import wal as wal_reader
 from requorum.survey.readers.leftover_scanner import Scanner, list_names, modified_time
 
@@ -74,7 +74,7 @@ def scan(
     """Scan for one member's leftover files and directories.
 
     - ``configs``: the member's configuration files, which are searched for earlier data dirs.
-    - ``units``: also search the host's etcd units and manifests.
+    - ``units``: also search the host's etcd units and manifests, and its cron jobs and timers.
     - ``others``: directories to skip because they are surveyed separately.
     - ``pids``: the processes that use the member's files.
 
@@ -107,6 +107,7 @@ def scan(
         folders=tuple(_describe_directories(scanner, member_id, _urls_of(layout.db, member_id))),
         runs=tuple(leftover_runs.find(scanner)),
         held=find_displaced_files(layout, pids),
+        backup_jobs=backup_jobs.find(data_dir) if units else (),
         v2_keys=keys.count,
         v2_some=keys.examples,
         v2_requests=keys.requests,

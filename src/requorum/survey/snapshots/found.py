@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from requorum.evidence.codes import NO_DATA_CODES
+from requorum.evidence.leftovers import SearchedPlace
 from requorum.evidence.model import MemberEvidence, SnapshotEvidence, Unknown
 from requorum.evidence.stores import is_stored
 from requorum.hosts.location import Location
@@ -12,6 +13,7 @@ from requorum.survey.snapshots import candidates, places, shortlist
 from requorum.survey.snapshots.candidates import BackupReader, Candidate
 from requorum.survey.snapshots.disks import Disks, member_ids
 
+Wanted = dict[Location, tuple[MemberEvidence | None, places.Place]]
 MAX_NEARBY = 8
 """The maximum number of dbs in and next to the data dirs that every survey reads."""
 
@@ -40,16 +42,29 @@ def nearby(members: Sequence[MemberEvidence], disks: Disks, reader: BackupReader
     ]
 
 
-def search(
-    members: Sequence[MemberEvidence], disks: Disks, reader: BackupReader, own_run: str
-) -> tuple[list[Candidate], list[SnapshotEvidence]]:
-    """Return the backups in the usual places, except those of ``own_run``, and one failed search per host."""
-    wanted = {
+def usual_places(members: Sequence[MemberEvidence], reader: BackupReader, local: Sequence[str]) -> Wanted:
+    """Return the places to search on the members' hosts, and the ``local`` patterns on this machine."""
+    wanted: Wanted = {
         locate(member, place.pattern, reader): (member, place)
         for member in members
         if member.reachable
         for place in places.around(member)
     }
+    return wanted | {Location("", pattern): (None, places.Place(pattern)) for pattern in local}
+
+
+def describe(wanted: Wanted) -> tuple[SearchedPlace, ...]:
+    """Return the places for the survey's record. A work directory stands for everything in it."""
+    hosts: dict[str, dict[str, None]] = {}
+    for location, (_, place) in wanted.items():
+        hosts.setdefault(place.work or place.pattern, {})[location.host] = None
+    return tuple(SearchedPlace(pattern=pattern, hosts=tuple(names)) for pattern, names in hosts.items())
+
+
+def search(
+    wanted: Wanted, members: Sequence[MemberEvidence], disks: Disks, reader: BackupReader, own_run: str
+) -> tuple[list[Candidate], list[SnapshotEvidence]]:
+    """Return the backups in the ``wanted`` places, except those of ``own_run``, and one failed search per host."""
     listed, problems = [], {}
     for pattern, listing in reader.search([*wanted]).items():
         member, place = wanted[pattern]
@@ -65,11 +80,15 @@ def search(
                 role=place.role,
                 own=bool(place.work),
                 run=run,
-                wal_dir=places.separate_wal_dir(member, run, file.path),
+                wal_dir=places.separate_wal_dir(member, run, file.path) if member else "",
             )
             if not (run and run == own_run) and (not file.header or disks.owns(candidate, file.header)):
                 listed.append(candidate)
-    return _mark_rolled_back(listed, members), [*problems.values()]
+    # An installer's place and its timer's lead to the same files. The first place knows their role.
+    unique: dict[Location, Candidate] = {}
+    for candidate in listed:
+        unique.setdefault(candidate.location, candidate)
+    return _mark_rolled_back([*unique.values()], members), [*problems.values()]
 
 
 def _mark_rolled_back(listed: Sequence[Candidate], members: Sequence[MemberEvidence]) -> list[Candidate]:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.evidence.model import MemberEvidence
+from requorum.inventory.inventory import Inventory
 from requorum.survey.member import leftovers
 
 Role = Literal["backup", "superseded", "rolled back"]
@@ -30,6 +31,7 @@ class Place:
         return run if self.work and slash else ""
 
 
+_KUBEASZ_CLUSTERS, _KUBEASZ_BACKUPS = "/etc/kubeasz/clusters/*", "backup/snapshot*.db"
 PLACES = (
     Place("*/proven.db"),
     Place("*/before.db"),
@@ -45,6 +47,12 @@ PLACES = (
     Place("/var/backups/etcd-*/snapshot.db"),
     # kubeadm copies the data dir before it upgrades etcd.
     Place("/etc/kubernetes/tmp/kubeadm-backup-etcd*"),
+    # KubeKey 3 and 4 install a timer without being asked, so their users may not know of these.
+    Place("/var/backups/kube_etcd/etcd-*/snapshot.db"),
+    Place("/var/lib/etcd-backup/**/snapshot.db"),
+    # RKE1's recurring and named snapshots.
+    Place("/opt/rke/etcd-snapshots"),
+    Place(f"{_KUBEASZ_CLUSTERS}/{_KUBEASZ_BACKUPS}"),
 )
 """Relative patterns apply to a member's work directories. Absolute ones apply unless etcd runs as a plain process."""
 
@@ -57,9 +65,22 @@ def around(member: MemberEvidence) -> Iterator[Place]:
                 yield replace(place, pattern=f"{glob.escape(work)}/{place.pattern}", work=work)
         elif member.known_deployment is not None and member.known_deployment.supervised:
             yield place
+    for job in member.leftovers.backup_jobs if member.leftovers else ():
+        if not job.skipped:
+            yield Place(job.pattern)
     for path in leftovers.dbs(member):
         if not leftovers.may_be_in_use(member, path):
             yield Place(path, "superseded")
+
+
+def on_this_machine(inventory: Inventory) -> list[str]:
+    """Return the patterns to search on the operator's machine. kubeasz keeps its backups next to its inventory."""
+    if not any(host.etcd.supervised for host in inventory.hosts):
+        return []
+    directories = [_KUBEASZ_CLUSTERS]
+    if inventory.path.is_file():  # with --hosts, the current directory could be anyone's
+        directories.append(glob.escape(str(inventory.directory)))
+    return [f"{directory}/{_KUBEASZ_BACKUPS}" for directory in directories]
 
 
 def _work_dirs(member: MemberEvidence) -> list[str]:

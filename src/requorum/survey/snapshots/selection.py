@@ -122,6 +122,7 @@ class Selection:
         reader: BackupReader,
         own_run: str,
         stored: "StoredBackups | None" = None,
+        local_places: Sequence[str] = (),
     ) -> None:
         self._stored = stored
         self._reader = reader
@@ -132,7 +133,9 @@ class Selection:
         self._add(given.snapshots)
         self._supplied = self._without(given.listed, member_dbs)
         self._add(_read_best(self._supplied, disks, reader))
-        listed, self._problems = found.search(members, disks, reader, own_run)
+        wanted = found.usual_places(members, reader, local_places)
+        self.searched = found.describe(wanted)
+        listed, self._problems = found.search(wanted, members, disks, reader, own_run)
         known = {*member_dbs, *self._read}
         self._found = self._without(listed, known)
         owner = disks
