@@ -29,6 +29,10 @@ from lab import (
     walreaders,
 )
 from lab import workloads as lab_workloads
+from lab.field import draw, layers
+from lab.field.installers import LAYOUTS
+from lab.field.layout import PASSWORD
+from lab.field.site import Site
 from lab.lab import Lab
 from lab.options import Options
 from lab.programs import LabError
@@ -95,17 +99,40 @@ def main() -> None:
 @click.option("--snapshot-count", type=int, default=100_000, show_default=True)
 @click.option("--quota", type=int, default=2_147_483_648, show_default=True, help="etcd backend quota in bytes.")
 @click.option("--etcd-dir", default="", metavar="DIR", help="Directory that contains etcd, etcdctl and etcdutl.")
+@click.option("--bare", is_flag=True, help="Start the hosts without etcd, to install it by hand.")
+@click.option(
+    "--layout",
+    metavar="NAME|SEED",
+    help=f"Install etcd as in a case of the field campaign, or as one of these does: {', '.join(LAYOUTS)}.",
+)
 def up(
-    name: str, hosts: str, kubernetes_version: str | None, engine: str | None, kubespray: str | None, **options: Any
+    name: str,
+    layout: str | None,
+    hosts: str,
+    kubernetes_version: str | None,
+    engine: str | None,
+    kubespray: str | None,
+    **options: Any,
 ) -> None:
     """Create the hosts and start etcd on them."""
     started = time.monotonic()
     if kubespray in roles.TAGS and not options["etcd_dir"]:
         options["etcd_dir"] = str(etcds.directory_for(roles.TAGS[kubespray]))
     options |= {"kubernetes": kubernetes_version or "", "engine": engine or "", "kubespray": kubespray or ""}
-    lab = Lab.up(name, hosts=int(hosts), **options)
-    click.echo(f"the lab started in {time.monotonic() - started:.1f} s; all members are healthy", err=True)
+    lab = _up_with_layout(name, layout) if layout else Lab.up(name, hosts=int(hosts), **options)
+    state = "etcd is not installed" if options["bare"] else "all members are healthy"
+    click.echo(f"the lab started in {time.monotonic() - started:.1f} s; {state}", err=True)
     _print_usage(lab)
+
+
+def _up_with_layout(name: str, layout: str) -> Lab:
+    context = click.get_current_context()
+    others = context.params.keys() - {"name", "layout"}
+    if any(context.get_parameter_source(option) != click.core.ParameterSource.DEFAULT for option in others):
+        raise click.UsageError("--layout can be combined only with --name")
+    if layout not in LAYOUTS and not layout.isdecimal():
+        raise click.UsageError(f"unknown layout {layout!r}; use a seed or one of {', '.join(LAYOUTS)}")
+    return Site.up(name, LAYOUTS.get(layout) or draw.random_layout(int(layout))).lab
 
 
 @main.command()
@@ -123,6 +150,7 @@ def prepare(everything: bool) -> None:
             Lab.prepare(options.validated())
         rootfs.install_programs(rootfs.TEST_PROGRAMS)
         lab_workloads.prepare(labs[2].validated())
+        layers.placeholder()
     promtool.binary()
     python38.cpython()
     if everything:
@@ -211,7 +239,10 @@ def unblock(lab: Lab, host: str) -> None:
 @pass_lab
 def status(lab: Lab) -> None:
     """Show which hosts are running and which members are healthy."""
-    healthy = lab.healthy() if network.namespace_path(lab.name).exists() else {}
+    if site := Site.of(lab):
+        healthy = {member.host.name: site.serves(member) for member in site.members}
+    else:
+        healthy = lab.healthy() if network.namespace_path(lab.name).exists() else {}
     for host in lab.machines:
         power = f"on (init pid {host.pid})" if host.pid else "off"
         etcd = "" if not host.etcd_name else "healthy" if healthy.get(host.name) else "not healthy"
@@ -241,6 +272,8 @@ def ssh(lab: Lab, host: str, command: tuple[str, ...]) -> None:
 @click.argument("command", nargs=-1, type=click.UNPROCESSED, required=True)
 def run(lab: Lab, command: tuple[str, ...]) -> None:
     """Run COMMAND in the lab's network namespace, where the hosts are reachable."""
+    if lab.options.bare:  # without an inventory, only this ssh knows the lab's keys
+        os.environ["PATH"] = f"{lab.directory / 'bin'}{os.pathsep}{os.environ.get('PATH', os.defpath)}"
     venv_bin = Path(sys.executable).parent
     program = shutil.which(command[0], path=f"{venv_bin}{os.pathsep}{os.environ.get('PATH', os.defpath)}")
     _exec_in_namespace(lab, [program or command[0], *command[1:]])
@@ -316,8 +349,13 @@ def _exec_in_namespace(lab: Lab, argv: list[str | Path]) -> None:
 def _print_usage(lab: Lab) -> None:
     name = "" if lab.name == "lab" else f" --name {lab.name}"
     inventory = shlex.quote(str(lab.inventory / "hosts.yaml"))
-    click.echo(f"export ANSIBLE_INVENTORY={inventory}")
-    click.echo(f"./dev lab run{name} requorum survey           # run requorum in the lab's network")
+    if (site := Site.of(lab)) and site.layout.auth:
+        click.echo(f"# the password of etcd's root user is {PASSWORD}")
+    if lab.options.bare:
+        click.echo(f"./dev lab run{name} requorum survey --hosts {','.join(host.name for host in lab.hosts)}")
+    else:
+        click.echo(f"export ANSIBLE_INVENTORY={inventory}")
+        click.echo(f"./dev lab run{name} requorum survey           # run requorum in the lab's network")
     click.echo(f"./dev lab ssh{name} node1                     # log in to a host")
     click.echo(f"./dev lab run{name} bash                      # open a shell in the lab's network")
     click.echo(f"# ssh -F {lab.ssh_config}; certificates in {lab.pki}; host disks (accessible even when powered off):")

@@ -1,6 +1,8 @@
 """Set up ssh access to the lab's hosts: keys, known_hosts, ssh_config and a Kubespray-style inventory."""
 
 import os
+import shlex
+import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -26,7 +28,7 @@ def login_user(jump: bool) -> str:
 
 
 def write(directory: Path, keys: Path, identities: Sequence[HostIdentity], options: Options) -> None:
-    """Write ``known_hosts``, ``ssh_config`` and ``inventory/`` to the lab directory."""
+    """Write ``known_hosts``, ``ssh_config``, a ``bin/ssh`` that uses them, and ``inventory/`` to the lab directory."""
     known_hosts = directory / "known_hosts"
     known_hosts.write_text(
         "".join(
@@ -46,6 +48,10 @@ def write(directory: Path, keys: Path, identities: Sequence[HostIdentity], optio
     # The default key exchange is ten times slower, and the tests log in thousands of times.
     lines += ["  KexAlgorithms curve25519-sha256"]
     config.write_text("\n".join(lines) + "\n")
+    wrapper = directory / "bin/ssh"
+    wrapper.parent.mkdir(exist_ok=True)
+    wrapper.write_text(f'#!/bin/sh\nexec {shutil.which("ssh")} -F {shlex.quote(str(config))} "$@"\n')
+    wrapper.chmod(0o755)
     nodes = [identity for identity in identities if identity.name != JUMP]
     groups = kubespray.inventory_groups(nodes)
     inventory = directory / "inventory"

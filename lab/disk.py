@@ -34,6 +34,8 @@ def write_shared(layer: Path, options: Options) -> None:
     """Write the etcd and Kubernetes binaries to the overlay layer that all hosts share."""
     directory = layer / "usr/local/bin"
     directory.mkdir(parents=True)
+    if options.bare:
+        return
     binaries = [Path(options.etcd_dir) / name for name in ("etcd", "etcdctl", "etcdutl")]
     if options.engine:
         image_files = {f"/usr/local/bin/{path.name}": path for path in binaries}
@@ -71,7 +73,7 @@ def write_host(root: Path, identity: HostIdentity, identities: Sequence[HostIden
     (root / "etc/machine-id").write_text(os.urandom(16).hex() + "\n")
     lines = ["127.0.0.1 localhost", *(f"{node.address} {node.name} {node.etcd_name}".strip() for node in identities)]
     (root / "etc/hosts").write_text("\n".join(lines) + "\n")
-    _install_unit(root, "lab-network", kubespray.network_unit(identity.address, gateway))
+    install_unit(root, "lab-network", kubespray.network_unit(identity.address, gateway))
 
 
 def _remove_python_stdlib(root: Path) -> None:
@@ -89,6 +91,10 @@ def write_node(
     root: Path, identity: HostIdentity, identities: Sequence[HostIdentity], options: Options, pki: Path
 ) -> None:
     """Write an etcd host's certificates, environment files, systemd units and empty data dirs."""
+    if options.bare:
+        if options.engine:
+            _write_engine_settings(root, options.engine)
+        return
     if identity.name in options.no_python:
         for path in (root / "usr/bin").glob("python3*"):
             path.unlink()
@@ -123,13 +129,13 @@ def write_node(
             host_dir.mkdir(parents=True, exist_ok=True)
             host_dir.chmod(0o700)
             os.chown(host_dir, *owner)
-        _install_unit(root, cluster.unit, kubespray.etcd_unit(cluster, options.user))
+        install_unit(root, cluster.unit, kubespray.etcd_unit(cluster, options.user))
     if options.engine:
         _write_engine(root, identity, options)
     set_wal_parent_access(root, options, writable=True)
     write_environment(root, identity, identities, options, "new")
     for service in SERVICES:
-        _install_unit(root, service, kubespray.service_unit(service))
+        install_unit(root, service, kubespray.service_unit(service))
     # Without this, requorum applies kubelet's default disk thresholds to the disk of the machine that runs the lab.
     config = root / "var/lib/kubelet/config.yaml"
     config.parent.mkdir(parents=True, exist_ok=True)
@@ -137,18 +143,22 @@ def write_node(
     config.write_text(json.dumps({**header, **kubeadm.KUBELET_OVERRIDES}))
 
 
-def _write_engine(root: Path, identity: HostIdentity, options: Options) -> None:
-    """Write the engine settings, wrapper script and systemd units that run etcd in a container."""
-    engine = options.engine
+def _write_engine_settings(root: Path, engine: str) -> None:
     for path, text in containers.settings(engine).items():
         (root / path.lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
         (root / path.lstrip("/")).write_text(text)
+    install_unit(root, "lab-kubelet-host", kubeadm.host_unit())  # the engine needs writable cgroups
+
+
+def _write_engine(root: Path, identity: HostIdentity, options: Options) -> None:
+    """Write the engine settings, wrapper script and systemd units that run etcd in a container."""
+    engine = options.engine
+    _write_engine_settings(root, engine)
     script = root / containers.SCRIPT.lstrip("/")
     script.write_text(containers.script(engine, identity, containers.image_name(podimages.etcd_version(options))))
     script.chmod(0o755)
     (root / UNIT_DIR / f"{MAIN.unit}.service").write_text(containers.unit(engine, identity))
-    _install_unit(root, "lab-kubelet-host", kubeadm.host_unit())  # the engine needs writable cgroups
-    _install_unit(root, "lab-images", containers.images_unit(engine))
+    install_unit(root, "lab-images", containers.images_unit(engine))
 
 
 def write_control_host(
@@ -189,7 +199,7 @@ def _write_kubelet(
         target = root / path.lstrip("/")
         target.parent.mkdir(parents=True, exist_ok=True)
         target.write_text(text)
-    _install_unit(root, "lab-kubelet-host", kubeadm.host_unit())
+    install_unit(root, "lab-kubelet-host", kubeadm.host_unit())
     if not options.kubespray:
         _enable_unit(root, "kubelet")
 
@@ -217,7 +227,7 @@ def write_environment(
         path.chmod(0o640)
 
 
-def _install_unit(root: Path, name: str, unit: str) -> None:
+def install_unit(root: Path, name: str, unit: str) -> None:
     """Write a systemd unit and enable it at boot."""
     (root / UNIT_DIR / f"{name}.service").write_text(unit)
     _enable_unit(root, name)

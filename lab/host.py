@@ -65,7 +65,7 @@ def list_hosts(lab: str, directory: Path, lab_options: Options) -> list[Host]:
                 name=identity.name,
                 machine=options.machine_name(lab, identity.name),
                 directory=directory / identity.name,
-                lower=tuple(directory / layer for layer in layers),
+                lower=tuple(directory / layer for layer in (*lab_options.layers, *layers)),
                 data_mount=lab_options.data_mount and bool(identity.etcd_name),
             ),
         )

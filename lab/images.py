@@ -29,6 +29,8 @@ def write(
         for directory in sorted({parent for name in files for parent in Path(name).parents[:-1]}):
             info = tarfile.TarInfo(str(directory).lstrip("/"))
             info.type, info.mode = tarfile.DIRTYPE, 0o755  # otherwise Docker creates it for root alone
+            if info.name == "tmp":
+                info.mode = 0o1777
             tar.addfile(info)
         for image_path, file in sorted(files.items()):
             info = tarfile.TarInfo(image_path.lstrip("/"))

@@ -41,8 +41,13 @@ class Lab:
     options: Options
 
     @classmethod
-    def up(cls, name: str, hosts: int = 3, **overrides: Any) -> "Lab":
-        """Create and start a lab, and wait until every member is healthy. The lab is removed if this fails."""
+    def up(
+        cls, name: str, hosts: int = 3, *, before_boot: "Callable[[Lab], None] | None" = None, **overrides: Any
+    ) -> "Lab":
+        """Create and start a lab, and wait until every member is healthy. The lab is removed if this fails.
+
+        ``before_boot`` can add files to the hosts' disks.
+        """
         if os.geteuid() != 0:
             raise LabError("creating lab hosts requires root", "rerun the command with sudo")
         lab_options = Options(hosts=hosts, **overrides).validated()
@@ -56,6 +61,8 @@ class Lab:
             ) from None
         try:
             lab._write_files(layers)
+            if before_boot:
+                before_boot(lab)
             lab._start()
         except BaseException as err:
             diagnostics = lab._diagnostics() if isinstance(err, LabError) else ""
@@ -71,7 +78,7 @@ class Lab:
         rootfs.install_programs()
         if not lab_options.has_kubelet:
             extra = rootfs.ENGINES.get(lab_options.engine, ()) + rootfs.UPS.get(lab_options.ups, ())
-            return {ROOTFS: rootfs.ensure_built(extra + rootfs.CLOCKS * lab_options.clocks)}
+            return {ROOTFS: rootfs.ensure_built(extra + rootfs.CLOCKS * lab_options.clocks + lab_options.packages)}
         packages = roles.PACKAGES if lab_options.kubespray else ()
         return {ROOTFS: rootfs.ensure_built((*rootfs.KUBELET, *packages)), IMAGES: podimages.layer(lab_options)}
 
@@ -327,6 +334,8 @@ class Lab:
         Unless kubeadm or Kubespray installs etcd, the members' initial cluster state is then changed to "existing".
         """
         self.boot()
+        if self.options.bare:
+            return
         if self.options.kubespray:
             playbook = self.directory / "installation.yml"
             playbook.write_text(roles.install_playbook(self.options.kubespray))

@@ -21,6 +21,7 @@ from types import FrameType
 from typing import Any, TextIO
 
 from lab import network
+from lab.field.site import Site
 from lab.lab import Lab
 from lab.programs import LabError
 from requorum.polling import attempts
@@ -51,6 +52,8 @@ def write(lab: Lab, operations_file: Path, *, count: int, seconds: float, seed: 
     stopping = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, functools.partial(_stop, stopping))
+    if site := Site.of(lab):
+        return _write_to_site(site, operations_file, seconds, stopping)
     load = Load(
         list(lab.endpoints.values()),
         writers=count,
@@ -73,6 +76,15 @@ def write(lab: Lab, operations_file: Path, *, count: int, seconds: float, seed: 
     return load.acknowledged
 
 
+def _write_to_site(site: Site, operations_file: Path, seconds: float, stopping: threading.Event) -> int:
+    """Write with the site's own client, because a layout may have no JSON gateway."""
+    deadline, written = time.monotonic() + seconds, 0
+    with operations_file.open("a") as file:
+        while time.monotonic() < deadline and not stopping.is_set():
+            written += _append(file, site.write(50))
+    return written
+
+
 def read(paths: Iterable[Path]) -> list[Operation]:
     """Return the operations recorded in ``paths``. Raises LabError if a line is invalid."""
     operations = []
@@ -88,6 +100,8 @@ def read(paths: Iterable[Path]) -> list[Operation]:
 def audit(lab: Lab, operations: Iterable[Operation], hosts: Iterable[str] = ()) -> Audit:
     """Check each member separately for every acknowledged write. ``hosts`` limits the check to those hosts."""
     names = list(hosts) or list(lab.endpoints)
+    if site := Site.of(lab):
+        return site.audit(list(operations), [lab.host(name).name for name in names])
     try:
         return auditor.audit(list(operations), {name: lab.endpoints[name] for name in names}, tls_context(lab))
     except RequestFailed as err:

@@ -42,6 +42,9 @@ class Options:
     - ``ups``: the UPS daemon to install, "nut" or "apcupsd".
     - ``clocks``: install chrony and libfaketime. The hosts share a kernel, so clock skew has to be faked.
     - ``quota``: etcd's backend quota in bytes.
+    - ``bare``: install neither etcd nor a control plane.
+    - ``packages``: more Debian packages, for hosts without kubeadm.
+    - ``layers``: more directories to overlay on every host's root file system.
     """
 
     hosts: int = 3
@@ -66,6 +69,9 @@ class Options:
     snapshot_count: int = 100_000
     quota: int = 2_147_483_648
     etcd_dir: str = ""
+    bare: bool = False
+    packages: tuple[str, ...] = ()
+    layers: tuple[str, ...] = ()
 
     def validated(self) -> "Options":
         """Return a copy with ``etcd_dir`` and ``kubernetes`` filled in. Raises LabError for invalid options."""
@@ -78,6 +84,12 @@ class Options:
             raise LabError(
                 "--arm64 conflicts with options that change how etcd or Python is installed",
                 "omit --kubeadm, --kubespray, --engine, --no-python and --minimal-python",
+            )
+        custom_etcd = self.user != "root", self.wal_dir, self.events, self.has_kubelet
+        if self.bare and any((*custom_etcd, self.arm64, self.no_python, self.minimal_python)):
+            raise LabError(
+                "--bare conflicts with options that change how etcd or Python is installed",
+                "use only --hosts, --engine, --jump and --data-mount with it",
             )
         if self.user not in ("root", "etcd"):
             raise LabError(f"cannot run etcd as user {self.user}", "use `--user root` or `--user etcd`")

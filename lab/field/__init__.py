@@ -1,0 +1,1 @@
+"""Lab hosts on which etcd is set up as installers and administrators really do it."""
