@@ -7,11 +7,13 @@ damage and the "pasts": interventions made before requorum runs, such as a manua
 reproducible byte for byte, so the disks of failed cases are kept.
 
 With --faults --lab, a case is a sequence of runs on lab hosts. With --faults --stores, it is an outage with backups.
-The seed of either is a single number. See docs/development/testing.md.
+With --field, it is an outage on lab hosts with a random layout. The seed of these is a single number.
+See docs/development/campaigns.md.
 """
 
 import contextlib
 import itertools
+import math
 import multiprocessing
 import os
 import shutil
@@ -20,7 +22,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from multiprocessing.connection import Connection, wait
@@ -32,6 +34,7 @@ import click
 import msgspec
 
 from lab import etcds
+from lab.field.installers import LAYOUTS
 from lab.programs import LabError
 from requorum.rehearsal import damage
 from tests.damage import archives, cases, cli_claims, draw, faults, outages, trial
@@ -40,6 +43,10 @@ from tests.damage.sequences.draw import COMMANDS, FailureTarget, possible_steps
 from tests.damage.sequences.labs import SequenceLab
 from tests.damage.sequences.report import Sequences
 from tests.damage.tally import Tally
+from tests.field import cases as field_cases
+from tests.field.outage import KINDS
+from tests.field.report import FieldReport
+from tests.field.worker import run_cases
 from tests.salvage.campaign import stores
 from tests.salvage.campaign.trial import Salvages, run_store
 
@@ -329,6 +336,13 @@ def run_outage_worker(options: WorkerOptions, pipe: Connection) -> None:
                 shutil.rmtree(root)
 
 
+def run_field_worker(
+    selected: Iterator[field_cases.Case], offset: int, options: WorkerOptions, pipe: Connection
+) -> None:
+    """Run one worker's share of the field campaign."""
+    run_cases(itertools.islice(selected, offset, None, options.step), options.end, options.keep, pipe)
+
+
 def parse_lab_options(lab: bool, with_faults: bool, pods: bool, command: str, step: str) -> FailureTarget | None:
     """Validate the lab options and return the failure target that they select, or None without ``--lab``."""
     if not lab:
@@ -345,7 +359,7 @@ def parse_lab_options(lab: bool, with_faults: bool, pods: bool, command: str, st
 
 
 @click.command(help=__doc__)
-@click.option("--minutes", type=float, default=10.0, show_default=True, help="Time limit.")
+@click.option("--minutes", type=float, help="Time limit (default: 10, or none for --field with --cases or --layout).")
 @click.option("--cases", "max_cases", type=int, default=0, help="Stop after this many cases.")
 @click.option("--seed", default="", help="First seed (default: random). CLUSTER.NUMBER runs a single case.")
 @click.option("--jobs", type=int, default=1, show_default=True, help="Number of clusters to test in parallel.")
@@ -360,6 +374,15 @@ def parse_lab_options(lab: bool, with_faults: bool, pods: bool, command: str, st
 @click.option("--meta-bits", is_flag=True, help="Flip each bit of the meta bucket's values, on one of three members.")
 @click.option("--salvage", is_flag=True, help="Salvage damaged dbs instead of recovering clusters.")
 @click.option("--archive", is_flag=True, help="Recover from WAL archives with holes and abandoned timelines.")
+@click.option("--field", "in_field", is_flag=True, help="Follow on-call on lab hosts with random layouts. Needs root.")
+@click.option(
+    "--layout",
+    "layouts",
+    type=click.Choice([*LAYOUTS, "all"]),
+    multiple=True,
+    help="With --field, use this installer's layout. Repeatable.",
+)
+@click.option("--damage", "damage_kind", type=click.Choice(KINDS), help="With --field, cause only this damage.")
 @click.option("--faults", "with_faults", is_flag=True, help="Inject host, disk and connection failures during runs.")
 @click.option("--lab", is_flag=True, help="With --faults, test sequences of runs on lab hosts, with operator mistakes.")
 @click.option("--stores", "with_stores", is_flag=True, help="With --faults, withhold keys and stores, also in fleets.")
@@ -377,7 +400,7 @@ def parse_lab_options(lab: bool, with_faults: bool, pods: bool, command: str, st
 )
 @click.option("-o", "--output", type=click.Choice(["json"]), default="json", help="Output format.")
 def main(
-    minutes: float,
+    minutes: float | None,
     max_cases: int,
     seed: str,
     jobs: int,
@@ -386,6 +409,9 @@ def main(
     meta_bits: bool,
     salvage: bool,
     archive: bool,
+    in_field: bool,
+    layouts: tuple[str, ...],
+    damage_kind: str | None,
     with_faults: bool,
     lab: bool,
     with_stores: bool,
@@ -405,6 +431,18 @@ def main(
         )
     if with_stores and (lab or not with_faults):
         raise click.UsageError("--stores needs --faults, and cannot be used with --lab")
+    if in_field and (salvage or archive or with_faults or meta_bits or pasts or modes):
+        raise click.UsageError(
+            "--field cannot be used with --salvage, --archive, --faults, --meta-bits, --past or --mode"
+        )
+    if in_field and (max_cases < 0 or not (seed or "0").isdecimal()):
+        raise click.UsageError("with --field, --seed and --cases must be whole numbers")
+    if in_field and os.geteuid() != 0:
+        raise click.UsageError("--field needs root, to make lab hosts")
+    if (layouts or damage_kind) and not in_field:
+        raise click.UsageError("--layout and --damage need --field")
+    if minutes is None:
+        minutes = math.inf if in_field and (max_cases or layouts) else 10
     aim = parse_lab_options(lab, with_faults, kubeadm, command or "", step)
     for signum in (signal.SIGTERM, signal.SIGINT):  # child processes would inherit an ignored signal
         signal.signal(signum, signal.default_int_handler)  # an interrupted campaign still prints its report
@@ -414,9 +452,12 @@ def main(
     first, _, number = seed.partition(".")
     first_seed = int(first) if first else Random().randrange(1 << 30)
     chosen = versions or (stores.VERSIONS if salvage else etcds.VERSIONS)
-    for version in versions if aim else chosen:
+    for version in versions if aim or in_field else chosen:
         etcds.directory_for(version)
     last = None
+    if in_field:
+        selected = field_cases.select(first_seed, max_cases, layouts, versions, damage_kind or "")
+        report, max_cases = FieldReport(), 0
     if (aim or with_stores) and max_cases:  # these workers stop on their own, so that exactly these seeds are used
         last, max_cases = first_seed + max_cases - 1, 0
     print(f"seed {first_seed}", file=sys.stderr)
@@ -441,6 +482,8 @@ def main(
         target = run_lab_worker if aim else run_worker
         if salvage or archive:
             target = partial(run_series_worker, run_store if salvage else archives.run_cluster)
+        if in_field:
+            target = partial(run_field_worker, selected, offset)
         worker = context.Process(target=run_outage_worker if with_stores else target, args=(options, sender))
         worker.start()
         sender.close()
@@ -473,7 +516,7 @@ def main(
     report.seconds = round(time.monotonic() - started, 1)
     print(report.summary, file=sys.stderr)
     print(msgspec.json.encode(vars(report)).decode())
-    sys.exit(1 if report.failed else 0)
+    sys.exit(1 if report.failed or (in_field and any(worker.exitcode for worker in workers.values())) else 0)
 
 
 if __name__ == "__main__":

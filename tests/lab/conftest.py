@@ -2,13 +2,18 @@
 
 import os
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from lab import kubernetes
+from lab.field.installers import LAYOUTS
+from lab.field.layout import Layout
+from lab.field.site import Site
 from lab.lab import Lab
+from tests.field.operator import Operator
 
 from .world import World
 
@@ -39,6 +44,20 @@ def up(request: pytest.FixtureRequest, tmp_path: Path, etcd_dir: Path) -> Iterat
     finally:
         for started in worlds:
             started.close()
+        Lab.remove(name)
+
+
+@pytest.fixture
+def installed(tmp_path: Path) -> Iterator[Callable[..., Operator]]:
+    """A factory, ``installed(NAME, **traits)``, that starts a lab in an installer's layout and returns its operator."""
+    name = f"field-{os.getpid()}"
+
+    def make(installer: str = "", **traits: Any) -> Operator:
+        return Operator(Site.up(name, replace(LAYOUTS[installer] if installer else Layout(), **traits)), tmp_path)
+
+    try:
+        yield make
+    finally:
         Lab.remove(name)
 
 

@@ -1,0 +1,1 @@
+"""The field campaign: recover etcd on lab hosts that vary as real ones do."""

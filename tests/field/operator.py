@@ -1,0 +1,134 @@
+"""A new user, who has ssh access and etcd's password, but no inventory and no etcd binaries."""
+
+import json
+import os
+import re
+import shlex
+import subprocess
+import sys
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from lab import network
+from lab.field.layout import PASSWORD
+from lab.field.site import Site
+from requorum.cli.terminal import wrapping
+from tests import suggested
+from tests.cli.terminal import Terminal
+from tests.limits import scaled_timeout
+
+COMMAND_SECONDS = 100
+MAX_COMMANDS = 4
+SUCCESS = (0, 3)
+ANSWERS = {
+    r"(powered off|Roll back).*\[y/N\]": "n",
+    r"\[y/N\]|\[Y/n\]": "y",
+    r"name \((.+)\) to continue": r"\1",
+    r"Password for etcd user": PASSWORD,
+    r"Number of the source": "1",
+    r"Enter to skip": "",
+}
+"""The answer to each prompt. The operator agrees to what is proposed, and knows of no backup."""
+NOT_INSTALLED = ("etcd", "docker", "podman", "kube", "ansible")
+
+
+@dataclass(frozen=True)
+class Result:
+    """A finished command. ``code`` is None if it never ended, and ``report`` is the output of ``-o json``."""
+
+    words: tuple[str, ...]
+    code: int | None
+    screen: str
+    report: dict
+
+    def __str__(self):
+        outcome = "did not end" if self.code is None else f"exited with {self.code}"
+        return f"`requorum {shlex.join(self.words)}` {outcome}:\n{self.screen[-1200:]}"
+
+
+class Operator:
+    """Runs requorum against a site. ``home`` holds its state, and everything it printed in ``transcript.txt``."""
+
+    def __init__(self, site: Site, home: Path):
+        self.site, self.home = site, home
+        self.hosts = ("--hosts", ",".join(host.name for host in site.lab.hosts))
+        (home / "bin").mkdir(parents=True)
+        for program in Path("/usr/bin").iterdir():
+            if not program.name.startswith(NOT_INSTALLED):
+                (home / "bin" / program.name).symlink_to(program)
+        self.env = {
+            **{name: value for name, value in os.environ.items() if name.startswith("PYTHON")},
+            "HOME": str(home),
+            "PATH": f"{site.lab.directory / 'bin'}:{home / 'bin'}",
+            "LANG": "C.UTF-8",
+            "NO_COLOR": "1",
+            "AWS_EC2_METADATA_DISABLED": "true",
+        }
+
+    def ask(self, *words: str) -> Result:
+        """Run a command on all hosts as a script would, with JSON output and etcd's password."""
+        words = (*words, *self.hosts, "-o", "json")
+        login = {"ETCDCTL_USER": f"root:{PASSWORD}"} if self.site.layout.auth else {}
+        ended = subprocess.run(
+            self._argv(words),
+            env=self.env | login,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=scaled_timeout(COMMAND_SECONDS),
+        )
+        self._record(words, ended.stderr + ended.stdout)
+        suggested.check(ended.stdout, ended.stderr)
+        return Result(words, ended.returncode, ended.stderr, json.loads(ended.stdout or "{}"))
+
+    def type(self, *words: str, watch=lambda: None) -> Result:
+        """Run a command on a terminal and answer its prompts. ``watch`` is called several times a second."""
+        deadline, answered = time.monotonic() + scaled_timeout(COMMAND_SECONDS), 0
+        with Terminal(self._argv(words), self.env, term="dumb", columns=200) as terminal:
+            while terminal.child.poll() is None and time.monotonic() < deadline:
+                watch()
+                if not terminal.read(0.2) and (reply := answer(terminal.raw[answered:])) is not None:
+                    answered = len(terminal.raw)
+                    terminal.type(reply)
+            while terminal.read(0.1):
+                pass
+            code, screen = terminal.child.poll(), terminal.raw.replace("\r\n", "\n")
+        self._record(words, screen)
+        suggested.check(screen)
+        return Result(words, code, screen, {})
+
+    def on_call(self, watch=lambda: None) -> list[Result]:
+        """Run ``on-call``, then the first new command that each error suggests, until one succeeds."""
+        results = [self.type("on-call", *self.hosts, watch=watch)]
+        while results[-1].code not in SUCCESS and len(results) < MAX_COMMANDS:
+            tried = [result.words for result in results]
+            untried = [words for words in printed_commands(results[-1].screen) if words not in tried]
+            if not untried:
+                break
+            results.append(self.type(*untried[0], watch=watch))
+        return results
+
+    def _argv(self, words):
+        return network.enter(self.site.lab.name, ["env", "-C", self.home, sys.executable, "-m", "requorum", *words])
+
+    def _record(self, words, output):
+        with (self.home / "transcript.txt").open("a") as file:
+            file.write(f"\n$ requorum {shlex.join(words)}\n{output}")
+
+
+def answer(screen: str) -> str | None:
+    """Return the reply to the prompt at the end of ``screen``, or None if it does not end with a known one."""
+    line = screen.rpartition("\n")[2]
+    for pattern, reply in ANSWERS.items():
+        if line.endswith(": ") and (match := re.search(pattern, line)):
+            return match.expand(reply)
+    return None
+
+
+def printed_commands(screen: str) -> list[tuple[str, ...]]:
+    """Return the arguments of the commands after the last error that can be run exactly as printed."""
+    _, found, message = screen.rpartition("error: ")
+    lines = re.sub(r" \\\n +", " ", message).splitlines() if found else []
+    commands = [tuple(shlex.split(command)[1:]) for line in lines for command in suggested.commands(line)]
+    return [words for words in commands if not any(word in wrapping.PLACEHOLDERS for word in words)]
