@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from requorum.deployments import controlplane
+from requorum.deployments.controlplane import pods, readiness
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.hosts.connection import LocalConnection
 
@@ -14,4 +14,4 @@ def test_url_uses_the_bind_address(tmp_path, address, host):
     path, command = tmp_path / "api.yaml", ["kube-apiserver", f"--bind-address={address}"]
     path.write_text(json.dumps({"apiVersion": "v1", "kind": "Pod", "spec": {"containers": [{"command": command}]}}))
     pod = ControlPod(manifest=str(path), program="kube-apiserver", pod="api", namespace="default", socket="")
-    assert controlplane.ready_url(LocalConnection(), pod) == f"https://{host}:6443/readyz"
+    assert readiness.ready_url(pods.read_launch(LocalConnection(), pod)) == f"https://{host}:6443/readyz"

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from requorum.deployments import controlplane
 from requorum.deployments.container import restarts
+from requorum.deployments.controlplane import pods
 from requorum.errors import RequorumError, Unreachable
 from requorum.hosts import machine
 from requorum.hosts.system import commands, processes
@@ -42,7 +42,7 @@ def test_unknown_docker_socket_state_is_an_error():
 
 def test_an_unread_manifest_is_not_skipped():
     with pytest.raises(Unreachable):
-        controlplane.ready_url(LOST, SimpleNamespace(manifest=Path("/manifests/kube-apiserver.yaml")))
+        pods.read_launch(LOST, SimpleNamespace(manifest=Path("/manifests/kube-apiserver.yaml")))
 
 
 def test_member_is_not_assumed_lost_if_the_probe_fails():

@@ -50,4 +50,4 @@ def test_other_kubelet_failures_are_reported_with_the_journal_line(host, state, 
 
 
 def test_host_without_an_api_server_needs_no_systemd(host):
-    assert start_services.wait_for_api_servers(LocalConnection(), PlanHost(name="m1")) == ()
+    assert start_services.wait_until_ready(LocalConnection(), PlanHost(name="m1")) == ()

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from requorum.deployments import controlplane
+from requorum.deployments.controlplane import programs
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.run.support import manual_commands
 
 
-@pytest.mark.parametrize("program", controlplane.COMPONENTS)
+@pytest.mark.parametrize("program", programs.COMPONENTS)
 def test_pkill_pattern_is_the_name_that_the_kernel_reports(tmp_path, program):
     """``pkill -x`` compares with /proc/PID/comm, which Linux truncates."""
     (tmp_path / program).symlink_to(shutil.which("sh"))

@@ -1,14 +1,14 @@
-"""Waiting for static pods to stop or become ready."""
+"""Waiting for static pods to stop."""
 
 from typing import Any
 
 import pytest
 
-from requorum.deployments import controlplane
+from requorum.deployments.controlplane import pods
 from requorum.deployments.staticpod import driver
 from requorum.deployments.staticpod.values import ControlPod, StaticPodDeployment
 from requorum.errors import RequorumError
-from requorum.hosts.system import cri, net, processes
+from requorum.hosts.system import cri, processes
 
 POD = ControlPod(manifest="/manifests/api.yaml", program="kube-apiserver", pod="api", namespace="ns", socket="")
 
@@ -24,29 +24,22 @@ class ScriptedHost:
         if function is processes.stop_processes:
             self.stops += 1
             return ()
-        if function in (cri.list_running_containers, net.diagnose_apiserver):
+        if function is cri.list_running_containers:
             return self.results.pop(0)
         raise FileNotFoundError
 
 
 def test_a_control_plane_container_that_starts_late_is_stopped_too():
     host: Any = ScriptedHost(("abc123",), ())
-    controlplane.stop(host, [POD])
+    pods.stop(host, [POD], [POD.program], 0)
     assert (host.stops, host.results) == (2, [])
-
-
-def test_the_api_server_is_polled_until_it_is_ready():
-    host: Any = ScriptedHost("refused", "")
-    assert controlplane.wait_ready(host, POD) == ""
 
 
 def test_timeouts_report_the_last_result(monkeypatch):
     monkeypatch.setattr(processes, "STOP_SECONDS", 0)
-    monkeypatch.setattr(controlplane, "READY_SECONDS", 0)
     monkeypatch.setattr(driver, "POD_STOP_SECONDS", 0)
-    host: Any = ScriptedHost("refused", ("abc123",), ("def456",))
-    assert "refused" in controlplane.wait_ready(host, POD)
+    host: Any = ScriptedHost(("abc123",), ("def456",))
     with pytest.raises(RequorumError, match="abc123"):
-        controlplane.stop(host, [POD])
+        pods.stop(host, [POD], [POD.program], 0)
     with pytest.raises(RequorumError, match="def456"):
         driver._wait_until_gone(host, StaticPodDeployment(), sandbox=True)

@@ -74,7 +74,7 @@ class TestKubelet:
             environment=(("KUBELET_CONFIG_ARGS", "--config=/var/lib/kubelet/config.yaml"),),
             env_files=(str(flags), "-/etc/default/kubelet-that-is-not-there"),
         )
-        assert kubelet._command_line(LocalConnection(), kubelet_unit) == [
+        assert kubelet.read_command(LocalConnection(), kubelet_unit)[0] == [
             *("/usr/bin/kubelet", "--config=/var/lib/kubelet/config.yaml"),
             *("--container-runtime-endpoint=unix:///run/x.sock", "--hostname-override=CP1", "--v=2"),
         ]
@@ -82,7 +82,7 @@ class TestKubelet:
     def test_unclosed_quote_extends_to_the_end_of_the_value(self) -> None:
         """systemd does the same (extract-word.c, EXTRACT_RELAX)."""
         kubelet_unit = unit(("kubelet", "$EXTRA"), environment=(("EXTRA", "--v=1 --node-labels=x=it's y"),))
-        assert kubelet._command_line(LocalConnection(), kubelet_unit) == ["kubelet", "--v=1", "--node-labels=x=its y"]
+        assert kubelet.read_command(LocalConnection(), kubelet_unit)[0] == ["kubelet", "--v=1", "--node-labels=x=its y"]
 
     @pytest.mark.parametrize("raw", [b"", b"[", b"- a", b"\xff", b"staticPodPath: /other"])
     def test_invalid_config_file_is_reported(self, tmp_path: Path, raw: bytes) -> None:

@@ -173,7 +173,8 @@ def from_unit(host: Connection, unit: Unit) -> Kubelet:
     config: dict[str, Any] = {}
     error, cwd = "", unit.working_dir.lstrip("!") or "/"
     try:
-        flags = {flag.name.replace("_", "-"): flag.value for flag in settings.parse_flags(_command_line(host, unit))}
+        argv, _ = read_command(host, unit)
+        flags = {flag.name.replace("_", "-"): flag.value for flag in settings.parse_flags(argv)}
         config = _read_config(host, flags, cwd)
     except Unreachable:
         raise
@@ -295,8 +296,8 @@ def _hostname(host: Connection) -> str:
     return host.call(files.read_file, Path("/proc/sys/kernel/hostname")).decode(errors="replace").strip()
 
 
-def _command_line(host: Connection, unit: Unit) -> list[str]:
-    """Return kubelet's command line, with variables expanded as described in systemd.service(5)."""
+def read_command(host: Connection, unit: Unit) -> tuple[list[str], dict[str, str]]:
+    """Return a Kubernetes unit's command line, expanded as described in systemd.service(5), and its variables."""
     environment = dict(unit.environment)
     for pattern in unit.env_files:
         for path in _expand_wildcards(host, Path(pattern.lstrip("-"))):
@@ -308,11 +309,9 @@ def _command_line(host: Connection, unit: Unit) -> list[str]:
                 if pattern not in unit.optional:
                     raise
     exec_start = unitfile.parse_exec_start(unit, unitfile.read_assignments(host, unit))
-    return (
-        exec_line.expand(exec_start.words, unitfile.without_unset(environment, unit.unset))
-        if exec_start.expands
-        else list(exec_start.words)
-    )
+    environment = unitfile.without_unset(environment, unit.unset)
+    argv = exec_line.expand(exec_start.words, environment) if exec_start.expands else list(exec_start.words)
+    return argv, environment
 
 
 def _expand_wildcards(host: Connection, pattern: Path) -> list[Path]:

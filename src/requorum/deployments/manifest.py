@@ -4,7 +4,6 @@ Paths in the manifest are container paths, so they are translated to host paths 
 preserve comments, order and quoting where possible.
 """
 
-import contextlib
 import os
 import re
 from collections.abc import Mapping, Sequence
@@ -122,15 +121,11 @@ def read_pod(raw: bytes, path: str) -> Pod | None:
     )
 
 
-def host_flags(raw: bytes, path: str, argv: Sequence[str]) -> dict[str, str]:
-    """Return the flags of the container that runs ``argv``, with the host's paths. Paths in the image are left out."""
+def mounts_of(raw: bytes, path: str, argv: Sequence[str]) -> dict[str, str]:
+    """Return the host path of each mount of the container that runs ``argv``, keyed by container path."""
     pod = _require_mapping(_load(raw, path).get("spec"), path, "spec")
     container = next(item for item in _mapping_list(pod, "containers", path) if _argv(item, path) == list(argv))
-    flags, mounts = {}, _host_mounts(pod, container, path)
-    for name, value in settings.from_flags(argv).items():
-        with contextlib.suppress(RequorumError):
-            flags[name] = _host_path(value, mounts, path) if value.startswith("/") else value
-    return flags
+    return _host_mounts(pod, container, path)
 
 
 def read(raw: bytes, path: str, node: Node | None = None) -> EtcdPod | None:

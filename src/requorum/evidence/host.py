@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from requorum.deployments.controlplane.values import Service as Service
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.hosts.ssh.address import HERE, Address
 
@@ -75,22 +76,6 @@ class Certificate:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Service:
-    """A systemd unit of a Kubernetes component on a host.
-
-    - ``wanted``: whether the unit is running or enabled at boot. For a fenced unit, this is its state before fencing.
-    - ``fences``: the IDs of the runs that have fenced the unit.
-    - ``fenced_by``: the first of those IDs.
-    """
-
-    unit: str
-    active: str
-    wanted: bool
-    fenced_by: str = ""
-    fences: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class HostEvidence:
     """The reachability, clock and Kubernetes components of one host.
 
@@ -101,6 +86,7 @@ class HostEvidence:
     - ``python``: whether the host has a Python that can run requorum's code.
     - ``why_bare``: why the installed Python is unusable.
     - ``pods``: the control plane's static pods, in the order in which they are stopped.
+    - ``unmanaged``: why the host may have an API server that is in neither ``services`` nor ``pods``.
     """
 
     name: str
@@ -113,6 +99,12 @@ class HostEvidence:
     why_bare: str = ""
     services: tuple[Service, ...] = ()
     pods: tuple[ControlPod, ...] = ()
+    unmanaged: str = ""
+
+    @property
+    def has_api_server(self) -> bool:
+        """Whether a static pod, unit or container on the host runs an API server."""
+        return "kube-apiserver" in (*(it.program for it in self.services), *(it.program for it in self.pods))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

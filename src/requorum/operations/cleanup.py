@@ -11,6 +11,7 @@ from pathlib import Path
 
 from requorum import labels, shellwords
 from requorum.deployments import kinds
+from requorum.deployments.controlplane import components
 from requorum.deployments.run_names import is_power_run
 from requorum.errors import Refused, RequorumError, Unreachable, UsageError
 from requorum.evidence.model import Survey
@@ -37,7 +38,6 @@ from requorum.run.steps.common import pin_images, put_back_keys
 from requorum.run.support import leftover_fences, mirrors
 from requorum.run.support.context import Context
 from requorum.shellwords import quote
-from requorum.survey import gather
 
 __all__ = ["DELETE_NEWER_FLAG", "clean_up", "clean_up_all"]
 
@@ -418,9 +418,7 @@ def _require_services_unfenced(context: Context) -> None:
     for host in journal.plan.hosts:
         if host.name in journal.left_out and host.name not in journal.absent and (host.services or host.pods):
             connection = context.connections[host.name]
-            if leftover_fences.runs_fencing(
-                [*gather.services_of(connection), *gather.pods_of(connection)], journal.plan.run.__eq__
-            ):
+            if leftover_fences.runs_fencing(components.find(connection), journal.plan.run.__eq__):
                 raise Refused(
                     f"kubelet or the control plane on {host.name} is still fenced by this run",
                     code="member-fenced",

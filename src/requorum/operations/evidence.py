@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from requorum.deployments import kinds
+from requorum.deployments.controlplane import components
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts.connection import Connections
 from requorum.hosts.parallel import parallel_map
@@ -19,7 +20,6 @@ from requorum.operations.hosts import HostSelection
 from requorum.procedures.model import Plan, PlanMember, work_dir_of
 from requorum.run.history import key_names
 from requorum.run.state.journal import Journal
-from requorum.survey import gather
 from requorum.survey.member import status
 
 __all__ = ["MAX_LOG_LINES", "README", "EvidenceArchive", "collect"]
@@ -101,9 +101,10 @@ def _collect_from_host(plan: Plan, member: PlanMember, connections: Connections)
     server_logs = kinds.driver_for(member.deployment).read_server_logs(host, member.deployment, MAX_LOG_LINES)
     contents.update({name: redaction.redact_requests(text).encode() for name, text in server_logs.items()})
     if member.deployment.supervised:
+        kubernetes = components.unit_names(plan.host(member.host).services)
         state["units"] = [
             {"unit": unit.name, "active": unit.active, "sub": unit.sub, "fenced_by": unit.fenced_by}
-            for unit in host.call(systemd.show_units, [*dict.fromkeys((*member.deployment.units, *gather.SERVICES))])
+            for unit in host.call(systemd.show_units, [*dict.fromkeys((*member.deployment.units, *kubernetes))])
             if unit.installed
         ]
     listening = status.is_listening(host, member.config.endpoint)

@@ -7,7 +7,8 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from requorum.deployments import controlplane, kinds, kubelet
+from requorum.deployments import kinds, kubelet
+from requorum.deployments.controlplane import components
 from requorum.deployments.run_names import held_by, is_power_run
 from requorum.deployments.values import MANUAL_FENCE_PREFIX, is_plain_process
 from requorum.errors import Locked, Refused, RequorumError, Unreachable, UsageError
@@ -15,7 +16,7 @@ from requorum.evidence.member_state import describe_not_examined
 from requorum.evidence.model import HostEvidence, MemberEvidence, Survey, Unknown
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
-from requorum.hosts.system import files, systemd
+from requorum.hosts.system import files
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
@@ -27,7 +28,6 @@ from requorum.run.state import journal, lock, traces
 from requorum.run.steps.common import pin_images, start
 from requorum.run.support import leftover_fences
 from requorum.shellwords import quote
-from requorum.survey import gather
 from requorum.verdict.checks import refusals
 from requorum.verdict.checks.live_cluster import may_be_serving
 from requorum.verdict.cluster.wal_checks import is_running
@@ -199,15 +199,10 @@ def _fence(run: str, connection: Connection, target: Target) -> str:
     affected = []
     if isinstance(target, MemberEvidence):
         _require_unlocked(connection, target)
-    if isinstance(target, HostEvidence) or target.known_deployment:
-        services = gather.services_of(connection) if _uses_systemd(target) else ()
-        pods = gather.pods_of(connection) if _uses_systemd(target) else ()
-        controlplane.fence(connection, pods, run)
-        connection.call(systemd.fence, [service.unit for service in services], run, shared=True)
-        if _uses_systemd(target):
-            controlplane.stop(connection, pods)
-        affected += [pod.program for pod in pods if not pod.fenced_by]
-        affected += [service.unit.removesuffix(".service") for service in services if not service.fenced_by]
+    if _uses_systemd(target):
+        found = components.find(connection)
+        components.fence(connection, found, run)
+        affected = components.short_names([component for component in found if not component.fenced_by])
     if isinstance(target, HostEvidence):
         return f"fenced {', '.join(affected) or 'nothing'}"
     if isinstance(target.deployment, Unknown):
@@ -245,12 +240,8 @@ def _release_leftovers(is_finished: leftover_fences.IsFinished, connection: Conn
 def _lift(names: Sequence[str], is_finished: leftover_fences.IsFinished, connection: Connection, target: Target) -> str:
     """Lift the manual fences in ``names`` on one host, and return a description of the result."""
     affected = _release_leftovers(is_finished, connection, target)
-
-    def matching(fences: Sequence[str]) -> list[str]:
-        return [fence for fence in fences if fence in names]
-
     # List the services first: restoring a static pod also lifts kubelet's fence, but kubelet must still be started.
-    services = gather.services_of(connection) if _uses_systemd(target) else ()
+    found = components.find(connection) if _uses_systemd(target) else ()
     if isinstance(target, MemberEvidence):
         _require_unlocked(connection, target)
         if isinstance(target.deployment, Unknown):
@@ -283,19 +274,9 @@ def _lift(names: Sequence[str], is_finished: leftover_fences.IsFinished, connect
                 else " (no service manager runs this etcd, so start it manually)"
             )
             affected.append(f"etcd{advice}")
-    if _uses_systemd(target):
-        fenced_services = [service for service in services if matching(service.fences)]
-        for service in fenced_services:
-            connection.call(systemd.unfence, [service.unit], matching(service.fences))
-        connection.call(
-            systemd.start, [service.unit for service in reversed(fenced_services) if service.wanted], wait=False
-        )
-        affected += [service.unit.removesuffix(".service") for service in fenced_services]
-        pods = [pod for pod in gather.pods_of(connection) if matching(pod.fences)]
-        for pod in pods:
-            for name in matching(pod.fences):
-                controlplane.lift_fence(connection, [pod], name)
-        affected += [pod.program for pod in pods]
+    if fenced := [component for component in found if set(names) & set(component.fences)]:
+        components.release(connection, fenced, names)
+        affected += components.short_names([*components.services_in(fenced), *components.pods_in(fenced)])
     return f"released {', '.join(affected)}" if affected else "the host was not fenced"
 
 

@@ -74,7 +74,7 @@ PlanKind = Literal["start as is", "rebuild", "replace member", "shutdown", "star
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlanHost:
-    """A host in a plan. Its static pods and systemd units are listed in the order in which they are stopped."""
+    """A host in a plan. Its static pods and services are listed in the order in which they are stopped."""
 
     name: str
     roles: tuple[str, ...] = ("etcd",)
@@ -82,9 +82,14 @@ class PlanHost:
     services: tuple[Service, ...] = ()
     pods: tuple[ControlPod, ...] = ()
 
+    @property
+    def components(self) -> tuple[ControlPod | Service, ...]:
+        """The host's Kubernetes components, in every form."""
+        return (*self.pods, *self.services)
+
     def running(self, programs: Collection[str]) -> tuple[list[Service], list[ControlPod]]:
-        """Return the host's systemd units and static pods that run any of ``programs``."""
-        units = [service for service in self.services if service.unit.removesuffix(".service") in programs]
+        """Return the host's services and static pods that run any of ``programs``."""
+        units = [service for service in self.services if service.program in programs]
         return units, [pod for pod in self.pods if pod.program in programs]
 
 

@@ -205,11 +205,11 @@ def _control_plane_warnings(survey: Survey) -> tuple[Reason, ...]:
         Reason(
             code="control-plane-not-stopped",
             subject=host.name,
-            text=f"{host.name}: cannot stop the control plane ({host.unreachable or host.fault}); once the "
-            "cluster is back, restart kube-apiserver, controller-manager and scheduler on this host, or "
+            text=f"{host.name}: cannot stop the control plane ({host.unreachable or host.fault or host.unmanaged}); "
+            "once the cluster is back, restart kube-apiserver, controller-manager and scheduler on this host, or "
             "their caches will stay stale",
         )
         for host in survey.hosts
-        if (host.unreachable or host.fault) and "control-plane" in host.roles
+        if host.unmanaged or ((host.unreachable or host.fault) and "control-plane" in host.roles)
     ]
     return tuple(warnings)

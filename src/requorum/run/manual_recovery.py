@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from requorum.deployments import kinds
-from requorum.deployments.systemd.manual_commands import systemctl
+from requorum.deployments.controlplane import manual_commands as service_commands
 from requorum.evidence.model import HostEvidence
 from requorum.procedures.model import PlanMember, dir_pairs, stored_trees, work_dir_of
 from requorum.run.support import manual_commands
@@ -80,14 +80,14 @@ def runbook(
 def _stop_commands(host: HostEvidence, run: str) -> tuple[Line, ...]:
     return (
         *(manual_commands.fence_pod(pod, run) for pod in host.pods),
-        *(line(*systemctl("stop", service.unit)) for service in host.services),
+        *service_commands.fence(host.services, run),
         *map(manual_commands.stop_pod, host.pods),
     )
 
 
 def _restart_commands(host: HostEvidence, run: str) -> tuple[Line, ...]:
     return (
-        *(line(*systemctl("start", service.unit)) for service in reversed(host.services) if service.wanted),
+        *service_commands.release(host.services[::-1], run),
         *(manual_commands.restore_pod(pod, run) for pod in host.pods),
     )
 

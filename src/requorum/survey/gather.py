@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from requorum.datafiles.files import DataFiles, files_of
-from requorum.deployments import controlplane, kinds, kubelet, name_resolution
+from requorum.deployments import kinds, name_resolution
 from requorum.deployments.config import MemberConfig
+from requorum.deployments.controlplane import components
 from requorum.deployments.values import Deployment
 from requorum.errors import RequorumError, Unreachable, UsageError
 from requorum.etcd import versions
@@ -23,12 +24,10 @@ from requorum.evidence.bases import KnownRestore
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.model import (
     Certificate,
-    ControlPod,
     HostEvidence,
     LiveEvidence,
     LogEvidence,
     MemberEvidence,
-    Service,
     Survey,
     Unknown,
 )
@@ -36,7 +35,7 @@ from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import is_stored
 from requorum.hosts.connection import Connection, Connections, LocalConnection
 from requorum.hosts.parallel import Task, parallel_map
-from requorum.hosts.system import net, systemd
+from requorum.hosts.system import net
 from requorum.inventory.inventory import Host, Inventory
 from requorum.shellwords import quote
 from requorum.survey.comparison import WAL_HASH_KEY, ComparisonResults, compare_with_backups
@@ -53,9 +52,6 @@ if TYPE_CHECKING:
 MAX_PARALLEL_READS = 40
 
 shell_fallback.register()
-
-SERVICES = ("kube-apiserver.service", "kube-controller-manager.service", "kube-scheduler.service", "kubelet.service")
-"""The Kubernetes systemd units to stop before stopping etcd, in order. They are started in reverse order."""
 
 
 def survey_hosts(
@@ -99,7 +95,7 @@ def survey_hosts(
     members, host_evidence, given = _run_together(member_jobs, host_jobs, snapshot_job)
     members = distribution.recognize(members, hosts, connections)
     assumed = {host.name for host in hosts if host.assumed}
-    etcd_optional = {host.name for host in host_evidence if host.name in assumed and _has_api_server(host)}
+    etcd_optional = {host.name for host in host_evidence if host.name in assumed and host.has_api_server}
     members = [member for member in members if not (member.absent and member.host in etcd_optional)]
     members = leftovers.drop_member_dirs(members)
     members = status.with_hashes(members, lambda member: connections[member.host])
@@ -116,13 +112,6 @@ def _list_stores(search: StoreSearch | None, files: DataFiles, *, refresh: bool)
     from requorum.survey.snapshots.stored import StoredBackups  # imported late, because many surveys have no store
 
     return StoredBackups(search, files, refresh=refresh and search.automatic)
-
-
-def _has_api_server(host: HostEvidence) -> bool:
-    return any(
-        "kube-apiserver" in name
-        for name in (*(unit.unit for unit in host.services), *(pod.program for pod in host.pods))
-    )
 
 
 def _looks_like_an_inventory(path: Path) -> bool:
@@ -248,7 +237,7 @@ def _assemble_survey(
 
 
 def survey_host(host: Host, connection: Connection) -> HostEvidence:
-    """Return a host's clock offset, Kubernetes units and control-plane pods."""
+    """Return a host's clock offset and Kubernetes components."""
     evidence = HostEvidence(name=host.name, roles=host.roles, address=host.address)
     try:
         python = connection.has_python  # this connects, which must not count as the clock's delay
@@ -258,27 +247,18 @@ def survey_host(host: Host, connection: Connection) -> HostEvidence:
         evidence = dataclasses.replace(
             evidence, clock_ahead=round(ahead, 1), python=python, why_bare=connection.python_rejection
         )
-        services = services_of(connection) if host.etcd.supervised else ()
-        pods = pods_of(connection) if host.etcd.supervised else ()
+        if host.address.workload:
+            return dataclasses.replace(evidence, unmanaged=components.why_outside_helper(connection))
+        if not host.etcd.supervised:
+            return evidence
+        found, expected = components.find(connection), "control-plane" in host.roles and not host.assumed
+        unmanaged = components.why_unmanaged(connection, found, expected=expected)
     except Unreachable as err:
         return dataclasses.replace(evidence, unreachable=err.message)
     except (RequorumError, OSError) as err:
         return dataclasses.replace(evidence, fault=err.message if isinstance(err, RequorumError) else str(err))
-    return dataclasses.replace(evidence, services=services, pods=pods)
-
-
-def services_of(connection: Connection) -> tuple[Service, ...]:
-    """Return the Kubernetes systemd units that are installed on a host."""
-    return tuple(
-        Service(unit=unit.name, active=unit.active, wanted=unit.wanted, fenced_by=unit.fenced_by, fences=unit.fences)
-        for unit in connection.call(systemd.show_units, list(SERVICES))
-        if unit.installed
-    )
-
-
-def pods_of(connection: Connection) -> tuple[ControlPod, ...]:
-    """Return the control plane's static pods on a host."""
-    return controlplane.find(connection, kubelet.read(connection))
+    services, pods = components.services_in(found), components.pods_in(found)
+    return dataclasses.replace(evidence, services=services, pods=pods, unmanaged=unmanaged)
 
 
 def survey_member(

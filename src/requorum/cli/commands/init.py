@@ -141,8 +141,7 @@ def _host_entry(host: Host, surveyed: HostEvidence, member: MemberEvidence | Non
     runs_etcd = member is not None and member.known_deployment is not None and member.known_deployment.supervised
     if runs_etcd:
         roles.append("etcd")
-    servers = {service.unit for service in surveyed.services} | {f"{pod.program}.service" for pod in surveyed.pods}
-    if "kube-apiserver.service" in servers or ("control-plane" in host.roles and surveyed.services and not runs_etcd):
+    if surveyed.has_api_server or ("control-plane" in host.roles and surveyed.services and not runs_etcd):
         roles.append("control-plane")
     entry: dict[str, Any] = {"roles": roles, **entries.connection(host)}
     if runs_etcd and member is not None and member.known_deployment:

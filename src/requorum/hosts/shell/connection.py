@@ -346,6 +346,23 @@ def _probe_reaction(host: Shell, url: str, seconds: float) -> bool | None:
     return b"reacted" in output if b"connected" in output else None
 
 
+def _diagnose_apiserver(host: Shell, url: str, identities: Sequence[Sequence[str]] = ()) -> str:
+    """Ask with curl. Without curl, check only that the port is open."""
+    argv = ["curl", "-qgksS", "--noproxy", "*", "-w", r"\n%{http_code}", url]
+    for options in ([], *(["--cert", cert, "--key", key] for cert, key in identities)):
+        try:
+            text, _, status = _run(host, [*argv, *options], seconds=net.RESPONSE_SECONDS).out.rpartition("\n")
+        except commands.NotFound:
+            return "" if _probe_port(host, url) else "nothing is listening"
+        except commands.ProgramError as err:
+            if options and not isinstance(err, commands.TimedOut):
+                continue  # the certificate is unusable
+            return str(err)
+        if status not in ("401", "403"):
+            return net.describe_readyz(int(status) if status.isdecimal() else 0, text)
+    return ""
+
+
 def _read_owner(host: Shell, path: Path) -> ownership.Owner:
     output = host.check_output("exec stat -L -c '%u:%g:%a:%U:%G' -- \"$1\"", path)
     uid, gid, mode, user, group = output.strip().replace("UNKNOWN", "").split(":", 4)
@@ -362,7 +379,7 @@ SHELL_FALLBACKS: dict[Callable[..., Any], Callable[..., Any]] = {
     net.read_clock: lambda host: float(host.check_output("date +%s.%N")),
     net.fetch_metrics: lambda host, url, ca, cert, key: _raise_no_http(f"{url}/metrics"),
     net.probe_health: lambda host, url, ca, cert, key: _raise_no_http(f"{url}/health"),
-    net.diagnose_apiserver: lambda host, url: "" if _probe_port(host, url) else f"nothing is listening at {url}",
+    net.diagnose_apiserver: _diagnose_apiserver,
     net.probe_port: _probe_port,
     net.probe_reaction: _probe_reaction,
     net.find_unresolvable: _find_unresolvable,

@@ -187,29 +187,49 @@ def _get(url: str, path: str, ca: str, cert: str, key: str) -> str:
         return response.read(MAX_RESPONSE_BYTES).decode(errors="replace")
 
 
-def diagnose_apiserver(url: str) -> str:
-    """Return why an API server's ``/readyz`` check fails.
+def diagnose_apiserver(url: str, identities: Sequence[Sequence[str]] = ()) -> str:
+    """Return why an API server's ``/readyz`` check fails, or an empty string.
 
-    The result is empty if the server is ready, or if it is serving but rejects anonymous requests.
+    If the server rejects anonymous requests, each certificate and key in ``identities`` is tried. A server that rejects
+    them all counts as ready, because it is serving and reveals nothing more.
     """
+    try:
+        status, text = _ask_apiserver(url, ())
+    except (OSError, ValueError, http.client.HTTPException) as err:
+        return str(err) or type(err).__name__
+    for identity in identities:
+        if status in (401, 403):
+            try:
+                status, text = _ask_apiserver(url, identity)
+            except socket.timeout:
+                return "timed out"
+            except (OSError, ValueError, http.client.HTTPException):
+                continue  # the certificate is unusable
+    return describe_readyz(status, text)
+
+
+def describe_readyz(status: int, text: str) -> str:
+    """Return the failed checks in a response from ``/readyz``, or an empty string if it reports no failure."""
+    if status in (200, 401, 403):
+        return ""
+    failed = [line for line in text.splitlines() if "failed" in line]
+    return f"status {status}: {'; '.join(failed)[:300]}"
+
+
+def _ask_apiserver(url: str, identity: Sequence[str]) -> tuple[int, str]:
     parts = urlsplit(url)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # the default context would load the system's CAs at every poll
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE  # this probe sends no secrets and only checks availability
-    try:
-        connection = http.client.HTTPSConnection(
-            parts.hostname or "", parts.port or 6443, timeout=RESPONSE_SECONDS, context=context
-        )
-        with contextlib.closing(connection):
-            connection.request("GET", parts.path)
-            response = connection.getresponse()
-            text = response.read(MAX_RESPONSE_BYTES).decode(errors="replace")
-    except (OSError, ValueError, http.client.HTTPException) as err:
-        return str(err)
-    if response.status in (200, 401, 403):
-        return ""
-    failed = [line for line in text.splitlines() if "failed" in line]
-    return f"status {response.status}: {'; '.join(failed)[:300]}"
+    if identity:
+        context.load_cert_chain(identity[0], identity[1], password="")
+    connection = http.client.HTTPSConnection(
+        parts.hostname or "", parts.port or 6443, timeout=RESPONSE_SECONDS, context=context
+    )
+    with contextlib.closing(connection):
+        connection.request("GET", parts.path)
+        response = connection.getresponse()
+        return response.status, response.read(MAX_RESPONSE_BYTES).decode(errors="replace")
 
 
 def read_clock() -> float:

@@ -50,6 +50,11 @@ class HelperConnection(RemoteConnection):
         self._address = ""
 
     @property
+    def engine_host(self) -> RemoteConnection | None:
+        """The connection to the host of the container's engine, if that is reached over ssh."""
+        return self._ssh
+
+    @property
     def has_python(self) -> bool:
         """Connect, and return True. A helper without Python counts as unreachable."""
         return self._connect() is not None

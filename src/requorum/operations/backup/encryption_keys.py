@@ -3,15 +3,14 @@
 A key is identified as PROVIDER:NAME. Only names leave the hosts, so a key replaced under the same name goes unnoticed.
 """
 
-import contextlib
-import os
 import re
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
 from requorum import shell_scripts
-from requorum.deployments import controlplane, kubelet, settings
+from requorum.deployments import key_paths
+from requorum.deployments.controlplane import programs
 from requorum.errors import RequorumError
 from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
 from requorum.etcdfiles.bolt.tree import Tree
@@ -21,7 +20,7 @@ from requorum.etcdfiles.protowire import WireError
 from requorum.grammar import join_names
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
-from requorum.hosts.system import commands, processes
+from requorum.hosts.system import commands
 from requorum.operations.hosts import ClusterAccess
 from requorum.reasons import Reason
 
@@ -62,15 +61,14 @@ def find_configuration(host: Connection) -> tuple[str, str] | None:
 
     Both are empty if the API server has none. The result is None if the host has no API server.
     """
-    for process in host.call(processes.list_processes):
-        if process.on_host and os.path.basename(process.words[0]) == controlplane.COMPONENTS[0]:
-            path = settings.from_flags(process.words).get(_FLAG, "")
-            return path, path and f"/proc/{process.pid}/{'root' if path.startswith('/') else 'cwd'}/{path}"
-    with contextlib.suppress(RequorumError):  # the host has no systemd or kubelet
-        for pod in controlplane.find(host, kubelet.read(host)):
-            if pod.program == controlplane.COMPONENTS[0]:
-                path = settings.from_flags(controlplane.command_of(host, pod)).get(_FLAG, "")
-                return path, path
+    if process := programs.find_process(host, programs.API_SERVER):
+        path = programs.Launch(argv=process.words).flag(_FLAG)
+        return path, path and f"/proc/{process.pid}/{'root' if path.startswith('/') else 'cwd'}/{path}"
+    for program, launch in key_paths.read_launches(host)[0]:
+        if program == programs.API_SERVER and programs.is_api_server(launch):
+            if launch.problem:
+                raise RequorumError(launch.problem)
+            return launch.flag(_FLAG), launch.host_path(launch.flag(_FLAG)) or launch.flag(_FLAG)
     return None
 
 

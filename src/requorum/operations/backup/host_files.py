@@ -11,6 +11,7 @@ from requorum.backups.manifest import BackupHost
 from requorum.backups.redaction import remove_secrets
 from requorum.deployments import key_paths, kinds
 from requorum.deployments.config import MemberConfig
+from requorum.deployments.controlplane import components
 from requorum.deployments.values import Deployment
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
@@ -39,7 +40,7 @@ def collect(access: ClusterAccess, *, include_secrets: bool = False) -> HostFile
     readers = [_Reader(host, access.connections[host.name]) for host in hosts]
     parallel_map(lambda reader: reader.read_all(include_secrets=include_secrets), readers)
     if include_secrets and not any(reader.has_api_server for reader in readers):
-        access.where.tell("note: no API server was found on the hosts, so the backup has no EncryptionConfiguration")
+        access.where.tell("note: no API server was found on the hosts, so the backup may lack the keys of Kubernetes")
     originals = {name: saved for reader in readers for name, saved in reader.originals.items()}
     return HostFiles(
         config=host_archive.write({name: Saved(raw) for reader in readers for name, raw in reader.redacted.items()}),
@@ -108,11 +109,17 @@ class _Reader:
             self._read(path)
         for path in paths.kubernetes:
             self._read(path, root=paths.root)
-        if paths.in_container:
-            if root := key_paths.process_directory(self._connection, paths.in_container):
-                self._read(paths.in_container, root=root)
+        for program, path in paths.in_container:
+            if root := key_paths.process_directory(self._connection, program, path):
+                self._read(path, root=root)
             else:
-                self.problems.append(f"{paths.in_container} is inside the API server's container, which is not running")
+                self.problems.append(f"{path} is inside the container of {program}, which is not running")
+        self.problems += paths.problems
+        if self.host.address.workload and (outside := components.why_outside_helper(self._connection)):
+            self.has_api_server = True
+            self.problems.append(outside)
+        for path in paths.extra:
+            self._read(path, root=paths.root, optional=True)
         for path in paths.ca_keys:
             self._read(path, optional=True)
         for directory in key_paths.DIRECTORIES if paths.has_api_server or self.host.etcd.supervised else ():

@@ -3,15 +3,15 @@
 The API servers must be ready or, without Kubernetes, etcd must respond.
 """
 
-import os
 import re
 from dataclasses import dataclass
 
-from requorum.deployments import controlplane
+from requorum.deployments.controlplane import components, readiness
+from requorum.deployments.controlplane.programs import API_SERVER
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import parallel_map
-from requorum.hosts.system import net, processes, systemd
+from requorum.hosts.system import net
 from requorum.procedures.model import PlanHost
 from requorum.reasons import reasons_of
 from requorum.run.state.journal import Journal
@@ -19,7 +19,6 @@ from requorum.run.steps.common import verify
 from requorum.run.steps.power import verify_startup
 from requorum.warning_codes import WarningCode
 
-API_SERVER = controlplane.COMPONENTS[0]
 PREFIX = "REQUORUM_HOOK_"
 MARKER = f"{PREFIX}RUN"
 """The environment variable that identifies processes started by a hook."""
@@ -53,7 +52,7 @@ def probe(journal: Journal, connections: Connections, *, need_all: bool) -> Read
     """
     plan = journal.plan
     reachable = set(connections.names()) - journal.absent.keys()
-    servers = [host for host in plan.hosts if _has_server(host)]
+    servers = [host for host in plan.hosts if _servers(host)]
     if not servers:
         members = [member for member in plan.started if member.host in reachable]
         listening = parallel_map(
@@ -73,9 +72,8 @@ def probe(journal: Journal, connections: Connections, *, need_all: bool) -> Read
     return Readiness(obstacle="" if ready else "no API server host is reachable", ready=ready)
 
 
-def _has_server(host: PlanHost) -> bool:
-    services, pods = host.running([API_SERVER])
-    return bool(pods) or any(service.wanted for service in services)
+def _servers(host: PlanHost) -> list[components.Component]:
+    return [it for it in host.components if it.program == API_SERVER and components.is_wanted(it)]
 
 
 def _is_listening(connection: Connection, url: str) -> bool:
@@ -86,25 +84,10 @@ def _is_listening(connection: Connection, url: str) -> bool:
 
 
 def _not_ready_reason(connection: Connection, host: PlanHost) -> str:
-    services, pods = host.running([API_SERVER])
     try:
-        if pods:
-            return connection.call(net.diagnose_apiserver, controlplane.ready_url(connection, pods[0]))
-        (unit,) = connection.call(systemd.show_units, [services[0].unit])
-        if unit.active != "active":
-            return f"{unit.name} is {unit.active}"
-        url = _ready_url_of_process(connection)
-        return connection.call(net.diagnose_apiserver, url) if url else ""
+        return readiness.diagnose(connection, _servers(host)[0])
     except (RequorumError, OSError) as err:
         return str(err)
-
-
-def _ready_url_of_process(connection: Connection) -> str:
-    """Return the /readyz URL of an API server process on the host network, or an empty string if there is none."""
-    for command in connection.call(processes.list_processes):
-        if command.on_host and os.path.basename(command.words[0]) == API_SERVER:
-            return controlplane.ready_url_from_argv(command.words)
-    return ""
 
 
 def environment(journal: Journal, hook: str) -> dict[str, str]:

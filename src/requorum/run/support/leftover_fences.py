@@ -4,14 +4,12 @@ import contextlib
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
-from requorum.deployments import controlplane
+from requorum.deployments.controlplane import components
 from requorum.deployments.run_names import is_power_run
 from requorum.errors import RequorumError
 from requorum.evidence.model import ControlPod, DiskLayout, Service, Survey
 from requorum.hosts.connection import Connection, Connections
-from requorum.hosts.system import systemd
 from requorum.run.state import journal, lock, takeover, traces
-from requorum.survey import gather
 
 IsFinished = Callable[[str], bool]
 
@@ -45,16 +43,11 @@ def release(connection: Connection, is_finished: IsFinished) -> list[str]:
     Only fences from finished runs are lifted, and never the fence on etcd itself. Services that were running before
     they were fenced are started, even if the host's etcd member is not serving.
     """
-    services, pods = gather.services_of(connection), gather.pods_of(connection)
-    runs = runs_fencing([*services, *pods], is_finished)
-    services = tuple(service for service in services if set(runs) & set(service.fences))
-    pods = tuple(pod for pod in pods if set(runs) & set(pod.fences))
-    for run in runs:
-        controlplane.lift_fence(connection, pods, run)
-    if services:
-        connection.call(systemd.unfence, [service.unit for service in services], runs)
-        connection.call(systemd.start, [service.unit for service in reversed(services) if service.wanted], wait=False)
-    return [*(service.unit.removesuffix(".service") for service in services), *(pod.program for pod in pods)]
+    found = components.find(connection)
+    runs = runs_fencing(found, is_finished)
+    fenced = [component for component in found if set(runs) & set(component.fences)]
+    components.release(connection, fenced, runs)
+    return components.short_names([*components.services_in(fenced), *components.pods_in(fenced)])
 
 
 def stale_lock(connection: Connection, layout: DiskLayout, is_finished: IsFinished) -> str:

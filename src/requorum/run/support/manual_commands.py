@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from requorum.deployments import controlplane, parked_manifests
+from requorum.deployments import parked_manifests
+from requorum.deployments.controlplane.programs import API_SERVER
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.procedures.model import DirPair, Plan, PlanMember, work_dir_of
 from requorum.proof.alarms import LONG_TIMEOUT
@@ -88,9 +89,5 @@ def stop_pod(pod: ControlPod) -> Line:
 
 def restore_pod(pod: ControlPod, run: str) -> Line:
     """Return the command that moves a static pod's manifest back into kubelet's manifest directory."""
-    note = (
-        "then wait for /readyz to report that the API server is ready"
-        if pod.program == controlplane.COMPONENTS[0]
-        else ""
-    )
+    note = "then wait for /readyz to report that the API server is ready" if pod.program == API_SERVER else ""
     return line("mv", "-n", parked_manifests.fenced_path(Path(pod.manifest), run), pod.manifest, note=note)

@@ -7,24 +7,24 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from requorum.deployments import controlplane, kinds, kubelet, probes
-from requorum.deployments.systemd.manual_commands import systemctl
+from requorum.deployments import kinds
+from requorum.deployments.controlplane import components
+from requorum.deployments.controlplane import manual_commands as service_commands
 from requorum.errors import RequorumError
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import call_with_timeout, parallel_map
-from requorum.hosts.system import commands, processes, systemd
+from requorum.hosts.system import commands, processes
 from requorum.kubernetes.kubectl import Kubectl
 from requorum.polling import attempts
 from requorum.procedures.model import Plan, PlanHost, PlanMember
-from requorum.procedures.shutdown import API_SERVERS
 from requorum.proof import prove
 from requorum.proof.kubernetes import kubectl_for
 from requorum.reasons import Reason, add_warnings
 from requorum.run.state.journal import Journal
 from requorum.run.support.context import Context, member_directories
 from requorum.run.support.manual_commands import stop_pod
-from requorum.shellwords import Line, line
+from requorum.shellwords import Line
 from requorum.survey.member.status import port_of
 
 T = TypeVar("T")
@@ -128,29 +128,15 @@ def stop_components(connection: Connection, host: PlanHost, names: Sequence[str]
 
     For static pods, kubelet is stopped first, because it would restart them.
     """
-    services, pods = host.running(names)
-    if pods:
-        probes.cancel_timer(connection)
-        connection.call(systemd.stop, kubelet.UNIT)
-        controlplane.stop(connection, pods, names, GRACE_SECONDS)
-    parallel_map(lambda service: _stop_unit(connection, service.unit), services)
-    return Outcome(done=(*(pod.program for pod in pods), *(service.unit for service in services)))
-
-
-def _stop_unit(connection: Connection, unit: str) -> None:
-    try:
-        grace = GRACE_SECONDS if unit.removesuffix(".service") in API_SERVERS else math.inf
-        call_with_timeout(lambda: connection.call(systemd.stop, unit), grace)
-    except TimeoutError:
-        machine.output_or_empty(connection, "systemctl", "kill", "--signal=KILL", unit)
-        connection.call(systemd.stop, unit)
+    stopped = components.stop(connection, host.components, names, GRACE_SECONDS)
+    return Outcome(done=tuple(map(components.name_of, stopped)))
 
 
 def stop_commands(host: PlanHost, names: Sequence[str]) -> tuple[Line, ...]:
     """Return the runbook commands that stop the named Kubernetes components on a host."""
     services, pods = host.running(names)
-    stopped = [kubelet.UNIT] * bool(pods) + [service.unit for service in services]
-    return (line(*systemctl("stop", *stopped)), *map(stop_pod, pods))
+    kubelets = components.kubelets_in(host.services) if pods else []
+    return (*service_commands.apply("stop", [*kubelets, *services]), *map(stop_pod, pods))
 
 
 def stop_member(host: Connection, plan: Plan, member: PlanMember) -> None:

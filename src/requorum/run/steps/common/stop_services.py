@@ -1,45 +1,36 @@
 """Stop and fence the Kubernetes services on a host, so that they cannot write to etcd."""
 
 from dataclasses import dataclass
-from pathlib import Path
 
-from requorum.deployments import controlplane, kinds, parked_manifests
+from requorum.deployments import kinds
+from requorum.deployments.controlplane import components
+from requorum.deployments.controlplane import manual_commands as service_commands
 from requorum.deployments.run_names import is_power_run
 from requorum.deployments.staticpod.values import ControlPod
-from requorum.deployments.systemd.manual_commands import systemctl
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.evidence.model import Service
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import systemd
 from requorum.procedures.model import Plan, PlanHost, PlanMember
 from requorum.run.support.context import Context
 from requorum.run.support.live_guard import refuse_if_live
 from requorum.run.support.manual_commands import fence_pod, stop_pod
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, line
+from requorum.shellwords import Line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stopped:
-    """The pods and units that were stopped, in order."""
+    """The pods, units and containers that were stopped, in order."""
 
     stopped: tuple[str, ...] = ()
 
 
 def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
-    names = [service.unit for service in host.services]
-    lines = [fence_pod(pod, plan.run) for pod in host.pods]
-    lines += (
-        [
-            line(
-                *systemctl("stop", *names),
-                note="also fence each unit so that it cannot restart, using the same method as for etcd",
-            )
-        ]
-        if names
-        else []
+    return (
+        *(fence_pod(pod, plan.run) for pod in host.pods),
+        *service_commands.fence(host.services, plan.run),
+        *map(stop_pod, host.pods),
     )
-    return (*lines, *map(stop_pod, host.pods))
 
 
 def do(context: Context, host: PlanHost) -> Stopped:
@@ -55,7 +46,7 @@ def do(context: Context, host: PlanHost) -> Stopped:
     )
     for member in _members_to_fence(context, host):
         kinds.driver_for(member.deployment).prepare_fence(context.host(member), member.deployment)
-    return fence(context.connections[host.name], host, context.plan.run, controlplane.GRACE_WITHOUT_ETCD)
+    return fence(context.connections[host.name], host, context.plan.run, components.GRACE_WITHOUT_ETCD)
 
 
 def _members_to_fence(context: Context, host: PlanHost) -> list[PlanMember]:
@@ -70,12 +61,10 @@ def stop(context: Context, host: PlanHost) -> Stopped:
     return fence(context.connections[host.name], host, context.plan.run)
 
 
-def fence(connection: Connection, host: PlanHost, run: str, grace: float = controlplane.GRACE_SECONDS) -> Stopped:
+def fence(connection: Connection, host: PlanHost, run: str, grace: float = components.GRACE_SECONDS) -> Stopped:
     """Fence and stop a host's services on behalf of ``run``. Kill pod processes that outlast ``grace`` seconds."""
-    controlplane.fence(connection, host.pods, run)
-    connection.call(systemd.fence, [service.unit for service in host.services], run, shared=True)
-    controlplane.stop(connection, host.pods, grace=grace)
-    return Stopped(stopped=(*(pod.program for pod in host.pods), *(service.unit for service in host.services)))
+    components.fence(connection, host.components, run, grace)
+    return Stopped(stopped=tuple(map(components.name_of, host.components)))
 
 
 def undo(context: Context, host: PlanHost) -> None:
@@ -86,17 +75,9 @@ def undo(context: Context, host: PlanHost) -> None:
     connection, inherited = context.connections[host.name], inherited_fences(context.plan)
     for member in _members_to_fence(context, host):
         kinds.driver_for(member.deployment).clear_temporary_settings(connection, member.deployment)
-    for pod in host.pods:
-        for run in fences_of(pod):
-            if run in inherited:
-                controlplane.fence(connection, [pod], run)
-        controlplane.lift_fence(connection, [pod], context.plan.run)
-    for service in host.services:
-        for run in fences_of(service):
-            if run in inherited:
-                connection.call(systemd.fence, [service.unit], run, shared=True)
-    connection.call(systemd.unfence, [service.unit for service in host.services], [context.plan.run])
-    connection.call(systemd.start, [service.unit for service in reversed(host.services) if service.wanted], wait=False)
+    for run in sorted(inherited):
+        components.add_fences(connection, [it for it in host.components if run in fences_of(it)], run)
+    components.release(connection, host.components, [context.plan.run])
 
 
 def fences_of(service: Service | ControlPod) -> tuple[str, ...]:
@@ -117,8 +98,7 @@ def inherited_fences(plan: Plan) -> frozenset[str]:
     Any other fence on kubelet or an API server belongs to another cluster on the same hosts, and stays in place.
     """
     member_fences = {member.deployment.fenced_by for member in plan.members}
-    service_fences = {run for host in plan.hosts for service in host.services for run in service.fences}
-    service_fences |= {run for host in plan.hosts for pod in host.pods for run in pod.fences}
+    service_fences = {run for host in plan.hosts for component in host.components for run in component.fences}
     manual = {run for run in member_fences if run.startswith(MANUAL_FENCE_PREFIX)}
     return frozenset(
         manual | set(filter(is_power_run, member_fences | service_fences)) | (service_fences & set(plan.earlier_runs))
@@ -128,9 +108,8 @@ def inherited_fences(plan: Plan) -> frozenset[str]:
 def keep_stopped(context: Context, host: PlanHost) -> None:
     """Stop the host's services again if any has been restarted or unfenced since this run stopped them."""
     connection, run = context.connections[host.name], context.plan.run
-    states = connection.call(systemd.show_units, [service.unit for service in host.services]) if host.services else ()
-    restarted = any(unit.main_pid or run not in unit.fences for unit in states if unit.installed)
-    if restarted or any(run not in parked_manifests.fences(connection, Path(pod.manifest)) for pod in host.pods):
+    restarted = any(components.read_state(connection, service).running for service in host.services)
+    if restarted or any(run not in components.read_fences(connection, it) for it in host.components):
         stop(context, host)
 
 

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from requorum.deployments import kinds
+from requorum.deployments.controlplane import components
 from requorum.hosts.system import systemd
 from requorum.procedures.model import Plan, PlanMember
 from requorum.run.state import lock
@@ -26,8 +27,8 @@ def runbook_lines(_: Plan, member: PlanMember) -> tuple[Line, ...]:
 def do(context: Context, member: PlanMember) -> Unlocked:
     """Release the member's lock. Set-aside data is kept until ``requorum cleanup``."""
     kinds.driver_for(member.deployment).clear_temporary_settings(context.host(member), member.deployment)
-    if services := context.plan.host(member.host).services:
-        context.host(member).call(systemd.reload_if_stale, [service.unit for service in services])
+    if units := components.unit_names(context.plan.host(member.host).services):
+        context.host(member).call(systemd.reload_if_stale, units)
     if context.plan.kind != "shutdown":
         shutdown_record.close(
             context.host(member), member.place, member.config, context.plan.run, again=context.plan.switches

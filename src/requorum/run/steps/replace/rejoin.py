@@ -26,7 +26,7 @@ class Rejoined:
 
     - ``failed``: why the member did not rejoin, or empty on success.
     - ``proof``: the result of comparing the serving members afterward.
-    - ``not_ready``: a message for each API server on the member's host that is not ready.
+    - ``not_ready``: a message for each control plane component on the member's host that is not ready.
     """
 
     failed: str = ""
@@ -64,7 +64,7 @@ def do(context: Context, member: PlanMember) -> Rejoined:
     except RequorumError as err:
         failed = failed or str(err)
     hosts = [host for host in context.plan.hosts if host.name == member.host and not failed]
-    not_ready = [reason for host in hosts for reason in start_services.wait_for_api_servers(context.host(member), host)]
+    not_ready = [reason for host in hosts for reason in start_services.wait_until_ready(context.host(member), host)]
     return Rejoined(failed=failed, proof=proof, not_ready=tuple(not_ready))
 
 

@@ -1,4 +1,4 @@
-"""Stop and restart the static pods of the Kubernetes API server, controller manager and scheduler.
+"""Find, inspect and stop the static pods of the Kubernetes API server, controller manager and scheduler.
 
 These pods cause writes to etcd. They are fenced by moving their manifests out of kubelet's manifest directory, and the
 manifests are later restored unchanged. The API server starts first, and the others follow once it is ready.
@@ -9,26 +9,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.deployments import manifest, parked_manifests, settings
+from requorum.deployments import manifest, parked_manifests
+from requorum.deployments.controlplane import scripts
+from requorum.deployments.controlplane.programs import COMPONENTS, Launch, State, identify
 from requorum.deployments.kubelet import Kubelet
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
-from requorum.hosts.system import cri, net, processes
+from requorum.hosts.system import cri, processes
 from requorum.polling import attempts
-
-COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
-"""The Kubernetes control plane components in start order, with the API server first."""
-READY_SECONDS = 120.0
-GRACE_SECONDS = processes.STOP_SECONDS / 2
-"""The delay between SIGTERM and SIGKILL when stopping a control plane process while etcd may still be serving."""
-GRACE_WITHOUT_ETCD = 0.5
-"""The delay in seconds between SIGTERM and SIGKILL when stopping a control plane process while etcd has no leader.
-
-A longer wait would only add downtime. The API server cannot finish requests or shut down gracefully without etcd, and
-has no local state to lose. The controller manager and the scheduler exit immediately.
-"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,21 +65,12 @@ def _read_component(host: Connection, path: Path) -> _Component | None:
         for word in command:
             if os.path.basename(word) in COMPONENTS:
                 return _Component(pod=pod, program=os.path.basename(word), command=command)
+        if (program := identify(scripts.unwrap(command, {}))) in COMPONENTS:
+            return _Component(pod=pod, program=program, command=command)
     return None
 
 
-def fence(host: Connection, pods: Sequence[ControlPod], run: str) -> None:
-    """Fence the pods by moving their manifests out of kubelet's manifest directory. Other runs' fences are kept."""
-    for pod in pods:
-        parked_manifests.fence_shared(host, Path(pod.manifest), run)
-
-
-def stop(
-    host: Connection,
-    pods: Sequence[ControlPod],
-    programs: Sequence[str] = COMPONENTS,
-    grace: float = GRACE_SECONDS,
-) -> None:
+def stop(host: Connection, pods: Sequence[ControlPod], programs: Sequence[str], grace: float) -> None:
     """Stop the pods' processes, killing any that outlive ``grace`` seconds. kubelet must already be stopped.
 
     A pod whose manifest was moved manually is missing from ``pods``. To cover such pods, processes that run one of
@@ -119,44 +100,25 @@ def _running_containers(host: Connection, pod: ControlPod) -> tuple[str, ...]:
         return ()
 
 
-def lift_fence(host: Connection, pods: Sequence[ControlPod], run: str) -> None:
-    """Lift this run's fence on the pods, and restore each manifest that no other run has fenced."""
-    for pod in pods:
-        parked_manifests.release(host, Path(pod.manifest), run)
+def read_launch(host: Connection, pod: ControlPod) -> Launch:
+    """Return how a pod's manifest starts its program."""
+    if (component := _read_component(host, Path(pod.manifest))) is None:
+        return Launch(problem=f"cannot read {pod.manifest}")
+    argv, raw = scripts.unwrap(component.command, {}), parked_manifests.read(host, Path(pod.manifest))
+    try:
+        return Launch(argv=argv, mounts=tuple(manifest.mounts_of(raw, pod.manifest, component.command).items()))
+    except RequorumError as err:
+        return Launch(argv=argv, mounts=(), problem=err.message)
 
 
-def ready_url(host: Connection, pod: ControlPod) -> str:
-    """Return the URL of an API server's readiness endpoint."""
-    return ready_url_from_argv(command_of(host, pod))
-
-
-def command_of(host: Connection, pod: ControlPod) -> tuple[str, ...]:
-    """Return the command line in a pod's manifest. It is empty if the manifest is unreadable."""
+def read_state(host: Connection, pod: ControlPod) -> State:
+    """Return a pod's current state. Its process shows that even if the container runtime cannot be asked."""
     component = _read_component(host, Path(pod.manifest))
-    return component.command if component else ()
-
-
-def flags_of(host: Connection, pod: ControlPod) -> dict[str, str]:
-    """Return the flags in a pod's manifest, with the host's paths. Raises RequorumError or OSError."""
-    argv = command_of(host, pod)
-    return manifest.host_flags(parked_manifests.read(host, Path(pod.manifest)), pod.manifest, argv) if argv else {}
-
-
-def ready_url_from_argv(argv: Sequence[str]) -> str:
-    """Return the URL of the readiness endpoint of an API server that is started with ``argv``."""
-    flags = settings.from_flags(argv)
-    address = flags.get("bind-address", "")
-    if not address.strip("0.:"):
-        address = "127.0.0.1"  # the server listens on all addresses
-    elif ":" in address:
-        address = f"[{address}]"
-    return f"https://{address}:{flags.get('secure-port') or '6443'}/readyz"
-
-
-def wait_ready(host: Connection, pod: ControlPod) -> str:
-    """Wait until an API server is ready. Return an empty string on success, or the reason after a timeout."""
-    url = ready_url(host, pod)
-    for _ in attempts(READY_SECONDS, 0.2):
-        if not (problem := host.call(net.diagnose_apiserver, url)):
-            return ""
-    return f"{pod.pod} is not ready after {READY_SECONDS:.0f} s: {problem}"
+    pids = [
+        process.pid
+        for process in host.call(processes.list_processes)
+        if (component and process.words == component.command)
+        or (process.on_host and identify(process.words) == pod.program)
+    ]
+    attempt = str(min(pids)) if pids else next(iter(_running_containers(host, pod)), "")
+    return State(running=bool(attempt), attempt=attempt)
