@@ -43,6 +43,7 @@ from requorum.survey.member import binaries as member_binaries
 from requorum.survey.member import distribution, leftovers, liveness, shell_fallback, shutdown_record, status
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import causes, data_dir, disk_layout
+from requorum.survey.snapshots import places
 from requorum.survey.snapshots.candidates import BackupReader
 from requorum.survey.snapshots.selection import Selection, Supplied, expand_supplied
 
@@ -99,7 +100,7 @@ def survey_hosts(
     members = [member for member in members if not (member.absent and member.host in etcd_optional)]
     members = leftovers.drop_member_dirs(members)
     members = status.with_hashes(members, lambda member: connections[member.host])
-    selection = Selection(members, given, backups, own_run, listing.result())
+    selection = Selection(members, given, backups, own_run, listing.result(), places.on_this_machine(inventory))
     results = compare_with_backups(members, selection, source, files, in_full=in_full, find_restores=find_restores)
     return _assemble_survey(
         inventory.cluster, results, selection, in_full=in_full, binaries=binaries, hosts=host_evidence
@@ -221,6 +222,7 @@ def _assemble_survey(
         snapshots=tuple(selection.snapshots),
         stores=selection.store_evidence(),
         other_backups=selection.passed_over,
+        searched=selection.searched,
         etcd_version=max(etcd_versions, key=versions.parse),
         etcdutl_can_bump=all(map(versions.can_bump, etcd_versions)),
         hosts=tuple(hosts),
