@@ -32,7 +32,7 @@ class Setting:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hazard:
-    """A setting that would cause harm the next time etcd starts.
+    """A setting that would cause harm the next time etcd starts or, at level ``info``, a note on a setting.
 
     - ``setting``: the setting as written in the configuration
     - ``where``: the place where the setting is defined
@@ -47,7 +47,7 @@ class Hazard:
     where: str
     effect: str
     remedy: str
-    level: Literal["danger", "warning"]
+    level: Literal["danger", "warning", "info"]
     refuses: bool = False
     flag: str = ""
 

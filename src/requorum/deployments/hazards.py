@@ -174,9 +174,9 @@ def _v2_store_hazard(setting: Setting) -> Hazard:
         where=setting.where,
         effect="clients can write to the legacy v2 store, but a rebuild restores only v3 data (v2 data is in "
         "the .snap files and the WAL, not in the db)",
-        remedy="before a rebuild, check for v2 data with `etcdutl check v2store` (etcd 3.5). Alternatively, "
-        "start etcd on a copy of the data dir and query it with `ETCDCTL_API=2 etcdctl ls -r`",
-        level="warning",
+        remedy="requorum looks for v2 keys, and reports any that it finds",
+        level="info",
+        flag=setting.name,
     )
 
 
