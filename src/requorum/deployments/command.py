@@ -1,4 +1,4 @@
-"""Extract etcd's command line from the command of a unit or container, which may wrap etcd in ``env`` or a shell.
+"""Extract etcd's command line from the command of a pod or container, which may wrap etcd in ``env`` or a shell.
 
 Other wrappers are rejected without being run, because requorum cannot tell which settings and host paths etcd would
 use.
@@ -125,6 +125,16 @@ def _require_etcd(program: str, words: Sequence[str], location: str) -> None:
         raise RequorumError(
             f"{location}: the command runs {words[0]} instead of etcd{engine_note}", hint=_DIRECT_START_HINT
         )
+    refuse_proxy(words, location)
+
+
+def is_etcd_name(path: str) -> bool:
+    """Return whether a program is named ``etcd``, with or without a version."""
+    return bool(_ETCD.fullmatch(os.path.basename(path)))
+
+
+def refuse_proxy(words: Sequence[str], location: str) -> None:
+    """Raise RequorumError if etcd's command line starts a proxy instead of a member."""
     if len(words) > 1 and words[1] in ("gateway", "grpc-proxy"):
         raise RequorumError(
             f"{location}: `etcd {words[1]}` is a proxy, not a cluster member",
