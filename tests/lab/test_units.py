@@ -101,6 +101,7 @@ def test_recovery_edits_settings_at_their_source_and_rollback_restores_them(
         assert token in effective_settings(world.lab, host.name)
         assert "existing" in effective_settings(world.lab, host.name)
     world.audit_writes()
+    assert world.left_over() == []
     world.requorum("rollback", report["run"], *yes)
     assert world.host_states() == before
     assert {host.name: _text(host.root / "etc/etcd.yaml") for host in world.hosts} == yaml

@@ -479,7 +479,7 @@ class World:
     def loaded_drop_ins(self, name: str) -> list[str]:
         """Return the drop-ins of runs that systemd has loaded on a host, even if their files were deleted."""
         loaded = self.lab.ssh(name, f"systemctl show --property=DropInPaths --value {' '.join(self.units)}").split()
-        return [path for path in loaded if "requorum" in path and not path.endswith("/80-requorum.conf")]
+        return [path for path in loaded if "requorum" in path]
 
     def diagnosis(self, child: Child | None = None) -> str:
         """Return requorum's latest output, and the unit state and recent logs of each host."""

@@ -56,11 +56,6 @@ def test_arguments_round_trip_through_a_command_line(words: list[str]) -> None:
     assert exec_line.expand(read, {"A": "b"}) == words
 
 
-@given(WORDS)
-def test_arguments_round_trip_through_a_variable(words: list[str]) -> None:
-    assert exec_line.expand(["$A"], {"A": exec_line.join_value(words)}) == words
-
-
 UNIT = """[Unit]
 ExecStart=/not/this
 [Service]

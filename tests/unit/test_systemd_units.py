@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.deployments import settings
+from requorum.deployments import command, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.systemd import driver as systemd
 from requorum.deployments.systemd import exec_line, unitsettings
@@ -138,6 +138,9 @@ class TestWords:
             "/bin/sh -c 'exec etcd --name m1 --data-dir \"/d\"'",
             '/bin/bash -ec "exec /usr/local/bin/etcd --name=m1 --data-dir=${D}"',
             r'/bin/bash -c "GOMAXPROCS=$(nproc) /usr/bin/etcd --name=m1 --data-dir=\"${D}\""',
+            "/usr/bin/ionice -c2 -n0 taskset -c 0,1 /opt/etcd-v3.5.9 --name m1 --data-dir /d",
+            "/usr/sbin/runuser -u etcd -- etcd --name m1 --data-dir /d",
+            "/bin/sh -c 'sleep 1; exec etcd --name m1 --data-dir /d >>/var/log/etcd 2>&1'",
             "/usr/bin/env ETCD_NAME=m1 /usr/bin/etcd --data-dir=/d",
             "/bin/sh -c 'ETCD_NAME=m1 etcd --data-dir /d'",
         ],
@@ -151,7 +154,6 @@ class TestWords:
     def test_text_after_sh_c_is_the_script_if_the_unit_file_lacks_the_line(self, unit: FakeUnit) -> None:
         deployment = unit.show("/bin/sh -c exec etcd --name m1 --data-dir /d", path="/bin/sh")
         assert config(deployment).data_dir == "/d"
-        assert "not a single command" in refusal_text(unit.show("/bin/sh -ec sleep 1; exec etcd", path="/bin/sh"))
 
     @pytest.mark.parametrize(
         ("shown", "pairs"),
@@ -187,12 +189,8 @@ class TestRefusals:
             ("/usr/bin/systemd-nspawn -D /srv/etcd etcd --data-dir /d", "systemd-nspawn"),
             ("/usr/bin/env docker run etcd", "docker"),
             ("/bin/sh -c 'docker run --rm etcd etcd --data-dir /d'", "docker"),
-            ("/bin/sh -c 'sleep 1; exec etcd --data-dir /d'", "not a single command"),
-            ("/bin/sh -c 'exec etcd --name $$(hostname) --data-dir /d'", "not a single command"),
-            ("/bin/sh -c 'exec etcd --data-dir /d >>/var/log/etcd 2>&1'", "not a single command"),
-            ("/bin/sh /opt/start-etcd.sh", "/bin/sh /opt/start-etcd.sh"),
-            ("/usr/bin/env -i etcd --data-dir /d", "-i"),
-            ("/usr/bin/nice -n 5 /usr/bin/etcd --data-dir /d", "/usr/bin/nice"),
+            ("/bin/sh /opt/start-etcd.sh", "/opt/start-etcd.sh"),
+            ("/bin/sh -c 'exec etcd --data-dir $$(x)'", "data dir"),
             ("/usr/local/bin/k3s server", "/usr/local/bin/k3s"),
             ("/usr/bin/etcd grpc-proxy start", "grpc-proxy"),
             ("/usr/bin/etcd --force-new-cluster true --data-dir /d", "'true'"),
@@ -236,30 +234,17 @@ class TestRefusals:
 class TestChanges:
     """A setting is changed in the place that etcd reads it from."""
 
-    def test_flag_inside_a_variable_is_changed_in_place(self, unit: FakeUnit) -> None:
-        env = unit.folder / "default"
-        env.write_text(f'OPTS="{FLAGS} --initial-cluster-state new"\n')
-        deployment = unit.show("/usr/bin/etcd $OPTS", more=f"EnvironmentFiles={env} (ignore_errors=no)\n")
-        invocation = unitsettings.read_invocation(LocalConnection(), deployment)
-        variables, remaining = systemd._change_flag_variables(
-            deployment, invocation, {"initial-cluster-state": "existing"}
-        )
-        assert remaining == {}
-        words = exec_line.expand(["$OPTS"], variables)
-        assert settings.from_flags(["etcd", *words])["initial-cluster-state"] == "existing"
-        assert words[:4] == FLAGS.split()[:4]
-
     def test_env_file_gets_all_changes_and_a_backup(self, unit: FakeUnit) -> None:
-        """An existing flag is changed inside its variable, and a new setting is added as an ETCD_ variable."""
+        """An existing flag is changed inside its variable, and a new setting is added beside it."""
         env = unit.folder / "default"
         env.write_text(f'# options\nOPTS="{FLAGS} --initial-cluster-state=new"\nX=1\n')
         show = f"EnvironmentFiles={env} (ignore_errors=no)\nEnvironment=OPTS=--name=other\n"
         deployment = unit.show("/usr/bin/etcd $OPTS", more=show)
-        systemd._change_flags_and_variables(
-            LocalConnection(), deployment, "r1", {"initial-cluster-state": "existing", "initial-cluster-token": "t"}
+        systemd.change_settings(
+            LocalConnection(), deployment, "r1", {"initial-cluster-state": "existing", "quota-backend-bytes": "5"}
         )
         parsed = config(unit.show("/usr/bin/etcd $OPTS", more=show))
-        assert (parsed.name, parsed.state, parsed.token, parsed.hazards) == ("m1", "existing", "t", ())
+        assert (parsed.name, parsed.state, parsed.quota, parsed.hazards) == ("m1", "existing", 5, ())
         assert env.read_text().startswith("# options\nOPTS=")
         assert "X=1\n" in env.read_text()
         assert "state=new" in (unit.folder / "default.requorum-r1").read_text()
@@ -271,7 +256,7 @@ class TestChanges:
     def test_rewritten_wrapper_command_has_only_the_requested_changes(self, unit: FakeUnit, line: str) -> None:
         unit.lines = [f"ExecStart={line}"]
         deployment = unit.show(" ".join(exec_line.split(line, escapes=True)), path=line.split()[0])
-        before = unitsettings.read_invocation(LocalConnection(), deployment).command
+        before = command.parse(deployment.argv, "unit")
         changed = settings.with_flags(before.argv, {"data-dir": "/it's new $x"})
         written = exec_line.join(before.with_argv(changed, {"ETCD_NAME": "m2"}))
         unit.lines = [f"ExecStart={written}"]

@@ -1,6 +1,5 @@
 """Read and rewrite configuration files on a host. Files larger than :data:`MAX_BYTES` are rejected."""
 
-from collections.abc import Callable
 from pathlib import Path
 
 from requorum.errors import UsageError
@@ -24,13 +23,6 @@ def read(host: Connection, path: Path | str) -> bytes:
     raw = host.call(files.read_head, Path(path), MAX_BYTES + 1)
     check_size(raw, str(path))
     return raw
-
-
-def rewrite(host: Connection, path: Path | str, run: str, change: Callable[[bytes], bytes]) -> None:
-    """Replace a file with the result of calling ``change`` on its original content. Keep the original for a rollback."""
-    host.call(files.keep_original, Path(path), run)
-    original = files.aside_path(Path(path), run)
-    host.call(files.write_with_metadata, Path(path), change(read(host, original)), original)
 
 
 def check_size(raw: bytes, path: str) -> None:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Generic, Never, Protocol, TypeVar, cast
 
+from requorum.deployments import units
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import discovery
 from requorum.deployments.container import driver as _container
@@ -145,7 +146,8 @@ def find(host: Connection, spec: AnySpec) -> Deployment | None:
     """Discover how etcd is deployed on a host. Return None if no deployment is found.
 
     If the specified systemd unit is missing, or is neither running nor enabled, prefer a static pod that runs etcd,
-    and then an existing container. Raises RequorumError if the host may have a member that could not be examined.
+    then a unit with another name, and then an existing container. Raises RequorumError if the host may have a
+    member that could not be examined.
     """
     if isinstance(spec, WorkloadSpec):
         return _workload.find(host)
@@ -155,7 +157,12 @@ def find(host: Connection, spec: AnySpec) -> Deployment | None:
         deployment = _find_through_unit(host, spec)
         if deployment and deployment.wanted:
             return deployment
-        return _staticpod.find(host, StaticPodSpec()) or _find_container_instead(host, spec, deployment) or deployment
+        return (
+            _staticpod.find(host, StaticPodSpec())
+            or (units.find_renamed(host, deployment) if spec == UnitSpec() else None)
+            or _find_container_instead(host, spec, deployment)
+            or deployment
+        )
     return _staticpod.find(host, spec) if isinstance(spec, StaticPodSpec) else _process.find(host, spec)
 
 

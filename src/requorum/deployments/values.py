@@ -126,7 +126,7 @@ class DeploymentInfo(Protocol):
 
 def has_fixed_settings(deployment: DeploymentInfo | None) -> bool:
     """Return whether a member always starts with the settings of its installer, even during a run."""
-    return isinstance(deployment, ExistingDeployment)
+    return deployment.fixed if isinstance(deployment, SystemdDeployment) else isinstance(deployment, ExistingDeployment)
 
 
 def is_plain_process(deployment: DeploymentInfo) -> bool:

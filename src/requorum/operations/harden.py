@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.deployments import kinds
+from requorum.deployments import kinds, units
 from requorum.deployments.values import has_fixed_settings
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway
 from requorum.hosts.connection import Connection
@@ -52,6 +52,8 @@ def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -
     assessment, run = _require_healthy(world), f"harden-{plans.new_run_id()}"
     members = []
     for evidence in check.bootstrapping_members(assessment.survey):
+        if deployment := evidence.known_deployment:
+            units.require_editable(world.connections[evidence.host], deployment, {"initial-cluster-state": "existing"})
         if has_fixed_settings(evidence.known_deployment):
             raise Refused(
                 f"{evidence.name} runs in a container whose settings requorum does not edit",
@@ -70,8 +72,19 @@ def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -
         _require_unlocked(world.connections[evidence.host], members[-1])
     selected = [member for member in members if restart or not _restarts_on_change(member)]
     voters = sum(member.status is not None and not member.status.learner for member in assessment.survey.members)
-    if selected:
-        operator.gate(_prompt(selected, voters), assessment.verdict.cluster)
+    overridden = [
+        recover.planned_member(evidence, "keep", "", assessment.survey, "", run)
+        for evidence in assessment.survey.members
+        if evidence.known_deployment and units.old_drop_in_of(evidence.known_deployment)
+    ]
+    prompts = [_prompt(selected, voters)] if selected else []
+    if overridden:
+        prompts.append(
+            f"The drop-in of an earlier release will be removed on {', '.join(member.host for member in overridden)}. "
+            "Any edit of the unit that it hides will take effect at etcd's next start."
+        )
+    if prompts:
+        operator.gate(" ".join(prompts), assessment.verdict.cluster)
     if any(map(_restarts_on_change, selected)):
         for name in sorted(member.host for member in assessment.survey.members):
             world.connections[name].hold(RESTART_LOCK)
@@ -97,6 +110,11 @@ def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -
             ) from err
         detail = "the etcd pod was restarted and is serving" if _restarts_on_change(member) else "nothing was restarted"
         yield HardenResult(host=member.host, ok=True, what=f"initial-cluster-state is now 'existing'; {detail}")
+    for member in overridden:
+        _require_unlocked(world.connections[member.host], member)
+        units.remove_old_drop_in(world.connections[member.host], member.deployment, run)
+        path = units.old_drop_in_of(member.deployment)
+        yield HardenResult(host=member.host, ok=True, what=f"removed {path}; its settings are now in the unit")
 
 
 def _require_healthy(access: ClusterAccess, changed: str = "nothing was changed") -> SurveyAndVerdict:

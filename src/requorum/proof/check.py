@@ -31,7 +31,7 @@ _FINDING_CODES: dict[WarningCode, FindingCode] = {
 """Maps warning codes from cluster verification to the finding codes that ``requorum check`` reports."""
 _HARDEN = "run `requorum harden` to change the setting to 'existing'"
 _EDIT_CHART = "set it to 'existing' in the chart or Compose file, if that is possible"
-_EDIT_CONTAINER = "set it to 'existing' with the tool that created the container, if that is possible"
+_EDIT_CONTAINER = "set it to 'existing' in the script or tool that starts etcd, if that is possible"
 STATE_NEW_WARNING = (
     "initial-cluster-state is 'new': if a member's data dir is wiped or not mounted, etcd may bootstrap an "
     "empty cluster instead of refusing to start; "

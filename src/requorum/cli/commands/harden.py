@@ -29,6 +29,8 @@ def harden(where: HostSelection, restart: bool, yes: bool, confirm: str) -> int:
     must be serving. Members that run as systemd units, containers or plain processes are not restarted. Static pods are
     skipped unless you pass --restart.
 
+    If an earlier release left the drop-in 80-requorum.conf, its settings are moved into the unit and it is removed.
+
     Exits with 3 if static pods were skipped.
     """
     from requorum.cli.terminal import console

@@ -10,17 +10,20 @@ files on the host.
 
 import contextlib
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
-from requorum.deployments import configfile, hostfile, name_resolution, settings
+from requorum.deployments import hostfile, name_resolution, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import discovery, options, restarts
 from requorum.deployments.container.values import ContainerDeployment
 from requorum.deployments.systemd import driver as systemd
-from requorum.deployments.systemd import exec_line
+from requorum.deployments.systemd import old_drop_in
+from requorum.deployments.systemd.editing import Written
+from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import commands, cri, files, processes
+from requorum.hosts.system import commands, cri, processes
 from requorum.hosts.system import systemd as system_systemd
 
 COPY_SECONDS = 300.0
@@ -29,7 +32,8 @@ STARTS_WHEN_UNFENCED = False
 
 def read_config(host: Connection, deployment: ContainerDeployment) -> MemberConfig:
     """Read the member's configuration and translate its paths to host paths."""
-    return discovery.read_config(host, deployment)
+    config = discovery.read_config(host, deployment)
+    return replace(config, hazards=config.hazards + old_drop_in.hazards(host, deployment.service, read_written))
 
 
 def fenced_by(host: Connection, deployment: ContainerDeployment) -> str:
@@ -64,50 +68,37 @@ def lift_fence(
 
 def change_settings(host: Connection, deployment: ContainerDeployment, run: str, changes: Mapping[str, str]) -> None:
     """Change settings for the next start, keeping the original files for a rollback."""
+    systemd.edit_files(host, _with_script(deployment), run, changes, read_written)
+
+
+def _with_script(deployment: ContainerDeployment) -> SystemdDeployment:
+    """Return the container's unit, with the wrapper script among the files that a run may change."""
     service = deployment.service
-    if changes and service.config:
-        hostfile.rewrite(host, service.config, run, lambda raw: configfile.edit(raw, changes, service.config))
-    elif changes:
-        _change_flags_and_variables(host, deployment, run, changes)
+    return replace(service, scripts=(deployment.run_at,)) if deployment.run_at in service.argv[:1] else service
 
 
-def _change_flags_and_variables(
-    host: Connection, deployment: ContainerDeployment, run: str, changes: Mapping[str, str]
-) -> None:
-    """Apply ``changes`` to the container's command line or env file.
-
-    Settings that are already on the command line are overridden in a systemd drop-in. The others go into the
-    container's last env file, or into the drop-in if there is no env file.
-    """
-    service, run_command = deployment.service, deployment.run
-    etcd_command = discovery.read_invocation(host, deployment).command
-    flags = settings.from_flags(etcd_command.argv)
-    by_flag = {name: value for name, value in changes.items() if name in flags}
-    variables = {settings.variable_name(name): value for name, value in changes.items() if name not in flags}
-    inline = {name: value for name, value in variables.items() if name in etcd_command.environment}
-    if by_flag or inline:
-        run_command = run_command.with_command(
-            etcd_command.with_argv(settings.with_flags(etcd_command.argv, by_flag), inline)
-        )
-    env_files, by_option = (
-        discovery.env_files(deployment),
-        {variable.partition("=")[0] for variable in run_command.all("env")},
+def read_written(host: Connection, unit: SystemdDeployment) -> Written:
+    """Return what a unit's files pass to the etcd in its container. Raises RequorumError if they do not show it."""
+    found = discovery.find_container(host, replace(unit, starts_container=True))
+    if not isinstance(found, ContainerDeployment):
+        raise RequorumError(f"{unit.exec_at}: the command does not start a supported container")
+    invocation, run = discovery.read_invocation(host, found), found.run
+    argv, engine = invocation.command.argv, Path(run.engine[0]).name
+    others = [
+        (name, value)
+        for name, value in run.options
+        if name != "entrypoint" and not (name == "env" and value.startswith("ETCD_"))
+    ]
+    return Written(
+        flags=settings.from_flags(argv),
+        variables=settings.from_variables(invocation.variables),
+        rest=(run.engine, run.image, others, argv[0], settings.stray_argument(argv)),
+        files=_with_script(found).files,
+        env_files=tuple(discovery.env_files(found)),
+        edit_env_file=lambda text, changes: hostfile.decode(
+            options.edit_env_file(hostfile.encode(text), changes, engine, found.run_at)
+        ),
     )
-    in_file = {name: value for name, value in variables.items() if env_files and name not in inline.keys() | by_option}
-    if in_file:
-        path, engine = env_files[-1], Path(run_command.engine[0]).name
-        hostfile.rewrite(host, path, run, lambda raw: options.edit_env_file(raw, in_file, engine, path))
-    run_command = run_command.with_variables(
-        {name: value for name, value in variables.items() if name not in inline | in_file}
-    )
-    if run_command != deployment.run:
-        host.call(files.keep_original, systemd.settings_path(service), run)
-        line = f"{service.prefix}{exec_line.join(run_command.argv)}"
-        host.call(
-            system_systemd.write_settings,
-            service.unit,
-            f"# requorum run {run}\n[Service]\nExecStart=\nExecStart={line}\n",
-        )
 
 
 def clear_temporary_settings(host: Connection, deployment: ContainerDeployment) -> None:
@@ -120,7 +111,7 @@ def restore_config(host: Connection, deployment: ContainerDeployment, run: str, 
 
     If ``holder`` is given, the unit stays fenced under that run ID instead.
     """
-    systemd.restore_config(host, deployment.service, run, holder)
+    systemd.restore_config(host, _with_script(deployment), run, holder)
 
 
 def stop(host: Connection, deployment: ContainerDeployment, directories: Sequence[Path]) -> tuple[int, ...]:
@@ -165,7 +156,7 @@ def read_server_logs(host: Connection, deployment: ContainerDeployment, lines: i
 
 def remove_set_aside(host: Connection, deployment: ContainerDeployment, run: str) -> None:
     """Delete the configuration files that ``run`` set aside."""
-    systemd.remove_set_aside(host, deployment.service, run)
+    systemd.remove_set_aside(host, _with_script(deployment), run)
 
 
 def extract_binaries(

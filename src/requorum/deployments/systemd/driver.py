@@ -1,16 +1,17 @@
-"""The driver for etcd running as a systemd unit, as installed by Kubespray.
+"""The driver for etcd running as a systemd unit.
 
-The fence is a drop-in (see :mod:`requorum.hosts.system.systemd`). Settings from an env file or config file are changed
-in that file. Flags in ExecStart are overridden in a separate drop-in that requorum owns.
+The fence is a drop-in (see :mod:`requorum.hosts.system.systemd`). Settings are changed in the files that define them
+(see :mod:`requorum.deployments.systemd.editing`).
 """
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
-from requorum.deployments import configfile, envfile, hostfile, name_resolution, settings
+from requorum.deployments import configfile, hostfile, name_resolution, settings
 from requorum.deployments.config import MemberConfig
-from requorum.deployments.systemd import exec_line, unitsettings
-from requorum.deployments.systemd.unitsettings import Invocation
+from requorum.deployments.systemd import finding, observation, old_drop_in, unitfile, unitsettings
+from requorum.deployments.systemd.editing import Draft, Reader
 from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
@@ -18,6 +19,8 @@ from requorum.hosts.system import commands, files, processes, systemd
 
 FLAGS_SECONDS = 20.0
 STARTS_WHEN_UNFENCED = False
+_BOOTSTRAP = ("initial-cluster", "initial-cluster-state", "initial-cluster-token")
+"""The settings that etcd ignores once it has a WAL."""
 
 
 def find(host: Connection, spec: UnitSpec) -> SystemdDeployment | None:
@@ -29,9 +32,21 @@ def find(host: Connection, spec: UnitSpec) -> SystemdDeployment | None:
     return unitsettings.build_deployment(host, unit) if unit.installed else None
 
 
+def find_others(host: Connection) -> list[SystemdDeployment]:
+    """Return the installed units, other than the default one, that might run etcd."""
+    names = [name for name in finding.list_units(host) if name != UnitSpec().unit]
+    units = [unit for unit in host.call(systemd.show_units, names) if unit.installed]
+    # An alias has the unit file of another name.
+    own = [
+        unit for unit in units if Path(unit.fragment).stem.partition("@")[0] == Path(unit.name).stem.partition("@")[0]
+    ]
+    return [unitsettings.build_deployment(host, unit) for unit in own]
+
+
 def read_config(host: Connection, deployment: SystemdDeployment) -> MemberConfig:
     """Read the member's configuration. Raises RequorumError if it is unreadable, unsupported or incomplete."""
-    return unitsettings.read_config(host, deployment)
+    config = unitsettings.read_config(host, deployment)
+    return replace(config, hazards=config.hazards + old_drop_in.hazards(host, deployment, unitsettings.read_written))
 
 
 def fenced_by(host: Connection, deployment: SystemdDeployment) -> str:
@@ -49,6 +64,8 @@ def prepare_fence(host: Connection, deployment: SystemdDeployment) -> None:
 
 def fence(host: Connection, deployment: SystemdDeployment, run: str) -> None:
     """Stop the unit and prevent systemd from starting it, taking over any other run's fence."""
+    if deployment.observed:
+        observation.keep(host, deployment.unit, deployment.observed)
     host.call(systemd.fence, [deployment.unit], run)
 
 
@@ -76,14 +93,83 @@ def lift_fence(
     flags = settings.from_flags(unitsettings.read_invocation(host, deployment).command.argv)
     lines = [f"{settings.variable_name(name)}={value}\n" for name, value in temporary.items() if name not in flags]
     host.call(systemd.release, [deployment.unit], "" if deployment.config else "".join(lines))
+    if deployment.observed:
+        observation.discard(host, deployment.unit)
 
 
 def change_settings(host: Connection, deployment: SystemdDeployment, run: str, changes: Mapping[str, str]) -> None:
     """Change settings for the next start, keeping the original files for a rollback."""
-    if changes and deployment.config:
-        hostfile.rewrite(host, deployment.config, run, lambda raw: configfile.edit(raw, changes, deployment.config))
-    elif changes:
-        _change_flags_and_variables(host, deployment, run, changes)
+    edit_files(host, deployment, run, changes, unitsettings.read_written)
+
+
+def edit_files(
+    host: Connection, deployment: SystemdDeployment, run: str, changes: Mapping[str, str], reader: Reader
+) -> None:
+    """Change the settings that ``reader`` finds in a unit, keeping the original files for a rollback.
+
+    A bootstrap setting that cannot be edited is skipped. A caller that needs one must ask :func:`uneditable` first.
+    """
+    if not changes:
+        return
+    deployment = _with_unit_files(host, deployment)
+    texts, failed = _draft(host, deployment, changes, reader)
+    if needed := [f"{name} to {changes[name]}" for name in failed if name not in _BOOTSTRAP]:
+        raise RequorumError(
+            f"{host.name}: cannot edit the settings of {deployment.unit}",
+            hint=f"set {', '.join(needed)} in {deployment.edited_at}, restart the unit, then rerun the command",
+        )
+    _write(host, texts, run)
+    if _has_set_aside_unit_file(host, deployment, run):  # also if an earlier attempt ended before the reload
+        host.call(systemd.reload_units)
+
+
+def uneditable(
+    host: Connection, deployment: SystemdDeployment, changes: Mapping[str, str], reader: Reader
+) -> list[str]:
+    """Return the settings in ``changes`` that :func:`change_settings` cannot make. Nothing is changed."""
+    return _draft(host, _with_unit_files(host, deployment), changes, reader)[1]
+
+
+def _draft(
+    host: Connection, deployment: SystemdDeployment, changes: Mapping[str, str], reader: Reader
+) -> tuple[dict[str, str], list[str]]:
+    """Return the new text of each file that must change, and the settings that cannot be edited."""
+    if deployment.fixed:
+        return {}, list(changes)
+    if path := deployment.config:
+        return {path: hostfile.decode(configfile.edit(hostfile.read(host, path), changes, path))}, []
+    draft = Draft(host, deployment, reader)
+    failed = [name for name, value in changes.items() if not draft.change(name, value)]
+    return draft.texts, failed
+
+
+def _write(host: Connection, texts: Mapping[str, str], run: str) -> None:
+    """Replace files, with their owners and modes. A symbolic link stays, and its target is replaced."""
+    for name, text in texts.items():
+        path = host.call(files.resolve, Path(name))
+        host.call(files.keep_original, path, run)
+        host.call(files.write_with_metadata, path, hostfile.encode(text), files.aside_path(path, run))
+
+
+def remove_old_drop_in(host: Connection, deployment: SystemdDeployment, run: str, reader: Reader) -> None:
+    """Move the settings that an earlier release put in a drop-in to the unit's own files, and remove the drop-in."""
+    path = old_drop_in.path_in(deployment)
+    draft, kept, _ = old_drop_in.compare(host, deployment, reader)
+    if failed := [f"{name} to {value}" for name, value in kept.items() if not draft.change(name, value)]:
+        raise RequorumError(
+            f"{host.name}: cannot edit the settings of {deployment.unit}",
+            hint=f"set {', '.join(failed)} in {deployment.unit_files[0]}, then rerun the command",
+        )
+    _write(host, {name: text for name, text in draft.texts.items() if name != path}, run)
+    _remove_drop_in(host, Path(path))
+    for changed in _with_targets(host, list(draft.texts)):
+        host.call(files.remove_created, files.aside_path(changed, run))
+
+
+def _remove_drop_in(host: Connection, path: Path) -> None:
+    host.call(files.remove_created, path)
+    host.call(files.remove_if_empty, path.parent)
+    host.call(systemd.reload_units)
 
 
 def clear_temporary_settings(host: Connection, deployment: SystemdDeployment) -> None:
@@ -91,96 +177,27 @@ def clear_temporary_settings(host: Connection, deployment: SystemdDeployment) ->
     host.call(systemd.clear_overrides, deployment.unit)
 
 
-def _change_flags_and_variables(
-    host: Connection, deployment: SystemdDeployment, run: str, changes: Mapping[str, str]
-) -> None:
-    """Change each setting at its source: an ExecStart flag, a variable that expands to flags, or an ETCD_* variable."""
-    invocation = unitsettings.read_invocation(host, deployment)
-    etcd_command = invocation.command
-    flags = settings.from_flags(etcd_command.argv)
-    by_flag = {name: value for name, value in changes.items() if name in flags}
-    inline = {
-        settings.variable_name(name): value
-        for name, value in changes.items()
-        if name not in flags and settings.variable_name(name) in etcd_command.environment
-    }
-    by_variable = {
-        variable: value
-        for name, value in changes.items()
-        if name not in flags and (variable := settings.variable_name(name)) not in inline
-    }
-    flag_variables, by_flag = _change_flag_variables(deployment, invocation, by_flag)
-    by_variable.update(flag_variables)
-    lines = [f"# requorum run {run}", "[Service]"]
-    if by_variable and (path := _choose_env_file(host, deployment, set(by_variable))):
-        hostfile.rewrite(host, path, run, lambda raw: hostfile.encode(envfile.edit(hostfile.decode(raw), by_variable)))
-    elif by_variable:
-        lines += [
-            f"Environment={exec_line.quote_word(f'{name}={value}', literal=False)}"
-            for name, value in by_variable.items()
-        ]
-    if by_flag or inline:
-        keep_variables = (
-            not etcd_command.wrapped
-            and deployment.expands
-            and set(by_flag) <= set(settings.from_flags(deployment.argv))
-        )
-        words = (
-            settings.with_flags(deployment.argv, by_flag)
-            if keep_variables
-            else etcd_command.with_argv(settings.with_flags(etcd_command.argv, by_flag), inline)
-        )
-        lines += ["ExecStart=", f"ExecStart={deployment.prefix}{exec_line.join(words, literal=not keep_variables)}"]
-    if len(lines) > 2:
-        host.call(files.keep_original, settings_path(deployment), run)
-        host.call(systemd.write_settings, deployment.unit, "\n".join(lines) + "\n")
+def _with_unit_files(host: Connection, deployment: SystemdDeployment) -> SystemdDeployment:
+    """Return the deployment with its unit files, which the plans of earlier releases lack."""
+    if deployment.unit_files:
+        return deployment
+    (unit,) = host.call(systemd.show_units, [deployment.unit])
+    return replace(deployment, unit_files=unitfile.paths_of(unit))
 
 
-def _change_flag_variables(
-    deployment: SystemdDeployment, invocation: Invocation, changes: Mapping[str, str]
-) -> tuple[dict[str, str], dict[str, str]]:
-    """Apply ``changes`` to variables such as ``$ETCD_OPTS`` that expand to flags in ExecStart.
-
-    Return the new values of those variables, and the changes that remain to be applied.
-    """
-    variables: dict[str, str] = {}
-    remaining = dict(changes)
-    for word in deployment.argv if deployment.expands and not invocation.command.wrapped else ():
-        if not exec_line.is_bare_variable(word) or invocation.locations.get(word[1:]) is None:
-            continue
-        words = ["", *exec_line.expand([word], invocation.variables)]
-        matching = {name: value for name, value in changes.items() if name in settings.from_flags(words)}
-        if matching:
-            variables[word[1:]] = exec_line.join_value(settings.with_flags(words, matching)[1:])
-            remaining = {name: value for name, value in remaining.items() if name not in matching}
-    return variables, remaining
+def _with_targets(host: Connection, names: Sequence[str]) -> list[Path]:
+    """Return the paths and their link targets. Earlier releases set aside the link itself."""
+    return list(dict.fromkeys(path for name in names for path in (Path(name), host.call(files.resolve, Path(name)))))
 
 
-def _choose_env_file(host: Connection, deployment: SystemdDeployment, names: set[str]) -> Path | None:
-    """Return the env file in which to set the variables ``names``, or None if the unit has no usable env file.
-
-    Prefer the last file that already sets one of the variables. Otherwise choose the last usable file.
-    """
-    parsed = []
-    for path in (Path(file.lstrip("-")) for file in reversed(deployment.env_files)):
-        if systemd.is_temporary_env_file(path):
-            continue
-        try:
-            parsed.append((path, envfile.parse(envfile.read(host, str(path)))))
-        except (FileNotFoundError, NotADirectoryError, IsADirectoryError, envfile.Rejected):
-            continue
-    return next((path for path, variables in parsed if names & set(variables)), parsed[0][0] if parsed else None)
+def _has_set_aside_unit_file(host: Connection, deployment: SystemdDeployment, run: str) -> bool:
+    paths = _with_targets(host, deployment.unit_files)
+    return any(host.call(files.check_exists, files.aside_path(path, run)) for path in paths)
 
 
-def settings_path(deployment: SystemdDeployment) -> Path:
-    """Return the path of the drop-in that holds requorum's setting overrides."""
-    return systemd.drop_in_dir(deployment.unit) / systemd.SETTINGS
-
-
-def _config_files(deployment: SystemdDeployment) -> list[Path]:
-    """Return the unit's env files and config file, any of which a run may have changed."""
-    paths = [*deployment.env_files, *([deployment.config] if deployment.config else [])]
-    return [Path(path.lstrip("-")) for path in paths]
+def _changeable_files(host: Connection, deployment: SystemdDeployment) -> list[Path]:
+    """Return every file that a run may have changed."""
+    return _with_targets(host, [*deployment.files, *deployment.unit_files])
 
 
 def restore_config(host: Connection, deployment: SystemdDeployment, run: str, holder: str = "") -> None:
@@ -188,18 +205,20 @@ def restore_config(host: Connection, deployment: SystemdDeployment, run: str, ho
 
     If ``holder`` is given, the unit stays fenced instead, and the run with that ID becomes the owner of the fence.
     """
-    for path in _config_files(deployment):
+    deployment = _with_unit_files(host, deployment)
+    if _has_set_aside_unit_file(host, deployment, run):
+        prepare_fence(host, deployment)  # removing this below reloads systemd, also after an interruption
+    for path in _changeable_files(host, deployment):
         host.call(files.restore_original, path, run)
-    drop_in = settings_path(deployment)
-    if host.call(files.check_exists, files.aside_path(drop_in, run)):
-        host.call(files.restore_original, drop_in, run)
-    elif host.call(files.check_exists, drop_in) and f"run {run}" in hostfile.decode(hostfile.read(host, drop_in)):
-        host.call(systemd.write_settings, deployment.unit, "")
+    drop_in = systemd.drop_in_dir(deployment.unit) / systemd.SETTINGS
+    if host.call(files.check_exists, drop_in) and f"run {run}" in hostfile.decode(hostfile.read(host, drop_in)):
+        _remove_drop_in(host, drop_in)  # the run is from an earlier release
     if holder:
         fence(host, deployment, holder)
     clear_temporary_settings(host, deployment)
     if not holder:
         host.call(systemd.unfence, [deployment.unit])
+        observation.discard(host, deployment.unit)
 
 
 def stop(host: Connection, deployment: SystemdDeployment, directories: Sequence[Path]) -> tuple[int, ...]:
@@ -226,6 +245,8 @@ def _flag_problem(host: Connection, deployment: SystemdDeployment) -> str:
     reading any variable or file.
     """
     argv = unitsettings.read_invocation(host, deployment).command.argv
+    if not argv[0]:  # the journal does not show the binary
+        return ""
     flags = [flag for flag in settings.parse_flags(argv) if flag.name != "version"]
     words = [word for flag in flags for word in argv[flag.position : flag.position + flag.count]]
     try:
@@ -246,7 +267,7 @@ def failure_reason(host: Connection, deployment: SystemdDeployment, _: Sequence[
 
 def remove_set_aside(host: Connection, deployment: SystemdDeployment, run: str) -> None:
     """Delete the configuration files that ``run`` set aside."""
-    for path in [*_config_files(deployment), settings_path(deployment)]:
+    for path in _changeable_files(host, _with_unit_files(host, deployment)):
         host.call(files.remove_created, files.aside_path(path, run))
 
 

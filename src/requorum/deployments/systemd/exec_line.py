@@ -125,10 +125,3 @@ def quote_word(word: str, *, literal: bool = True) -> str:
 def join(words: Sequence[str], *, literal: bool = True) -> str:
     """Quote and join words into a command line for a unit file."""
     return " ".join(quote_word(word, literal=literal) for word in words)
-
-
-def join_value(words: Sequence[str]) -> str:
-    """Join words into a variable value that systemd splits back into the same words."""
-    return " ".join(
-        word if _PLAIN.fullmatch(word) else '"' + word.replace("\\", "\\\\").replace('"', '\\"') + '"' for word in words
-    )

@@ -1,10 +1,12 @@
 """Runbook commands for etcd running as a systemd unit."""
 
+import re
 from collections.abc import Mapping
 from pathlib import Path
 
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.settings import variable_name
+from requorum.deployments.systemd.editing import ANCHORS
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.hosts.system import files
 from requorum.shellwords import INTO, THEN, Line, comment, line, operands
@@ -53,16 +55,21 @@ def lift_fence(
         lines = [line("cp", "-a", file, files.aside_path(Path(file), run))]
         lines += [comment(f"in {file}, set {key}: {value}") for key, value in changes.items()]
     else:
-        location = deployment.env_files[-1] if deployment.env_files else f"a drop-in for {deployment.unit}"
-        flags = {setting.name: setting.where for setting in config.settings if setting.by == "flag"}
-        by_variable = {key: value for key, value in changes.items() if key not in flags}
-        lines = (
-            [line("cp", "-a", location, files.aside_path(Path(location), run))]
-            if by_variable and deployment.env_files
-            else []
-        )
-        lines += [comment(f"in {location}, set {variable_name(key)}={value}") for key, value in by_variable.items()]
-        lines += [comment(f"in {flags[key]}, set --{key}={value}") for key, value in changes.items() if key in flags]
+        defined = {setting.name: setting for setting in config.settings}
+        lines, copied = [], set()
+        for key, value in changes.items():
+            setting = next((defined[name] for name in (key, *ANCHORS) if name in defined), None)
+            place = setting.where if setting else (deployment.env_files or (deployment.unit,))[-1]
+            file = re.sub(r":\d+( \(\w+\))?$", "", place)
+            if file.startswith("/") and file not in copied:
+                lines.append(line("cp", "-a", file, files.aside_path(Path(file), run)))
+                copied.add(file)
+            is_flag = setting and setting.by == "flag"
+            lines.append(
+                comment(
+                    f"in {place}, set --{key}={value}" if is_flag else f"in {file}, set {variable_name(key)}={value}"
+                )
+            )
     lines += [
         comment(f"for the first start only, set {variable_name(key)}={value}") for key, value in temporary.items()
     ]

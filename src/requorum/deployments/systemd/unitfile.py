@@ -6,14 +6,15 @@
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from requorum.deployments import hostfile
 from requorum.deployments.command import SHELLS
 from requorum.deployments.systemd import exec_line
+from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
-from requorum.hosts.system.systemd import Unit
+from requorum.hosts.system.systemd import FENCE, PREPARED, Unit
 
 _PREFIXES = "@-:+!|"
 _SECTION = re.compile(r"\[(.*)\]")
@@ -48,12 +49,67 @@ class ExecStart:
     expands: bool = True
 
 
+def paths_of(unit: Unit) -> tuple[str, ...]:
+    """Return the unit file and its drop-ins, without the temporary ones of a run."""
+    temporary = (FENCE.removesuffix(".conf"), PREPARED)
+    return tuple(
+        path for path in (unit.fragment, *unit.drop_ins) if path and not os.path.basename(path).startswith(temporary)
+    )
+
+
+def assigned_variables(lines: Sequence[Assignment], unit: str) -> dict[str, str]:
+    """Return the variables that ``Environment=`` sets. Specifiers that only systemd knows become NUL characters."""
+    variables: dict[str, str] = {}
+    for line in (line for line in lines if line.key == "Environment"):
+        if not line.value:
+            variables.clear()
+        variables.update(word.partition("=")[::2] for word in _split_command(line.value, unit) if "=" in word)
+    return variables
+
+
+def reloaded(host: Connection, deployment: SystemdDeployment) -> SystemdDeployment:
+    """Return the deployment with the ExecStart and ``Environment=`` that its files have now, without asking systemd."""
+    lines = read_files(host, deployment.unit_files)
+    raw = next((line.value for line in reversed(lines) if line.key == "ExecStart"), None)
+    if raw is None:
+        return deployment
+    line = raw.lstrip(_PREFIXES)
+    prefixes, words = raw.removesuffix(line), _split_command(line, deployment.unit)
+    if not words:
+        raise RequorumError(f"{deployment.exec_at}: cannot parse ExecStart")
+    if "@" in prefixes:
+        del words[1:2]
+    loaded = [*deployment.argv, *map("=".join, deployment.environment)]
+    assignments = map("=".join, assigned_variables(lines, deployment.unit).items())
+    return replace(
+        deployment,
+        argv=tuple(_with_specifiers(word, loaded) for word in words),
+        environment=tuple(_with_specifiers(word, loaded).partition("=")[::2] for word in assignments),
+        expands=":" not in prefixes,
+    )
+
+
+def _with_specifiers(word: str, loaded: Sequence[str]) -> str:
+    """Fill in the specifiers of ``word`` from the only one of systemd's ``loaded`` words that fits, or else with ``%``."""
+    first, *rest = word.split(_UNKNOWN)
+    if not rest:
+        return word
+    fitting = {other for other in loaded if other.startswith(first) and other.endswith(rest[-1])}
+    is_single_value = " " not in word and "," not in word
+    return fitting.pop() if len(fitting) == 1 and is_single_value else word.replace(_UNKNOWN, "%")
+
+
 def read_assignments(host: Connection, unit: Unit) -> tuple[Assignment, ...]:
-    """Return the [Service] assignments of a unit and its drop-ins in systemd's order, skipping unreadable files."""
+    """Return the [Service] assignments of a unit and its drop-ins, in systemd's order."""
+    return read_files(host, paths_of(unit))
+
+
+def read_files(host: Connection, paths: Sequence[str]) -> tuple[Assignment, ...]:
+    """Return the [Service] assignments of unit files, skipping unreadable ones."""
     lines: list[Assignment] = []
-    for path in (unit.fragment, *unit.drop_ins):
+    for path in paths:
         try:
-            text = hostfile.decode(hostfile.read(host, path)) if path else ""
+            text = hostfile.decode(hostfile.read(host, path))
         except OSError:
             continue
         lines += parse_assignments(text, path)
@@ -129,7 +185,7 @@ def parse_exec_start(unit: Unit, lines: Sequence[Assignment]) -> ExecStart:
         prefix="".join(char for char in prefixes if char not in "@:"),
         expands=unit.expands and ":" not in prefixes,
     )
-    words = _split_command(line, unit)
+    words = _split_command(line, unit.name)
     file_argv = words[1:] if "@" in prefixes else words
     if file_argv and (arguments := _match_reported(file_argv[1:], unit.argv[1:])) is not None:
         return ExecStart(
@@ -173,13 +229,13 @@ def _rejoin_script(reported: list[str]) -> list[str]:
     return [*reported[: position + 1], " ".join(reported[position + 1 :])] if position else reported
 
 
-def _split_command(line: str, unit: Unit) -> list[str]:
+def _split_command(line: str, unit: str) -> list[str]:
     """Split a command line into words and expand its specifiers. Return an empty list if it cannot be parsed."""
-    stem = unit.name.rpartition(".")[0]
+    stem = unit.rpartition(".")[0]
     prefix, _, instance = stem.partition("@")
     specifiers = {
         "%": "%",
-        "n": unit.name,
+        "n": unit,
         "N": stem,
         "p": prefix,
         "i": instance,

@@ -1,25 +1,35 @@
 """Determine the command line, environment and settings with which a systemd unit starts etcd.
 
-An unsupported setup is rejected with its file and line. The unit's command is never executed.
+The unit's command is never executed. Settings that a wrapper computes come from an earlier start.
 """
 
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
 from requorum.deployments import command, envfile, hazards, hostfile, settings
 from requorum.deployments.command import Command
 from requorum.deployments.config import Hazard, MemberConfig
-from requorum.deployments.systemd import exec_line, unitfile
+from requorum.deployments.flagnames import KNOWN
+from requorum.deployments.systemd import computed, exec_line, unitfile
+from requorum.deployments.systemd.editing import Written
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.errors import RequorumError
+from requorum.deployments.wrappers import programs
+from requorum.deployments.wrappers.expansion import UNKNOWN
+from requorum.deployments.wrappers.syntax import Opaque
+from requorum.deployments.wrappers.tracing import Start, Tracer
+from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import files, systemd
+from requorum.hosts.system import systemd
 from requorum.hosts.system.systemd import Unit
 
-_SCRIPT_BYTES = 1 << 16
+_OTHER_ROOT = re.compile(
+    rf"(?<![\w-])({'|'.join((*command.ENGINES, 'chroot', 'bwrap', 'nsenter', 'unshare'))})(?![\w-])"
+)
+"""The programs under which etcd's paths may not be host paths."""
 
 
 def build_deployment(host: Connection, unit: Unit) -> SystemdDeployment:
@@ -40,6 +50,7 @@ def build_deployment(host: Connection, unit: Unit) -> SystemdDeployment:
         working_dir=unit.working_dir.lstrip("!"),
         unset=unit.unset,
         optional=unit.optional,
+        unit_files=unitfile.paths_of(unit),
         odd=_unsupported_reason(unit),
     )
     try:
@@ -51,17 +62,28 @@ def build_deployment(host: Connection, unit: Unit) -> SystemdDeployment:
             prefix=exec_start.prefix,
             expands=exec_start.expands,
         )
-        invocation = read_invocation(host, deployment)
+        trace = _trace(host, deployment)
+        deployment = replace(
+            deployment,
+            scripts=tuple(trace.tracer.scripts),
+            observed=computed.observe(host, unit, deployment, trace.start, trace.tracer.scripts),
+        )
+        invocation = _invocation(trace, deployment)
+    except Unreachable:
+        raise
     except RequorumError as err:
         in_container = not deployment.odd and isinstance(err, command.InContainer)
         return replace(deployment, odd=deployment.odd or f"{err.message}\n{err.hint}", starts_container=in_container)
     config = settings.from_flags(invocation.command.argv).get("config-file") or invocation.variables.get(
         "ETCD_CONFIG_FILE", ""
     )
+    config = unitfile.resolve_path(invocation.directory, config) if config else ""
     return replace(
         deployment,
-        etcd=invocation.command.argv[0],
-        config=unitfile.resolve_path(deployment.working_dir, config) if config else "",
+        etcd=invocation.command.argv[0] or "etcd",
+        user=invocation.user if unit.user == "root" and invocation.user not in ("", "0") else unit.user,
+        config=config,
+        fixed=config in trace.tracer.written if config else computed.hides_state(trace.start),
     )
 
 
@@ -77,12 +99,21 @@ def _unsupported_reason(unit: Unit) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Invocation:
-    """The command line and environment that etcd is started with, and the location of each variable's definition."""
+    """The command line and environment that etcd is started with, and the location of each variable's definition.
+
+    - ``directory``, ``user``, ``file``: etcd's working directory and user, and the place of its command; empty if they
+      are the unit's
+    - ``notes``: the origin of any computed settings
+    """
 
     command: Command
     variables: Mapping[str, str]
     locations: Mapping[str, str]
     skipped: tuple[envfile.Rejected, ...] = ()
+    directory: str = ""
+    user: str = ""
+    file: str = ""
+    notes: tuple[Hazard, ...] = ()
 
 
 class Environment(NamedTuple):
@@ -97,40 +128,83 @@ class Environment(NamedTuple):
     skipped: tuple[envfile.Rejected, ...]
 
 
+class _Trace(NamedTuple):
+    """What a unit's text shows. For an opaque wrapper, ``start`` is None and ``reason`` says why."""
+
+    start: Start | None
+    reason: str
+    tracer: Tracer
+    environment: Environment
+
+
 def read_invocation(host: Connection, deployment: SystemdDeployment) -> Invocation:
     """Return the command line and environment of the unit's etcd. Raises RequorumError if they cannot be determined."""
+    return _invocation(_trace(host, deployment), deployment)
+
+
+def _trace(host: Connection, deployment: SystemdDeployment) -> _Trace:
     if deployment.odd:
         message, _, hint = deployment.odd.partition("\n")
         raise RequorumError(message, hint=hint or "configure etcd directly in its unit or env file")
     command.refuse_container(deployment.argv, deployment.exec_at)
-    variables, locations, skipped = environment(host, deployment)
+    found = environment(host, deployment)
+    variables, tracer = found.variables, Tracer(host)
     words = exec_line.expand(deployment.argv, variables) if deployment.expands else list(deployment.argv)
-    _reject_script(host, words[0] if words else "", deployment)
-    etcd_command = command.parse(words, deployment.exec_at)
-    if etcd_command.wrapped:
-        _reject_script(host, etcd_command.argv[0], deployment)
-    locations.update(dict.fromkeys(etcd_command.environment, deployment.exec_at))
+    if words and not programs.is_etcd(host, words[0]):  # a script may use variables that the deployment omits
+        assigned = unitfile.assigned_variables(unitfile.read_files(host, deployment.unit_files), deployment.unit)
+        variables = unitfile.without_unset(assigned, deployment.unset) | variables
+    directory = UNKNOWN if deployment.working_dir.startswith("~") else deployment.working_dir or "/"
+    try:
+        start = tracer.trace(words, variables, directory, deployment.exec_at)
+    except Opaque as err:
+        _refuse_other_root(words, tracer.scripts, deployment.exec_at)
+        return _Trace(None, str(err), tracer, found)
+    command.refuse_proxy(start.argv, deployment.exec_at)
+    return _Trace(start, "", tracer, found)
+
+
+def _refuse_other_root(words: list[str], scripts: Mapping[str, str], location: str) -> None:
+    """Raise an error if an opaque wrapper may run etcd in a container, whose paths would be mistaken for the host's."""
+    texts = {"the command": " ".join(words)} | {f"{path} is a script that": text for path, text in scripts.items()}
+    for subject, text in texts.items():
+        if match := _OTHER_ROOT.search(re.sub(r"(?m)^[ \t]*#.*", "", text)):
+            raise (command.InContainer if match[1] in command.ENGINES else RequorumError)(
+                f"{location}: {subject} mentions {match[1]}, so etcd appears to run in a container",
+                hint=f"paths in the container may not match paths on the host; {command.DATA_DIRS_HINT}",
+            )
+
+
+def _invocation(trace: _Trace, deployment: SystemdDeployment) -> Invocation:
+    start, notes = computed.complete(trace.start, deployment, trace.reason)
     return Invocation(
-        command=etcd_command, variables={**variables, **etcd_command.environment}, locations=locations, skipped=skipped
+        command=Command(argv=start.argv),
+        variables=start.variables,
+        locations={**trace.environment.locations, **start.locations},
+        skipped=trace.environment.skipped,
+        directory="~" if UNKNOWN in start.directory else start.directory,
+        user=start.user,
+        file=start.file,
+        notes=notes,
     )
 
 
-def _reject_script(host: Connection, path: str, deployment: SystemdDeployment) -> None:
-    """Raise RequorumError if ``path`` is a wrapper script, because requorum cannot tell how a script starts etcd."""
-    if not path.startswith("/"):
-        return
-    try:
-        if host.call(files.read_head, Path(path), 2) != b"#!":
-            return
-        script = host.call(files.read_head, Path(path), _SCRIPT_BYTES).decode(errors="replace")
-    except OSError:
-        return
-    engine = next((name for name in command.ENGINES if re.search(rf"(?<![\w-]){name}(?![\w-])", script)), "")
-    engine_note = f"; the script mentions {engine}, so etcd appears to run in a container" if engine else ""
-    raise (command.InContainer if engine else RequorumError)(
-        f"{deployment.exec_at}: {path} is a script ({script.splitlines()[0]}), not the etcd binary{engine_note}",
-        hint="change the unit to start etcd directly; if etcd runs in a container, run "
-        "`requorum survey DIR DIR DIR`, where each DIR is a member's data dir",
+def read_written(host: Connection, deployment: SystemdDeployment) -> Written:
+    """Return what the unit's files pass to etcd. Raises RequorumError if they may not be edited.
+
+    That includes a computed data dir, whose observation any edit would outdate.
+    """
+    start, _, tracer, _ = _trace(host, deployment)
+    if start is None or computed.hides_data_dir(start):
+        raise RequorumError(f"{deployment.exec_at}: the wrapper does not show where etcd's data is")
+    env_files = tuple(path.lstrip("-") for path in deployment.env_files)
+    prefix = takewhile(lambda word: word != start.argv[0] and not re.search(r"[ =$]|^--", word), deployment.argv)
+    return Written(
+        flags=settings.from_flags(start.argv),
+        # A variable that etcd does not know may be the very one that a flag expands.
+        variables={name: value for name, value in settings.from_variables(start.variables).items() if name in KNOWN},
+        rest=(*prefix, start.argv[0], settings.stray_argument(start.argv), start.directory, start.user),
+        files=(*env_files, *tracer.scripts),
+        env_files=env_files,
     )
 
 
@@ -173,7 +247,8 @@ def environment(host: Connection, deployment: SystemdDeployment) -> Environment:
 def read_config(host: Connection, deployment: SystemdDeployment) -> MemberConfig:
     """Read the member's configuration. Raises RequorumError if it is unreadable, unsupported or incomplete."""
     invocation = read_invocation(host, deployment)
-    return build_config(host, invocation, deployment, lambda flag: _flag_location(deployment, invocation, flag))
+    started_in = replace(deployment, working_dir=invocation.directory)
+    return build_config(host, invocation, started_in, lambda flag: _flag_location(deployment, invocation, flag))
 
 
 def build_config(
@@ -225,7 +300,7 @@ def build_config(
     member = hazards.with_hazards(
         settings.member_config(values, path, client if len(client) == len(tls_variables) else None), entries
     )
-    return replace(member, hazards=(*member.hazards, *map(_skipped_file_hazard, invocation.skipped)))
+    return replace(member, hazards=(*member.hazards, *map(_skipped_file_hazard, invocation.skipped), *invocation.notes))
 
 
 def _skipped_file_hazard(err: envfile.Rejected) -> Hazard:
@@ -240,10 +315,10 @@ def _skipped_file_hazard(err: envfile.Rejected) -> Hazard:
 
 
 def _flag_location(deployment: SystemdDeployment, invocation: Invocation, flag: str) -> str:
-    """Return the location of a flag, which is either in ExecStart or in a variable that ExecStart expands."""
+    """Return the location of a flag, which is in ExecStart, in a script, or in a variable that ExecStart expands."""
     for word in reversed(deployment.argv):
         if deployment.expands and exec_line.is_bare_variable(word):
             name = word[1:]
             if flag in settings.from_flags(["", *exec_line.expand([word], invocation.variables)]):
                 return f"{invocation.locations.get(name) or deployment.unit} ({name})"
-    return deployment.exec_at
+    return invocation.file

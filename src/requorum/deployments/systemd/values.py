@@ -30,6 +30,24 @@ class UnitSpec:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Observation:
+    """The settings of an earlier start of etcd, without secrets.
+
+    - ``program``, ``directory``, ``user``: the binary, working directory and user ID; empty if unknown
+    - ``started``: the time of that start, in seconds since the epoch
+    - ``changed``: a file that was modified since, and might now select another data dir
+    """
+
+    source: Literal["process", "journal", "membership"]
+    values: tuple[tuple[str, str], ...]
+    program: str = ""
+    directory: str = ""
+    user: str = ""
+    started: float = 0.0
+    changed: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class SystemdDeployment:
     """An etcd member that runs as a systemd unit.
 
@@ -47,6 +65,10 @@ class SystemdDeployment:
     - ``unset``: the entries of ``UnsetEnvironment=``
     - ``odd``: why the unit is not supported, with an optional hint on a second line; empty if it is supported
     - ``starts_container``: whether the unit is unsupported because it runs a container engine
+    - ``unit_files``: the unit file and its drop-ins, without fences
+    - ``scripts``: the wrapper scripts, and the files that they source
+    - ``fixed``: whether a wrapper computes the settings that a run would edit, or overwrites ``config``
+    - ``observed``: the source of the settings that a wrapper computes
     """
 
     unit: str = DEFAULT_UNIT
@@ -67,6 +89,10 @@ class SystemdDeployment:
     optional: tuple[str, ...] = ()
     odd: str = ""
     starts_container: bool = False
+    unit_files: tuple[str, ...] = ()
+    scripts: tuple[str, ...] = ()
+    fixed: bool = False
+    observed: Observation | None = None
     kind: Literal["systemd"] = "systemd"
 
     in_helper: ClassVar[bool] = False
@@ -78,8 +104,13 @@ class SystemdDeployment:
 
     @property
     def files(self) -> tuple[str, ...]:
-        paths = [path.lstrip("-") for path in (*self.env_files, self.config)]
+        paths = [path.lstrip("-") for path in (*self.env_files, self.config, *self.scripts)]
         return tuple(path for path in paths if path)
+
+    @property
+    def edited_at(self) -> str:
+        """The places in which an operator would change etcd's command line."""
+        return " or ".join(self.scripts) or self.exec_at
 
     @property
     def written_to(self) -> tuple[str, ...]:
@@ -95,7 +126,7 @@ class SystemdDeployment:
 
     @property
     def takes_variables(self) -> bool:
-        return not self.config
+        return not (self.config or self.scripts or self.observed)
 
     def upgrade(self, version: str, host: str) -> str:
         return (

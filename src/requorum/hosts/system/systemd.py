@@ -29,6 +29,7 @@ from requorum.shellwords import quote
 FENCE = "90-requorum-fence.conf"
 _FENCE_PREFIX = "90-requorum-fence"
 SETTINGS = "80-requorum.conf"
+"""The drop-in in which earlier releases overrode settings."""
 PREPARED = "95-requorum-prepared.conf"
 NO_JOURNAL = "cannot read the unit's systemd journal"
 MARK = "# fenced by requorum run "
@@ -420,15 +421,8 @@ def clear_overrides(name: str) -> None:
 
 
 @composite
-def write_settings(name: str, text: str) -> None:
-    """Write requorum's settings drop-in for a unit, or remove it if ``text`` is empty. Then reload systemd."""
-    path = drop_in_dir(name) / SETTINGS
-    if text:
-        files.make_dir(path.parent, 0o755)
-        files.write_durably(path, text.encode(), 0o644)
-    else:
-        files.remove_created(path)
-        files.remove_if_empty(path.parent)
+def reload_units() -> None:
+    """Make systemd read the unit files again."""
     _reload()
 
 

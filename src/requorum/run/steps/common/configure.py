@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from requorum.deployments import kinds
+from requorum.deployments import kinds, units
 from requorum.deployments.values import has_fixed_settings
 from requorum.errors import RequorumError
 from requorum.procedures import configuration
@@ -32,7 +32,7 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
         return lines
     flags = f"--initial-cluster={plan.initial_cluster} --initial-cluster-state=existing"
     flags += f" --initial-advertise-peer-urls={','.join(member.config.peer_urls)}"
-    return *lines, comment(f"run a copy of the container with {flags} until it has joined, then remove the copy")
+    return *lines, comment(f"run etcd or a copy of its container with {flags} until it has joined, then stop it")
 
 
 def _needs_joining_wal(plan: Plan, member: PlanMember) -> bool:
@@ -51,18 +51,19 @@ def _write_joining_wal(context: Context, member: PlanMember) -> None:
 def do(context: Context, member: PlanMember) -> Configured:
     """Write the settings that the member needs to start, and lift its fence. The original configuration is preserved."""
     driver, host = kinds.driver_for(member.deployment), context.host(member)
+    changes = configuration.permanent_settings(context.plan, member)
+    skipped = units.uneditable(host, member.deployment, changes)  # etcd ignores these once it has a WAL
     if driver.fenced_by(host, member.deployment):
         require_stopped(context, member)
-        if _needs_joining_wal(context.plan, member):
+        if _needs_joining_wal(context.plan, member) or (skipped and member.role == "replace"):
             _write_joining_wal(context, member)
     if member.role == "replace" and member.deployment.supervised:  # its host may have missed the end of an earlier run
         layouts = [(other.host, other.place) for other in context.members]
         is_finished = leftover_fences.finished_on(context.connections, layouts)
         leftover_fences.release(host, lambda run: run in context.plan.earlier_runs or is_finished(run))
-    changes = configuration.permanent_settings(context.plan, member)
     temporary = configuration.first_start_settings(context.plan, member)
     driver.lift_fence(host, member.deployment, context.plan.run, changes, temporary)
-    return Configured(settings=changes)
+    return Configured(settings={name: value for name, value in changes.items() if name not in skipped})
 
 
 def undo(context: Context, member: PlanMember) -> None:

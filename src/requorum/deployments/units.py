@@ -1,0 +1,94 @@
+"""Operations on a member that a systemd unit starts, whether directly or in a container that the unit creates."""
+
+import re
+from collections.abc import Mapping
+
+from requorum.deployments.container import discovery
+from requorum.deployments.container import driver as container
+from requorum.deployments.container.values import ContainerDeployment
+from requorum.deployments.systemd import driver, old_drop_in, unitsettings
+from requorum.deployments.systemd.editing import Reader
+from requorum.deployments.systemd.values import SystemdDeployment
+from requorum.deployments.values import Deployment
+from requorum.errors import Refused, RequorumError, Unreachable
+from requorum.hosts.connection import Connection
+
+_MEMBER_NAME = re.compile(r"(snap\.etcd\.)?etcd([-_]?(v?[\d.]+|member|server))?(@.+)?\.service")
+_OTHER_JOB = re.compile(r"events|backup|restore|snapshot|defrag|proxy|gateway|exporter")
+"""Words in the names of units that may start an etcd, but not the main cluster's member."""
+
+
+def find_renamed(host: Connection, idle: Deployment | None) -> Deployment | None:
+    """Return the member whose unit is not etcd.service. Raises RequorumError if several units could be meant.
+
+    ``idle`` is an etcd.service that is stopped and disabled. It may be the member itself, or come from a package that
+    is not used. Only a unit that is in use and has etcd's standard client port takes precedence over it.
+    """
+    if idle and idle.fenced_by:
+        return None
+    ranked = []
+    for unit in driver.find_others(host):
+        if _OTHER_JOB.search(unit.unit):
+            continue
+        found = discovery.find_container(host, unit)
+        endpoint, in_use = _endpoint(host, found), bool(found.wanted or found.fenced_by)
+        standard = endpoint.rstrip("/").endswith(":2379")
+        # An unreadable unit with a member's name is kept, so that the survey reports why, instead of "not installed".
+        plausible = standard or (_MEMBER_NAME.fullmatch(unit.unit) and (endpoint or not unit.starts_container))
+        if (in_use and standard) if idle else plausible:
+            ranked.append(((in_use, standard), found))
+    best = [found for rank, found in ranked if rank == max(other for other, _ in ranked)]
+    if len(best) > 1:
+        raise RequorumError(
+            f"several units run etcd: {', '.join(found.units[0] for found in best)}",
+            hint="name the member's unit in an inventory file, as `etcd: {deployment: systemd, unit: NAME}`",
+        )
+    return best[0] if best else None
+
+
+def _endpoint(host: Connection, found: SystemdDeployment | ContainerDeployment) -> str:
+    try:
+        if isinstance(found, ContainerDeployment):
+            return discovery.read_config(host, found).endpoint
+        return unitsettings.read_config(host, found).endpoint
+    except Unreachable:
+        raise
+    except RequorumError:
+        return ""
+
+
+def _unit_of(deployment: Deployment) -> tuple[SystemdDeployment, Reader] | None:
+    if isinstance(deployment, ContainerDeployment):
+        return deployment.service, container.read_written
+    return (deployment, unitsettings.read_written) if isinstance(deployment, SystemdDeployment) else None
+
+
+def uneditable(host: Connection, deployment: Deployment, changes: Mapping[str, str]) -> list[str]:
+    """Return the settings in ``changes`` that cannot be written to a member's unit, or none if it has no unit."""
+    found = _unit_of(deployment)
+    return driver.uneditable(host, found[0], changes, found[1]) if found and changes else []
+
+
+def require_editable(host: Connection, deployment: Deployment, changes: Mapping[str, str]) -> None:
+    """Raise Refused if a member's unit needs ``changes``, but they cannot be written to it."""
+    if (found := _unit_of(deployment)) and (names := uneditable(host, deployment, changes)):
+        unit = found[0]
+        wanted = " and ".join(f"{name} to {changes[name]}" for name in names)
+        raise Refused(
+            f"{host.name}: cannot edit {', '.join(names)} of {unit.unit}, because the value is computed, or its file "
+            "is read-only or shared with another unit",
+            code="not-applicable",
+            changed="nothing was changed",
+            hint=f"on {host.name}, set {wanted} in {unit.edited_at}, then run `systemctl daemon-reload`",
+        )
+
+
+def old_drop_in_of(deployment: Deployment) -> str:
+    """Return the path of the drop-in that an earlier release left in a member's unit, or an empty string."""
+    return old_drop_in.path_in(found[0]) if (found := _unit_of(deployment)) else ""
+
+
+def remove_old_drop_in(host: Connection, deployment: Deployment, run: str) -> None:
+    """Remove the drop-in that an earlier release left, after moving its settings to the unit's own files."""
+    if found := _unit_of(deployment):
+        driver.remove_old_drop_in(host, found[0], run, found[1])
