@@ -8,7 +8,7 @@ import os
 import struct
 import time
 from dataclasses import dataclass
-from typing import Iterator, List, NamedTuple, Optional, Tuple
+from typing import Callable, Iterator, List, NamedTuple, Optional, Tuple
 
 from requorum.etcdfiles import checksum
 from requorum.etcdfiles.faults import BAD_SECTOR, BadBlocks, EtcdFileError, Unreadable
@@ -94,20 +94,32 @@ class Bolt:
         self.bad_blocks = BadBlocks()
         self._readahead_pages = 1  # pages per read; the next page probably has the size of the previous one
         try:
-            self.fd = os.open(path, os.O_RDONLY | getattr(os, "O_CLOEXEC", 0) | os.O_NONBLOCK)
+            self._open()
         except OSError as err:
             raise EtcdFileError(path, err.strerror or str(err)) from err
         try:
             self.reload()
         except BaseException:
-            os.close(self.fd)
+            self._close()
             raise
 
     def __enter__(self) -> "Bolt":
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._close()
+
+    def _open(self) -> None:
+        self.fd = os.open(self.path, os.O_RDONLY | getattr(os, "O_CLOEXEC", 0) | os.O_NONBLOCK)
+
+    def _close(self) -> None:
         os.close(self.fd)
+
+    def _size(self) -> int:
+        return os.fstat(self.fd).st_size
+
+    def _pread(self, size: int, offset: int) -> bytes:
+        return os.pread(self.fd, size, offset)
 
     def reload(self) -> None:
         """Reread the meta pages, which change while etcd runs.
@@ -115,8 +127,8 @@ class Bolt:
         The file size is read last, because bbolt grows the file before it updates a meta page.
         """
         try:
-            self.metas, self.meta_faults = _read_metas(self.fd, os.fstat(self.fd).st_size)
-            self.file_size = os.fstat(self.fd).st_size
+            self.metas, self.meta_faults = _read_metas(self._pread)
+            self.file_size = self._size()
         except OSError as err:
             raise EtcdFileError(self.path, err.strerror or str(err)) from err
         if self.file_size > MAX_FILE_BYTES:
@@ -131,7 +143,7 @@ class Bolt:
     def read(self, offset: int, size: int) -> bytes:
         """Read ``size`` bytes at ``offset``, or fewer at the end of the file."""
         try:
-            return os.pread(self.fd, size, offset)
+            return self._pread(size, offset)
         except OSError as err:
             kind = Unreadable if err.errno in BAD_SECTOR else EtcdFileError
             raise kind(self.path, f"cannot be read at byte {offset}: {err.strerror or err}") from err
@@ -139,7 +151,7 @@ class Bolt:
     def _read_page_bytes(self, pgid: int, offset: int, size: int) -> bytes:
         started = time.monotonic()
         try:
-            return os.pread(self.fd, size, offset)
+            return self._pread(size, offset)
         except OSError as err:
             if err.errno in BAD_SECTOR and not self.bad_blocks.too_many:
                 self.bad_blocks.add(offset, started)
@@ -332,9 +344,9 @@ def parse_meta(raw: bytes, slot: int) -> Meta:
     return Meta(slot, page_size, root, freelist, hwm, txid)
 
 
-def _read_meta(fd: int, offset: int, slot: int) -> Meta:
+def _read_meta(pread: Callable[[int, int], bytes], offset: int, slot: int) -> Meta:
     try:
-        raw = os.pread(fd, 4096, offset)
+        raw = pread(4096, offset)
     except OSError as err:
         if err.errno not in BAD_SECTOR:
             raise
@@ -342,7 +354,7 @@ def _read_meta(fd: int, offset: int, slot: int) -> Meta:
     return parse_meta(raw, slot)
 
 
-def _read_metas(fd: int, file_size: int) -> Tuple[List[Meta], List[str]]:
+def _read_metas(pread: Callable[[int, int], bytes]) -> Tuple[List[Meta], List[str]]:
     """Return the valid meta pages, and an error message for each invalid one.
 
     Meta page 1 is located using the page size in meta page 0. If page 0 is invalid, every possible page size is tried.
@@ -350,14 +362,14 @@ def _read_metas(fd: int, file_size: int) -> Tuple[List[Meta], List[str]]:
     metas, faults = [], []
     size_hints = [1024 << i for i in range(15)]
     try:
-        metas.append(_read_meta(fd, 0, 0))
+        metas.append(_read_meta(pread, 0, 0))
         size_hints = [metas[0].page_size]
     except ValueError as err:
         faults.append(f"meta page 0 {err}")
     fault = "meta page 1 is truncated"
     for size in size_hints:
         try:
-            meta = _read_meta(fd, size, 1)
+            meta = _read_meta(pread, size, 1)
         except ValueError as err:
             if size in (4096, size_hints[0]):
                 fault = f"meta page 1 {err}"

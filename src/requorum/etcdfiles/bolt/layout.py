@@ -10,6 +10,7 @@ from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import ELEMENT_SIZE, HEADER, HEADER_SIZE
 
 _FREELIST_PAGE = 2
+NO_FREELIST = (1 << 64) - 1
 FIRST_PAGE = 3
 _T = TypeVar("_T")
 _Child = Tuple[bytes, int]
@@ -18,9 +19,9 @@ _Child = Tuple[bytes, int]
 class Layout:
     """Assigns page ids, and holds the pages that follow the leaves of the ``key`` bucket."""
 
-    def __init__(self, page_size: int) -> None:
+    def __init__(self, page_size: int, first: int = FIRST_PAGE) -> None:
         self.page_size = page_size
-        self.next = FIRST_PAGE
+        self.next = first
         self.tail: list[bytes] = []
 
     def reserve(self, size: int) -> int:
@@ -52,12 +53,21 @@ class Layout:
 
     def finish(self, headers: Mapping[bytes, bytes]) -> bytes:
         """Add the root page for the buckets' ``headers``, and return the pages before :data:`FIRST_PAGE`."""
-        root, pages = self.add(bbolt.LEAF, len(headers), encode_leaf(sorted(headers.items()), flags=1)), b""
+        metas = self.meta_pages(self.add_root(headers), _FREELIST_PAGE, 2)
+        return metas + encode_page(_FREELIST_PAGE, bbolt.FREELIST, 0, b"", self.page_size)
+
+    def add_root(self, headers: Mapping[bytes, bytes]) -> int:
+        """Add the page that lists the buckets' ``headers``, and return its ID."""
+        return self.add(bbolt.LEAF, len(headers), encode_leaf(sorted(headers.items()), flags=1))
+
+    def meta_pages(self, root: int, freelist: int, even_txid: int) -> bytes:
+        """Return both meta pages, for transaction ``even_txid`` and the next. Add all other pages first."""
+        pages = b""
         for slot in (0, 1):
-            fields = (bbolt.MAGIC, bbolt.VERSION, self.page_size, 0, root, 0, _FREELIST_PAGE, self.next, slot + 2)
+            fields = (bbolt.MAGIC, bbolt.VERSION, self.page_size, 0, root, 0, freelist, self.next, even_txid + slot)
             meta = struct.pack("<IIIIQQQQQ", *fields)
             pages += encode_page(slot, bbolt.META, 0, meta + struct.pack("<Q", checksum.fnv1a64(meta)), self.page_size)
-        return pages + encode_page(_FREELIST_PAGE, bbolt.FREELIST, 0, b"", self.page_size)
+        return pages
 
 
 def fill(items: Iterable[_T], size_of: Callable[[_T], int], capacity: int) -> Iterator[list[_T]]:
