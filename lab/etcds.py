@@ -34,7 +34,7 @@ CI_VERSIONS = ("3.4.23", WHEEL, STABLE, "3.5.19", "3.6.16", "3.7.3")
 ETCDUTL_FROM = {"3.4.23": STABLE}
 """For each etcd version that ships without etcdutl, the version to take etcdutl from.
 
-etcdctl 3.4 is no substitute, because it restores snapshots incorrectly.
+requorum does not need it. Tests use it as a reference, and to restore as an operator would.
 """
 
 
@@ -61,7 +61,7 @@ def for_tests(version: str = "") -> Path:
     return (
         directory_for(version)
         if version
-        else local_etcd.find(download=True, notify=lambda text: print(text, file=sys.stderr))
+        else local_etcd.find(download=True, complete=True, notify=lambda text: print(text, file=sys.stderr))
     )
 
 

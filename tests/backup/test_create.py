@@ -180,7 +180,7 @@ def test_only_a_verified_backup_from_this_period_makes_the_next_one_unnecessary(
 
 
 def test_a_backup_that_cannot_be_tested_is_stored_unverified(live):
-    report = live.create(live.wrap('[ "$1" = version ] || exit 1', "etcdutl"), code=3)
+    report = live.create(live.wrap('[ "$1" = --version ] || exit 1', "etcd"), code=3)
     assert warning_codes(report) == {"snapshot-not-verified"}
     assert [(backup.problem, backup.verified) for backup in live.backups()] == [("", None)]
 

@@ -109,7 +109,7 @@ def test_damaged_snapshot_is_bad(saved, etcd_dir, tmp_path, old, new, reseal, pr
 
 @pytest.mark.parametrize(
     ("name", "script"),
-    [("etcd", "kill -9 $$"), ("etcdutl", "ulimit -f 2000"), ("etcd", "echo panic: always; exit 2")],
+    [("etcd", "kill -9 $$"), ("etcd", "ulimit -f 2000"), ("etcd", "echo panic: always; exit 2")],
 )
 def test_failing_machine_does_not_condemn_the_snapshot(saved, etcd_dir, tmp_path, name, script):
     with pytest.raises(CouldNotCheck):

@@ -206,10 +206,9 @@ def test_backup_alone_keeps_its_resources(requorum: Requorum, one: Cluster, tmp_
 
 
 @pytest.mark.etcd
-def test_old_etcdutl_warns_of_no_bump(requorum: Requorum, one: Cluster, old_etcd_dir: Path) -> None:
-    report = rebuild(requorum, one, "talos", "--snapshot", one.saved, "--etcd-dir", old_etcd_dir, code=3)
-    assert report["restore"]["bump"] == 0
-    assert "revision-not-bumped" in {reason["code"] for reason in report["warning_reasons"]}
+def test_revision_is_bumped_with_an_old_etcd(requorum: Requorum, one: Cluster, old_etcd_dir: Path) -> None:
+    report = rebuild(requorum, one, "talos", "--snapshot", one.saved, "--etcd-dir", old_etcd_dir, code=(0, 3))
+    assert report["restore"]["bump"] > 0
 
 
 def test_survey_of_a_copy_knows_the_layout(requorum: Requorum, one: Cluster) -> None:

@@ -59,13 +59,13 @@ def test_usage_error_exits_2(requorum: Requorum, one: Cluster) -> None:
 @pytest.mark.versions
 @pytest.mark.etcd
 def test_success_with_warnings_exits_3(requorum: Requorum, one: Cluster, old_etcd_dir: Path) -> None:
-    """The warning is that this etcdutl cannot bump the revision."""
+    """The warning is that the loss is unproven. The revision is bumped, although this etcdutl could not do it."""
     wreck.lose_disk(one.first)
     old = ("-i", one.inventory, "--snapshot", one.saved, "--etcd-dir", old_etcd_dir)
     assert "for solo-00000000" in requorum("plan", *old, code=0).out
     report = requorum.json("recover", *old, "--yes", "--confirm", "solo-00000000", code=3)
-    assert "revision-not-bumped" in warning_codes(report)
-    assert one.revision() > 100
+    assert warning_codes(report)
+    assert one.revision() > report["bump"] > 0
 
 
 @pytest.mark.etcd

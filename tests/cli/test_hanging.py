@@ -19,17 +19,16 @@ pytestmark = pytest.mark.etcd
 
 
 def _install_hanging_binaries(directory: Path, etcd_dir: Path) -> Path:
-    """Install etcd binaries whose snapshot restore hangs. Return the marker file that enables the hang."""
+    """Install etcd binaries whose etcdctl hangs during the build. Return the marker file that enables the hang."""
     directory.mkdir()
-    for name in ("etcd", "etcdctl"):
-        (directory / name).symlink_to(etcd_dir / name)
+    (directory / "etcd").symlink_to(etcd_dir / "etcd")
     marker = directory / "hangs"
     marker.touch()
     hang = f"setsid sleep 98765 & echo $! > {directory}/child; wait"
-    (directory / "etcdutl").write_text(
-        f'#!/bin/sh\nif [ "$1" = snapshot ] && [ -e {marker} ]; then {hang}; fi\nexec {etcd_dir}/etcdutl "$@"\n'
+    (directory / "etcdctl").write_text(
+        f'#!/bin/sh\nif [ -S localhost:1 ] && [ -e {marker} ]; then {hang}; fi\nexec {etcd_dir}/etcdctl "$@"\n'
     )
-    (directory / "etcdutl").chmod(0o755)
+    (directory / "etcdctl").chmod(0o755)
     return marker
 
 
@@ -40,7 +39,7 @@ def test_single_interrupt_kills_a_hung_program_and_its_children(
     before, marker = one.disks(), _install_hanging_binaries(tmp_path / "programs", one.etcd_dir)
     child = requorum.start("recover", "-i", one.inventory, "--etcd-dir", marker.parent, *one.yes)
     pid = marker.parent / "child"
-    wait_until(lambda: pid.exists() and pid.read_text().strip(), "the restore hangs", 120)
+    wait_until(lambda: pid.exists() and pid.read_text().strip(), "the build hangs", 120)
     child.send_signal(signal.SIGINT)
     ended = requorum.end(child, code=7, seconds=60)
     assert "interrupted" in ended.err

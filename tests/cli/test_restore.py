@@ -90,15 +90,15 @@ def test_writes_after_the_question_are_counted_and_come_back_with_a_rollback(ser
 
 
 @etcd
-@pytest.mark.parametrize("bumps", [True, pytest.param(False, marks=versions)])
-def test_set_aside_data_is_no_problem_afterward(serving, requorum, request, bumps):
-    live = serving() if bumps else serving(1, request.getfixturevalue("old_etcd_dir"))
-    report = restore(requorum, live, code=0 if bumps else 3)
-    assert warning_codes(report) == ([] if bumps else ["revision-not-bumped"])
+@pytest.mark.parametrize("current", [True, pytest.param(False, marks=versions)])
+def test_set_aside_data_is_no_problem_afterward(serving, requorum, request, current):
+    live = serving() if current else serving(1, request.getfixturevalue("old_etcd_dir"))
+    report = restore(requorum, live, code=0)
+    assert warning_codes(report) == []
     after = history.write(live, "after", 2)
     survey = requorum.json("survey", "--verify", "-i", live.inventory)
     assert survey["verdict"]["kind"] == "healthy"
-    check = requorum.json("check", "-i", live.inventory, code=(0, 3) if bumps else (0, 1, 3), answers=True)
+    check = requorum.json("check", "-i", live.inventory, code=(0, 3) if current else (0, 1, 3), answers=True)
     codes = [code for level in ("warning", "danger") for code in finding_codes(check, level)]
     assert not [code for code in codes if code.startswith(("snapshot", "leftover", "run-"))]
     members.kill_processes_under(live.root)

@@ -199,7 +199,7 @@ def test_deletion_at_the_compact_revision_is_reached(shop, requorum, version):
     compact(live)
     put(live, "/late")
     report = requorum.json(*at(live, 23), "--etcd-dir", live.etcd_dir, *live.yes, code=(0, 3))
-    assert set(warning_codes(report)) <= {"revision-not-bumped"}
+    assert warning_codes(report) == []
     assert (state(live), live.revision()) == (live.seen[23], 23 + report["bump"])
     put(live, "/after")
     history.stop(live)

@@ -10,7 +10,6 @@ from random import Random
 import pytest
 
 from requorum.errors import Refused
-from requorum.etcd import binaries
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import scan, waldir
@@ -74,7 +73,7 @@ class TestSavedPlan:
         before, configs = three.disks(), three.configs()
         ended = requorum.fails("plan-weaker", "recover", "--plan", saved, *three.yes)
         assert "the reported loss is no longer proven" in ended.err
-        assert ("bumped by 1000000" in ended.err) == binaries.find([three.etcd_dir]).can_bump
+        assert "bumped by 1000000" in ended.err
         assert (three.disks(), three.configs()) == (before, configs)
         assert not (requorum.state / "runs").exists()
 
@@ -361,13 +360,12 @@ class TestSnapshotAudit:
         db.write_bytes(before)
         programs = three.root / "programs"
         programs.mkdir()
-        for name in ("etcd", "etcdctl"):
-            (programs / name).symlink_to(three.etcd_dir / name)
-        (programs / "etcdutl").write_text(
-            f'#!/bin/sh\n[ "$2" = restore ] && printf X | dd of={db} bs=1 seek={place} conv=notrunc 2>/dev/null\n'
-            f'exec {three.etcd_dir}/etcdutl "$@"\n'
+        (programs / "etcdctl").symlink_to(three.etcd_dir / "etcdctl")
+        (programs / "etcd").write_text(
+            f'#!/bin/sh\n[ "$1" = --name ] && printf X | dd of={db} bs=1 seek={place} conv=notrunc 2>/dev/null\n'
+            f'exec {three.etcd_dir}/etcd "$@"\n'
         )
-        (programs / "etcdutl").chmod(0o755)
+        (programs / "etcd").chmod(0o755)
         three.inventory.write_text(three.inventory.read_text().replace(str(three.etcd_dir), str(programs)))
         configs = three.configs()
         ended = requorum.fails("source-differs", "recover", "-i", three.inventory, *three.yes)

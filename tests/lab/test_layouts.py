@@ -101,14 +101,14 @@ def test_recovery_of_a_host_without_python(up: Callable[..., World]) -> None:
     run_recovery_cycle(up(no_python=("node2",)))
 
 
-def test_missing_etcdutl_is_copied_to_the_work_directory(world: World) -> None:
+def test_missing_etcdctl_is_copied_to_the_work_directory(world: World) -> None:
     break_all_members(world)
-    world.lab.ssh("node2", "rm /usr/local/bin/etcdutl")
+    world.lab.ssh("node2", "rm /usr/local/bin/etcdctl")
     report = world.recover()
     world.assert_recovered(report)
     root = world.lab.host("node2").root
-    assert (root / f"var/lib/etcd.requorum/{report['run']}/tools/etcdutl").exists()
-    assert not (root / "usr/local/bin/etcdutl").exists()
+    assert (root / f"var/lib/etcd.requorum/{report['run']}/tools/etcdctl").exists()
+    assert not (root / "usr/local/bin/etcdctl").exists()
 
 
 LABEL = "security.selinux"

@@ -25,7 +25,7 @@ def hosts_by_wal(world: World) -> list[str]:
 def test_merged_wal_loses_nothing_when_every_member_is_damaged(up: Callable[..., World], version: str) -> None:
     """The most up-to-date member has a torn db, the second a flipped bit in its WAL, and the third a truncated WAL.
 
-    This covers the etcd versions that no other lab test runs. etcd 3.4 uses the etcdutl of 3.5.
+    This covers the etcd versions that no other lab test runs.
     """
     world = up(etcd_dir=str(etcds.directory_for(version)))
     world.delay_db_commits()

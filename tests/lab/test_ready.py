@@ -26,7 +26,7 @@ def finding_names(report: dict[str, Any]) -> set[tuple[str, str]]:
 
 def test_ready_reports_what_each_host_lacks(up: Callable[..., World]) -> None:
     world = up(no_python=("node1",))
-    world.lab.ssh("node2", "mount --bind /dev/null $(command -v etcdutl)")
+    world.lab.ssh("node2", "mount --bind /dev/null $(command -v etcdctl)")
     world.lab.cut("node3")
     report = check_ready(world, 1)
     assert finding_names(report) == {("node1", "python"), ("node2", "programs"), ("node3", "ssh")}

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -108,9 +109,12 @@ def test_all_single_member_scenarios_pass(etcd_dir: Path, temp: Path) -> None:
 @pytest.mark.versions
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
-def test_default_scenario_passes_on_every_version(version: str, temp: Path) -> None:
-    """etcd 3.4 is recovered with the etcdutl of 3.5."""
-    report = rehearse(etcd_dir=etcds.directory_for(version), temp=temp)
+def test_default_scenario_passes_on_every_version(version: str, temp: Path, tmp_path_factory) -> None:
+    """Only etcd and etcdctl are installed."""
+    installed = tmp_path_factory.mktemp("bin")
+    for name in ("etcd", "etcdctl"):
+        shutil.copy(etcds.directory_for(version) / name, installed)
+    report = rehearse(etcd_dir=installed, temp=temp)
     assert report["etcd"] == version
     assert_passed(report["scenarios"][0], next(scenario for scenario in SCENARIOS if scenario.name == DEFAULT))
 
@@ -119,7 +123,7 @@ def test_default_scenario_passes_on_every_version(version: str, temp: Path) -> N
 @pytest.mark.versions
 @pytest.mark.slow
 def test_etcd_on_the_path_is_used_by_default(temp: Path) -> None:
-    """This is the etcd from PyPI. One scenario would normally bump the revision, which its etcdutl cannot do."""
+    """This is the etcd from PyPI. One scenario bumps the revision, which its etcdutl cannot do."""
     chosen = [scenario for scenario in SCENARIOS if scenario.name in (DEFAULT, "power-cut", "from-snapshot")]
     argv = command(
         *(word for scenario in chosen for word in ("--scenario", scenario.name)), "-o", "json", etcd_dir=None

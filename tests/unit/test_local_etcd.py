@@ -30,11 +30,12 @@ def test_the_path_comes_before_an_earlier_download(path):
     assert local_etcd.find(download=True, notify=print) == path
 
 
-def test_an_etcd_without_etcdutl_is_not_used(path):
+def test_an_etcd_without_etcdutl_is_used_unless_etcdutl_is_required(path):
     """Debian 12 and Ubuntu 24.04 have etcd 3.4."""
     install(path, "3.4.23", ["etcd", "etcdctl"])
     install(local_etcd.cache_dir())
-    assert local_etcd.find(download=False, notify=print) == local_etcd.cache_dir()
+    assert local_etcd.find(download=False, notify=print) == path
+    assert local_etcd.find(download=False, notify=print, complete=True) == local_etcd.cache_dir()
 
 
 def test_nothing_is_downloaded_unless_asked(path):

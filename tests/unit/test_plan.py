@@ -360,10 +360,9 @@ def test_chosen_source_determines_the_loss_and_the_bump() -> None:
     assert plan.least_revision == 1_000_090
 
 
-def test_plan_warns_if_etcdutl_cannot_bump_the_revision() -> None:
+def test_revision_is_bumped_even_if_etcdutl_cannot_do_it() -> None:
     plan = plan_of(survey(*(damaged_member(n, hole=95) for n in (1, 2, 3)), bump=False))
-    assert plan.bump == 0
-    assert "revision-not-bumped" in [reason.code for reason in plan.warning_reasons]
+    assert plan.bump == 1_000_000
 
 
 def test_plan_records_which_members_were_running() -> None:

@@ -65,7 +65,7 @@ they may contain writes that are newer than the backup.
 ### 5. Restore each member
 
 Copy the same `snapshot.db` to every member. Use the `etcdutl` of the `etcd_version` in the
-manifest; for etcd 3.4, use that of 3.5. Set these variables, whose values are in
+manifest; before etcd 3.6, `etcdctl` takes the same arguments. Set these variables, whose values are in
 `manifest.json` and `config.tar`:
 
 | Variable | Value |

@@ -246,7 +246,8 @@ def _check_recovery(answers: _Answers, judged: SurveyAndVerdict, source: str = "
             precheck.check(planned.plan, cluster.connections, cluster.programs)
     except RequorumError as err:
         _print("The cluster cannot be recovered yet.")
-        retry = shellwords.requorum("recover", *answers.recovery_args, *options.source_args(source=source))
+        supply = ["--etcd-dir", "DIR"] if err.code == "binaries-missing" and not answers.where.etcd_dir else []
+        retry = shellwords.requorum("recover", *answers.recovery_args, *options.source_args(source=source), *supply)
         err.hint = "; ".join(filter(None, [err.hint, f"run `{retry}` to try again"]))
         raise
 

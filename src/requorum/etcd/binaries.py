@@ -36,7 +36,8 @@ _CONTAINER_ENGINE = re.compile(rb"(?<![\w-])(?:docker|podman|nerdctl|ctr|crictl|
 class Binaries:
     """The paths of etcd and its tools. ``version`` is etcd's; etcdctl may have another.
 
-    ``etcdutl`` is empty unless one of etcd's minor version is installed.
+    ``etcdutl`` is only for printed commands. It is the tool that can restore this version's snapshots by hand: etcdutl,
+    or else etcdctl before 3.6. It is empty if there is none.
     """
 
     etcd: str
@@ -56,7 +57,7 @@ class Binaries:
 
     @property
     def can_bump(self) -> bool:
-        """Whether ``snapshot restore`` supports ``--bump-revision`` in this version."""
+        """Whether a manual ``snapshot restore`` supports ``--bump-revision`` in this version."""
         return versions.can_bump(self.version)
 
     @property
@@ -65,11 +66,17 @@ class Binaries:
         return self.etcd.startswith("/proc/")
 
 
+def expected_in(directory: str, version: str) -> Binaries:
+    """Return the paths that the binaries of ``version`` have once they are in ``directory``."""
+    etcdutl = f"{directory}/{versions.restore_tool(version)}"
+    return Binaries(etcd=f"{directory}/etcd", etcdctl=f"{directory}/etcdctl", etcdutl=etcdutl, version=version)
+
+
 @timeouts.composite
 def find(directories: Sequence[Path | str], *, of_image: bool = False) -> Binaries:
     """Return the etcd binaries from the first of ``directories`` that contains ``etcd``.
 
-    etcdctl is also searched for in :data:`USUAL_DIRECTORIES`, unless ``of_image`` says that the directories are in a
+    etcdctl is also searched for on PATH and in :data:`USUAL_DIRECTORIES`, unless ``of_image`` marks the directories of a
     container image. Wrapper scripts that start a container are skipped, because even ``--version`` would start a member.
 
     Raises RequorumError if etcd or etcdctl is missing or does not run.
@@ -77,7 +84,7 @@ def find(directories: Sequence[Path | str], *, of_image: bool = False) -> Binari
     directories = [Path(directory).absolute() for directory in directories or commands.PATH.split(":")]
     for directory in directories:
         etcd = commands.find_executable("etcd", [directory])
-        if etcd is not None and not _starts_container(etcd):
+        if etcd is not None and not starts_container(etcd):
             break
     else:
         raise RequorumError(
@@ -88,19 +95,23 @@ def find(directories: Sequence[Path | str], *, of_image: bool = False) -> Binari
     version = version_of([etcd, "--version"])
     nearby = [etcd.parent, *directories]
     if not of_image:
+        on_path = [] if timeouts.is_forwarding() else list(filter(os.path.isabs, os.get_exec_path()))
         # Often only etcd is linked from an unpacked release, which also contains the tools.
-        nearby = [etcd.parent, files.resolve(etcd).parent, *directories, *map(Path, USUAL_DIRECTORIES)]
+        nearby = [etcd.parent, files.resolve(etcd).parent, *directories, *on_path, *USUAL_DIRECTORIES]
     etcdctl = _search("etcdctl", nearby, version)
     # The v3 API is the same in every supported version, so another minor version's etcdctl also works.
     client = etcdctl.matching or etcdctl.other
     if not client:
         raise etcdctl.error or RequorumError(
-            f"etcdctl was not found next to {etcd}" + ("" if of_image else " or in the usual directories"),
+            f"etcdctl was not found next to {etcd} (version {version})"
+            + ("" if of_image else " or in the usual directories"),
             hint=f"install etcdctl {version} in {etcd.parent}, and rerun the command; it is in etcd's release archive "
             "and in Debian's etcd-client package",
         )
-    found = _search("etcdutl", nearby, version)
-    etcdutl = found.matching or found.other or (client if versions.parse(version) < versions.NO_RESTORE_IN_CTL else "")
+    # 3.4 has no etcdutl. That of 3.5 is better than etcdctl 3.4, which leaves the old members in the db.
+    etcdutl = _search("etcdutl", nearby, max(version, "3.5.0", key=versions.parse)).matching
+    if not etcdutl and versions.restore_tool(version) == "etcdctl":
+        etcdutl = etcdctl.matching
     return Binaries(etcd=str(etcd), etcdctl=client, etcdutl=etcdutl, version=version)
 
 
@@ -113,12 +124,12 @@ class _Found:
     error: RequorumError | None = None
 
 
-def _search(name: str, directories: Sequence[Path], version: str) -> _Found:
+def _search(name: str, directories: Sequence[Path | str], version: str) -> _Found:
     """Try each copy of a tool in ``directories``, until one has the minor version of ``version``."""
-    remaining, other, error = list(dict.fromkeys(directories)), "", None
+    remaining, other, error = list(dict.fromkeys(map(Path, directories))), "", None
     while (path := commands.find_executable(name, remaining)) is not None and path.parent in remaining:
         del remaining[: remaining.index(path.parent) + 1]
-        if _starts_container(path):
+        if starts_container(path):
             continue
         try:
             if versions.minor_of(version_of([path, "version"])) == versions.minor_of(version):
@@ -131,7 +142,9 @@ def _search(name: str, directories: Sequence[Path], version: str) -> _Found:
     return _Found(other=other, error=error)
 
 
-def _starts_container(path: Path) -> bool:
+@timeouts.composite
+def starts_container(path: Path) -> bool:
+    """Return whether a program is a script that calls a container engine."""
     try:
         if files.read_head(path, 2) != b"#!":
             return False

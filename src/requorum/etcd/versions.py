@@ -105,6 +105,16 @@ def can_bump(version: str) -> bool:
     return parsed >= _BUMP_SINCE.get(parsed[:2], max(_BUMP_SINCE.values()))
 
 
+def restore_tool(version: str) -> str:
+    """Return the name of the tool that has ``snapshot restore`` in a version, preferring etcdctl."""
+    return "etcdctl" if () < parse(version) < NO_RESTORE_IN_CTL else "etcdutl"
+
+
+def has_snap_files(version: str) -> bool:
+    """Return whether a version writes .snap files, which etcd 3.8 drops. An unknown version is assumed to."""
+    return parse(version) < (3, 8)
+
+
 def may_save_index_early(version: str) -> bool:
     """Return whether a version has etcd#13766, in which a crash can leave a db's consistent index ahead of its data."""
     return _EARLY_INDEX[0] <= parse(version) <= _EARLY_INDEX[1]

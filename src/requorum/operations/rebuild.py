@@ -149,8 +149,7 @@ def _build(
             audit=audit_result,
             restore=restore,
         ),
-        _warnings(survey, verdict, chosen, audit_result, explicit_source=bool(source))
-        + rebuild_for.warnings(restore, binaries),
+        _warnings(survey, verdict, chosen, audit_result, explicit_source=bool(source)),
     )
     if mismatch:
         text = f"{mismatch}; the snapshot has etcd's result, so the stated loss may be wrong; keep the input files"

@@ -241,7 +241,7 @@ def _min_revision(survey: Survey, source: Source, bump: int) -> int:
         return bump
     if not bump:
         return source.revision
-    # etcdutl adds the bump to the revision of the db's last record. Compacting at the latest revision can remove the
+    # A restore adds the bump to the revision of the db's last record. Compacting at the latest revision can remove the
     # newest records, so the last remaining record may be below the db's revision.
     dbs = [*(member.readable_db for member in survey.members), *(snapshot.readable_db for snapshot in survey.snapshots)]
     last = [db.last_revision for db in dbs if db and db.path == source.db]
@@ -300,15 +300,6 @@ def _rebuild_plan(
     if snapshot and (newer := versions.newer_data_minor(survey)):
         text = f"the data that is set aside was written by etcd {newer}; install etcd {newer} again before a rollback"
         warnings.append(Reason(code="minor-downgrade", text=text))
-    if bump and not (survey.etcdutl_can_bump and builder.tools.can_bump):
-        bump = 0
-        warnings.append(
-            Reason(
-                code="revision-not-bumped",
-                text=f"etcd {builder.tools.version} cannot bump the revision (3.5.10 or later can); restart every "
-                "Kubernetes component, including the kubelets, or their caches will stay stale",
-            )
-        )
     plan = new_plan(survey, verdict, run, bin_dir, members, powered_off)
     plan = replace(
         plan,

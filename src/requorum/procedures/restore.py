@@ -132,7 +132,7 @@ def make_plan(
     suppliers = {part.member for part in route.source.slices} if route else set()
     for written in (db, *(member.sound_db for member in survey.members if member.name in suppliers)):
         gates.check_restore(survey, verdict, written, powered_off, without)
-    # etcdutl adds the bump to the revision of the last record. The margin covers writes that left no trace.
+    # A restore adds the bump to the revision of the last record. The margin covers writes that left no trace.
     highest = max(discarded.highest_revision(survey, run), earlier_revision)
     if route:
         bump = bump or max(highest - route.source.revision, 0) + FALLBACK_BUMP

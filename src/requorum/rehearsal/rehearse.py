@@ -203,7 +203,13 @@ def _backup_options(context: RehearsalContext) -> list[str]:
 def _save_snapshot(context: RehearsalContext) -> Path:
     target = context.root / "backup.db"
     subprocess.run(
-        [context.etcd_dir / "etcdctl", f"--endpoints={context.members[0].client_url}", "snapshot", "save", target],
+        [
+            binaries.find([context.etcd_dir]).etcdctl,
+            f"--endpoints={context.members[0].client_url}",
+            "snapshot",
+            "save",
+            target,
+        ],
         check=True,
         capture_output=True,
         timeout=60,

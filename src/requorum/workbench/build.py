@@ -19,33 +19,34 @@ import signal
 import subprocess
 import tempfile
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TypedDict
+from typing import IO
 
 from requorum.errors import RequorumError
 from requorum.etcd import client, output
 from requorum.etcd.binaries import Binaries
-from requorum.etcdfiles import messages, server_messages
+from requorum.etcdfiles import messages, new_cluster, server_messages
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.faults import BadBlocks, EtcdFileError, read_tolerant
-from requorum.etcdfiles.messages import Entry, HardState, SnapshotRecord
+from requorum.etcdfiles.messages import Entry, HardState
 from requorum.etcdfiles.mvcc import dbfile, emptydb, verify
 from requorum.etcdfiles.mvcc.digests import Digests, digests_of
+from requorum.etcdfiles.new_cluster import NewCluster
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import requests
 from requorum.etcdfiles.wal import waldir, writing
 from requorum.hosts.parallel import in_background
 from requorum.hosts.system import commands, files
-from requorum.hosts.timeouts import time_limit, timeout_for_size
+from requorum.hosts.timeouts import composite, time_limit
 from requorum.polling import attempts
-from requorum.workbench import rewind
+from requorum.workbench import restore, rewind
 
 START_SECONDS = 120.0
 STOP_SECONDS = 30.0
 MAX_STARTS = 5
 MIN_QUOTA = 8 << 30
-_TERM = 1
+_PEER_URL = "http://127.0.0.1:1"
 _BLOCK = 4 << 20
 CLIENT, _PEER = "localhost:1", "localhost:2"
 """The temporary etcd's Unix socket paths. They are relative, because socket paths have a short length limit."""
@@ -113,8 +114,11 @@ def build(recipe: Recipe, target: Path, build_dir: Path, binaries: Binaries, *, 
     partial_file = target.with_name(f".{target.name}.part")
     files.remove_created(partial_file)
     try:
-        data_dir = _restore(recipe, build_dir, binaries)
-        last = _append_entries(recipe, data_dir)
+        data_dir, cluster = build_dir / "data", temporary_cluster()
+        _restore(recipe, build_dir, cluster, binaries)
+        files.make_dir(data_dir / "member/wal")
+        with (data_dir / "member/wal" / writing.FIRST_SEGMENT).open("xb") as segment:
+            last = write_wal(segment, cluster, recipe, _read_entries(recipe.parts))
         _apply(last, data_dir, build_dir, binaries)
         os.replace(data_dir / "member" / "snap" / "db", partial_file)
         built = finish(recipe, partial_file, target, in_full=in_full)
@@ -133,52 +137,54 @@ def _sync(path: Path) -> None:
     files.fsync_dir(path.parent)
 
 
-def restore_command(recipe: Recipe, db: str | Path, build_dir: Path, binaries: Binaries) -> list[str | Path]:
-    """Return the command that restores a db as a single-member cluster with a new, random identity."""
-    peer = "http://127.0.0.1:1"
-    return [
-        *(binaries.etcdutl, "snapshot", "restore", db, "--data-dir", build_dir / "data", "--name", MEMBER_NAME),
-        *("--initial-cluster", f"{MEMBER_NAME}={peer}", "--initial-advertise-peer-urls", peer),
-        *("--initial-cluster-token", f"requorum-bench-{secrets.token_hex(16)}"),
-        *(() if recipe.saved_snapshot else ("--skip-hash-check",)),
-        *(("--bump-revision", str(recipe.bump), "--mark-compacted") if recipe.bump else ()),
-    ]
+def temporary_cluster() -> NewCluster:
+    """Return a single-member cluster with a new, random identity."""
+    return new_cluster.define([(MEMBER_NAME, [_PEER_URL])], f"requorum-bench-{secrets.token_hex(16)}")
 
 
-def restore_error(db: str, err: commands.ProgramError) -> RequorumError:
-    """Return the error for a db that etcdutl fails to restore."""
+@composite
+@time_limit(3600.0)
+def restore_base(recipe: Recipe, build_dir: Path, cluster: NewCluster, version: str) -> None:
+    """Create ``data`` in ``build_dir`` from the recipe's db, without a WAL. Raises EtcdFileError or OSError."""
+    db, snap_dir = Path(recipe.db or build_dir / "empty.db"), build_dir / "data/member/snap"
+    if not recipe.db:
+        files.write_durably(db, emptydb.content())
+    restore.write_db(db, snap_dir, cluster, bump=recipe.bump, checksum=recipe.saved_snapshot)
+    restore.write_snap(snap_dir, cluster, version)
+
+
+def restore_error(recipe: Recipe, build_dir: Path, err: EtcdFileError | OSError) -> RequorumError:
+    """Return the error for a failure of :func:`restore_base`."""
+    db, hint = recipe.db or "an empty db", "run `requorum plan --source ID` to try another recovery source"
+    if isinstance(err, EtcdFileError):
+        return RequorumError(f"{db} cannot be restored: {err.why}", hint=hint)
     return RequorumError(
-        f"{db} cannot be restored: {err}", hint="run `requorum plan --source ID` to try another recovery source"
+        f"{db} cannot be restored in {build_dir}: {err.strerror or err}",
+        hint=f"check the disks and their free space; if the db is unreadable, {hint}",
     )
 
 
-def _restore(recipe: Recipe, build_dir: Path, binaries: Binaries) -> Path:
-    """Restore the recipe's db with etcdutl, and return the new data dir."""
-    db = recipe.db
-    if not db:
-        db = str(build_dir / "empty.db")
-        Path(db).write_bytes(emptydb.content())
-    copy, limit = build_dir / "copy.db", timeout_for_size(files.read_size(str(db)))
+def _restore(recipe: Recipe, build_dir: Path, cluster: NewCluster, binaries: Binaries) -> None:
+    """Restore the recipe's db, even if its unused pages have bad sectors."""
+    copy = build_dir / "copy.db"
     try:
         try:
-            commands.run(restore_command(recipe, db, build_dir, binaries), seconds=limit, cwd=str(build_dir))
-        except commands.ProgramError:
-            if recipe.saved_snapshot or not _copy_past_bad_sectors(db, copy):
-                raise
+            restore_base(recipe, build_dir, cluster, binaries.version)
+        except (EtcdFileError, OSError):
             files.remove_created(build_dir / "data")
-            commands.run(restore_command(recipe, copy, build_dir, binaries), seconds=limit, cwd=str(build_dir))
-    except commands.ProgramError as err:
-        raise restore_error(db, err) from err
+            if recipe.saved_snapshot or not _copy_past_bad_sectors(recipe.db, copy):
+                raise
+            restore_base(replace(recipe, db=str(copy)), build_dir, cluster, binaries.version)
+    except (EtcdFileError, OSError) as err:
+        raise restore_error(recipe, build_dir, err) from err
     finally:
         files.remove_created(copy)
-    return build_dir / "data"
 
 
 def _copy_past_bad_sectors(db: str, copy: Path) -> bool:
     """Copy a db, skipping bad sectors in its unused pages. Return whether the copy should be used.
 
-    The copy is needed because ``etcdutl snapshot restore`` fails on bad sectors. Return False if the db has no bad
-    sectors, has other damage, or cannot be copied.
+    Return False if the db has no bad sectors, has other damage, or cannot be copied.
     """
     bad = BadBlocks()
     try:
@@ -194,47 +200,10 @@ def _copy_past_bad_sectors(db: str, copy: Path) -> bool:
     return bool(bad.starts)
 
 
-def _append_entries(recipe: Recipe, data_dir: Path) -> int:
-    """Rewrite the restored WAL to include the entries to replay, and return its last index."""
-    wal_dir = data_dir / "member" / "wal"
-    restored_wal = read_restored_wal(wal_dir)
-    if not recipe.parts:
-        return restored_wal.last[1]
-    wal = extend_wal(restored_wal, rewind.keeping(recipe.keeps, _read_entries(recipe.parts)))
-    files.remove_created(wal_dir)
-    writing.write_wal(str(wal_dir), **wal)
-    return wal["entries"][-1].index
-
-
-def read_restored_wal(wal_dir: Path) -> waldir.Log:
-    """Read the WAL that ``snapshot restore`` created. Raises RequorumError if the WAL is unreadable."""
-    try:
-        return waldir.read_log(str(wal_dir))
-    except EtcdFileError as err:
-        raise RequorumError(f"the temporary etcd's WAL cannot be read: {err}") from err
-
-
-class NewWal(TypedDict):
-    """The arguments for :func:`requorum.etcdfiles.wal.writing.write_wal`."""
-
-    member_id: int
-    cluster_id: int
-    marks: list[SnapshotRecord]
-    entries: list[Entry]
-    state: HardState
-
-
-def extend_wal(restored_wal: waldir.Log, replayed: Iterable[Entry]) -> NewWal:
-    """Return the temporary etcd's WAL with the entries to replay appended and committed."""
-    entries = [restored_wal.entries[index] for index in sorted(restored_wal.entries)]
-    entries += [_renumber(entry, index) for index, entry in enumerate(replayed, restored_wal.last[1] + 1)]
-    return NewWal(
-        member_id=restored_wal.member_id,
-        cluster_id=restored_wal.cluster_id,
-        marks=[SnapshotRecord(0, 0, None), *(mark for mark in restored_wal.marks if mark.index)],
-        entries=entries,
-        state=HardState(_TERM, restored_wal.member_id, entries[-1].index),
-    )
+def write_wal(segment: IO[bytes], cluster: NewCluster, recipe: Recipe, entries: Iterable[Entry]) -> int:
+    """Write the temporary etcd's WAL with the entries to replay, and return its last index."""
+    replayed = map(_request_to_replay, rewind.keeping(recipe.keeps, entries))
+    return new_cluster.write_wal(segment.write, cluster, MEMBER_NAME, replayed)
 
 
 def _read_entries(parts: tuple[WalPart, ...]) -> Iterator[Entry]:
@@ -273,19 +242,19 @@ def write_entries(directory: Path, entries: tuple[bytes, ...]) -> WalPart:
         cluster_id=0,
         marks=[],
         entries=decoded,
-        state=HardState(_TERM, 0, decoded[-1].index),
+        state=HardState(new_cluster.TERM, 0, decoded[-1].index),
     )
     return WalPart(wal_dir=str(directory), first=decoded[0].index, last=decoded[-1].index)
 
 
-def _renumber(entry: Entry, index: int) -> Entry:
-    """Return the entry with a new index. A membership entry is replaced with an empty one."""
+def _request_to_replay(entry: Entry) -> bytes:
+    """Return an entry's data, or empty bytes for a membership entry."""
     try:
         request = requests.request_of(entry)
     except WireError:
         request = requests.Other("unreadable", False)
     empty = isinstance(request, requests.Other) and request.membership
-    return Entry(messages.ENTRY_NORMAL, _TERM, index, b"" if empty else entry.data)
+    return b"" if empty else entry.data
 
 
 def _socket_dir() -> tempfile.TemporaryDirectory[str]:
@@ -299,8 +268,8 @@ def etcd_command(data_dir: Path, db_bytes: int, binaries: Binaries) -> list[str]
     return [
         *(binaries.etcd, "--name", MEMBER_NAME, "--data-dir", str(data_dir), "--quota-backend-bytes", str(quota)),
         *("--listen-client-urls", f"unix://{CLIENT}", "--advertise-client-urls", f"unix://{CLIENT}"),
-        *("--listen-peer-urls", f"unix://{_PEER}", "--initial-advertise-peer-urls", "http://127.0.0.1:1"),
-        *("--initial-cluster", f"{MEMBER_NAME}=http://127.0.0.1:1", "--initial-cluster-state", "existing"),
+        *("--listen-peer-urls", f"unix://{_PEER}", "--initial-advertise-peer-urls", _PEER_URL),
+        *("--initial-cluster", f"{MEMBER_NAME}={_PEER_URL}", "--initial-cluster-state", "existing"),
         *("--heartbeat-interval", "50", "--election-timeout", "250", "--unsafe-no-fsync"),
     ]
 
@@ -364,6 +333,8 @@ def _wait_applied(last: int, binaries: Binaries, build_dir: Path, sockets: str) 
             if int(status.get("raftAppliedIndex", 0)) >= last and status.get("leader"):
                 return
             last_state = f"{status.get('raftAppliedIndex', 0)} of {last} entries are applied"
+        except commands.Killed as err:  # as after Ctrl-C, when another attempt would keep the run from stopping
+            raise RequorumError(f"the temporary etcd could not be queried: {err}") from err
         except commands.ProgramError as err:
             last_state = err
             if output.denial(err.detail) and _serves_reads(binaries, sockets):

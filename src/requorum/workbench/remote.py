@@ -1,6 +1,6 @@
 """Build a snapshot on a host without Python, by driving the steps of :mod:`requorum.workbench.build` from this machine.
 
-This machine writes the WAL and checks the result. etcd and etcdutl run only on the host, so they are not needed
+This machine writes the WAL and checks the result. etcd and etcdctl run only on the host, so they are not needed
 locally. The recovery source stays on the host, so the run can be resumed from any machine.
 """
 
@@ -15,13 +15,12 @@ from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.mvcc import dbfile, emptydb
+from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import writing
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files
 from requorum.hosts.timeouts import timeout_for_size
 from requorum.workbench import build as workbench_build
-from requorum.workbench import rewind
 from requorum.workbench.build import BuiltSnapshot, Recipe
 
 _META_BYTES = 2 * 65536
@@ -43,8 +42,7 @@ def build(
     host.call(files.remove_created, build_dir)
     host.call(files.make_dir, build_dir)
     try:
-        _restore(host, recipe, build_dir, binaries)
-        _append_entries(mirror, list(rewind.keeping(recipe.keeps, entries)), build_dir / "data/member/wal")
+        _restore(host, recipe, list(entries), build_dir, binaries)
         _apply(host, db, build_dir, binaries)
         size = _truncate(mirror, db)
         host.call(files.replace_durably, db, target)
@@ -60,32 +58,16 @@ def build(
     return BuiltSnapshot(path=str(target), sha256="", revision=revision, hash="", size=size, total_keys=0)
 
 
-def _restore(host: Connection, recipe: Recipe, build_dir: Path, binaries: Binaries) -> None:
-    db = recipe.db or str(build_dir / "empty.db")
-    if not recipe.db:
-        host.call(files.write_durably, Path(db), emptydb.content())
-    limit = timeout_for_size(host.call(files.read_size, db))
+def _restore(host: Connection, recipe: Recipe, entries: list[Entry], build_dir: Path, binaries: Binaries) -> None:
+    """Create the temporary etcd's data dir on the host. Its WAL is streamed from memory."""
+    cluster, wal_dir = workbench_build.temporary_cluster(), build_dir / "data/member/wal"
     try:
-        host.call(
-            commands.run,
-            workbench_build.restore_command(recipe, db, build_dir, binaries),
-            seconds=limit,
-            cwd=str(build_dir),
-        )
-    except commands.ProgramError as err:
-        raise workbench_build.restore_error(db, err) from err
-
-
-def _append_entries(mirror: Mirror, entries: list[Entry], wal_dir: Path) -> None:
-    """Add ``entries`` to the restored WAL on the host. The new WAL is streamed from memory and replaces the old one."""
-    if not entries:
-        return
-    mirror.copy_directory(str(wal_dir))
-    wal = workbench_build.extend_wal(workbench_build.read_restored_wal(mirror.path(wal_dir)), entries)
-    mirror.host.call(files.remove_created, wal_dir)
-    mirror.host.call(files.make_dir, wal_dir)
-    with mirror.host.append_to(str(wal_dir / writing.FIRST_SEGMENT)) as stream:
-        writing.write_segment(stream, **wal)
+        host.call(workbench_build.restore_base, recipe, build_dir, cluster, binaries.version)
+    except (EtcdFileError, OSError) as err:
+        raise workbench_build.restore_error(recipe, build_dir, err) from err
+    host.call(files.make_dir, wal_dir)
+    with host.append_to(str(wal_dir / writing.FIRST_SEGMENT)) as stream:
+        workbench_build.write_wal(stream, cluster, recipe, entries)
 
 
 def _apply(host: Connection, db: Path, build_dir: Path, binaries: Binaries) -> None:

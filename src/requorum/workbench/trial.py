@@ -5,9 +5,7 @@ at the snapshot's revision.
 """
 
 import contextlib
-import io
 import json
-import tempfile
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,15 +14,13 @@ from requorum import shell_scripts
 from requorum.errors import RequorumError
 from requorum.etcd import output
 from requorum.etcd.binaries import Binaries
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.mvcc import emptydb
+from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.etcdfiles.protowire import bytes_field, int_field
-from requorum.etcdfiles.wal import writing
 from requorum.hosts.connection import Connection, SshConnection
 from requorum.hosts.system import commands, files
 from requorum.hosts.timeouts import timeout_for_size
-from requorum.workbench import build
+from requorum.workbench import build, restore
 
 _AUTH_DISABLE = bytes_field(100, int_field(1, 1) + bytes_field(2, b"root")) + bytes_field(1011, b"")
 """An InternalRaftRequest in which root disables authentication (etcd's raft_internal.proto)."""
@@ -41,7 +37,7 @@ class Contents:
 
 
 class Crashed(RequorumError):
-    """etcd or etcdutl crashed, and did not report an error from the operating system."""
+    """etcd crashed, and did not report an error from the operating system."""
 
 
 @contextlib.contextmanager
@@ -68,10 +64,9 @@ def clear_abandoned(host: Connection, parents: Iterable[Path]) -> None:
 
 def restore_and_query(host: Connection, binaries: Binaries, snapshot: Path, facts: DbFacts, scratch: Path) -> Contents:
     """Restore a snapshot that is on ``host``. Raises Crashed if its data may be at fault, or else RequorumError."""
+    # Authentication is turned off in the copy, so that no password is needed.
+    _restore(host, binaries, str(snapshot), scratch, (_AUTH_DISABLE,) if facts.auth_enabled else ())
     try:
-        _restore(host, binaries, snapshot, facts.file_size, scratch, checksum=True)
-        if facts.auth_enabled:
-            _disable_authentication(host, scratch / "data/member/wal" / writing.FIRST_SEGMENT)
         return _query(host, binaries, facts.revision, facts.compact_revision, facts.file_size, scratch)
     except commands.ProgramError as err:
         log = err.detail
@@ -87,29 +82,23 @@ def restore_and_query(host: Connection, binaries: Binaries, snapshot: Path, fact
 
 def _works_when_empty(host: Connection, binaries: Binaries, scratch: Path) -> bool:
     host.call(files.remove_created, scratch / "data")
-    host.call(files.write_durably, scratch / "empty.db", emptydb.content())
+    _restore(host, binaries, "", scratch, ())
     try:
-        _restore(host, binaries, scratch / "empty.db", 0, scratch, checksum=False)
         _query(host, binaries, 1, 0, 0, scratch)
     except commands.ProgramError:
         return False
     return True
 
 
-def _restore(host: Connection, binaries: Binaries, db: Path, size: int, scratch: Path, *, checksum: bool) -> None:
-    recipe = build.Recipe(db=str(db), parts=(), revision=0, exact=False, saved_snapshot=checksum)
-    argv = build.restore_command(recipe, db, scratch, binaries)
-    host.call(commands.run, argv, seconds=timeout_for_size(size), cwd=str(scratch))
-
-
-def _disable_authentication(host: Connection, segment: Path) -> None:
-    """Add an entry to the restored WAL, so that no password is needed. The WAL contains none of the cluster's data."""
-    with tempfile.TemporaryDirectory(prefix="requorum-") as directory:
-        Path(directory, segment.name).write_bytes(host.call(files.read_head, segment, _READ_BYTES))
-        wal = build.read_restored_wal(Path(directory))
-    stream = io.BytesIO()
-    writing.write_segment(stream, **build.extend_wal(wal, [messages.Entry(messages.ENTRY_NORMAL, 0, 0, _AUTH_DISABLE)]))
-    host.call(files.write_durably, segment, stream.getvalue())
+def _restore(host: Connection, binaries: Binaries, snapshot: str, scratch: Path, requests: tuple[bytes, ...]) -> None:
+    """Create a data dir from a saved snapshot, or an empty one if ``snapshot`` is empty."""
+    recipe = build.Recipe(db=snapshot, parts=(), revision=0, exact=False, saved_snapshot=bool(snapshot))
+    cluster = build.temporary_cluster()
+    try:
+        host.call(build.restore_base, recipe, scratch, cluster, binaries.version)
+        host.call(restore.write_wal, scratch / "data/member/wal", cluster, build.MEMBER_NAME, requests)
+    except (EtcdFileError, OSError) as err:
+        raise RequorumError(f"the test restore failed: {err}") from err
 
 
 def _query(host: Connection, binaries: Binaries, revision: int, compacted: int, size: int, scratch: Path) -> Contents:

@@ -1,14 +1,10 @@
-"""Build an empty etcd db, from which ``etcdutl snapshot restore`` can generate a member's WAL.
-
-The WAL and .snap file that a restore writes depend on the member list but not on the data. Restoring an empty db
-therefore avoids a full restore on every host.
-"""
+"""Build an empty etcd db, onto which a WAL can be replayed from its first entry."""
 
 from requorum.etcdfiles.bolt.layout import Layout
 
 PAGE_SIZE = 4096
 BUCKETS = (b"cluster", b"key", b"members", b"members_removed", b"meta")
-"""The buckets that a restore with etcdutl 3.5 or 3.6 requires or writes to."""
+"""The buckets that a restored db must have."""
 
 
 def content() -> bytes:

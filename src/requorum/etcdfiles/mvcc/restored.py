@@ -1,6 +1,6 @@
 """Check that a db contains the data of the snapshot it was restored from, reading each file once.
 
-``etcdutl snapshot restore`` copies the snapshot and rewrites only a few pages. Identical pages at the same offset are
+A restore copies the snapshot and rewrites only a few pages. Identical pages at the same offset are
 therefore skipped, and only leaves whose bytes or key range changed are compared item by item. The caller must already
 have checked the whole snapshot for damage. bbolt is copy-on-write, so this also works after etcd has written to the db.
 """
@@ -196,7 +196,7 @@ def _difference(new_items: Iterator[LeafItem], old_items: Iterator[LeafItem], bu
 
 
 def _bump_marker_key(last: bytes, bump: int) -> bytes:
-    """Return the key that etcdutl appends after ``last`` to bump the revision (unsafeBumpBucketsRevision)."""
+    """Return the key that a restore appends after ``last`` to bump the revision (unsafeBumpBucketsRevision)."""
     main, separator, _ = _REVISION.unpack(last[: _REVISION.size]) if len(last) >= _REVISION.size else (0, b"_", 0)
     return _REVISION.pack(main + bump, separator, 0)
 

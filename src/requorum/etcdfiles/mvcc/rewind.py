@@ -74,7 +74,7 @@ def _records(bolt: Bolt, revision: int, compacted: bool, leases: Dict[bytes, int
         yield bytes(item.key), value
     main, sub, tombstone = last
     if compacted and (main < revision or tombstone):
-        # A compaction removes deletions, but etcdutl bumps from the last record. This is etcdutl's own empty marker.
+        # A compaction removes deletions, but a bump counts from the last record. This is a bump's own empty marker.
         yield struct.pack(">qcq", revision, b"_", sub + 1 if main == revision else 0), b""
     elif main < revision:
         raise EtcdFileError(bolt.path, f"the db has no record of revision {revision}", "invalid")

@@ -1,4 +1,4 @@
-"""Write a new WAL for a temporary etcd. An existing WAL directory is never modified."""
+"""Write a new WAL. An existing WAL directory is never modified."""
 
 import os
 import struct
@@ -12,7 +12,9 @@ from requorum.etcdfiles.wal.scan import CRC, ENTRY, METADATA, SNAPSHOT, STATE
 FIRST_SEGMENT = f"{0:016x}-{0:016x}.wal"
 
 
-class _Writer:
+class RecordWriter:
+    """A writer of WAL records, starting with a CRC of 0."""
+
     def __init__(self, write: Callable[[bytes], object]) -> None:
         self.write = write
         self.crc = 0
@@ -30,7 +32,7 @@ class _Writer:
         self.write(struct.pack("<Q", length) + body + b"\0" * pad)
 
 
-class SegmentWriter(_Writer):
+class SegmentWriter(RecordWriter):
     """A writer of consecutive segments that belong to no member."""
 
     def __init__(self, write: Callable[[bytes], object], cluster_id: int) -> None:
@@ -90,7 +92,7 @@ def write_segment(
     The order matches etcd's: CRC record, metadata, snapshot records, entries, and a final hard state that commits all
     entries. Zeros follow, as in a preallocated segment.
     """
-    writer = _Writer(file.write)
+    writer = RecordWriter(file.write)
     writer.write_record(CRC, b"")
     writer.write_record(METADATA, messages.encode_wal_metadata(member_id, cluster_id))
     for snapshot in marks:

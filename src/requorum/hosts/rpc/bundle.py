@@ -53,6 +53,7 @@ SENT = (
     "survey/readers/*.py",
     "workbench/__init__.py",
     "workbench/build.py",
+    "workbench/restore.py",
     "workbench/rewind.py",
 )
 """The modules that are sent to hosts. They may import only each other and Python 3.8's standard library."""

@@ -399,6 +399,11 @@ SHELL_FALLBACKS: dict[Callable[..., Any], Callable[..., Any]] = {
     files.write_durably: lambda host, path, data, mode=0o600: host.check_output(
         _script("write_durably"), path, f"{mode:o}", data=data
     ),
+    files.copy_head: lambda host, source, target, size: host.check_output(
+        _script("copy_head"), source, target, size, seconds=3600
+    ),
+    files.write_at: lambda host, path, offset, data: host.check_output(_script("write_at"), path, offset, data=data),
+    files.extend: lambda host, path, size: host.check_output(_script("extend"), path, size),
     files.write_with_metadata: lambda host, path, data, reference: host.check_output(
         _script("write_with_metadata"), path, reference, data=data
     ),

@@ -18,7 +18,7 @@ _NOT_FINITE = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
 _CONSTANTS = {"null": None, "true": True, "false": False, **{word: float(word) for word in _NOT_FINITE.values()}}
 
 
-def dumps(value: Any) -> str:
+def dumps(value: Any, *, separators: tuple[str, str] = (", ", ": ")) -> str:
     """Serialize a value as ASCII JSON. Dictionary keys must be strings."""
     if isinstance(value, str):
         return f'"{_TO_ESCAPE.sub(_escape, value)}"'
@@ -30,10 +30,12 @@ def dumps(value: Any) -> str:
         return int.__repr__(value)
     if isinstance(value, float):
         return _NOT_FINITE.get(repr(value), repr(value))
+    comma, colon = separators
     if isinstance(value, (list, tuple)):
-        return f"[{', '.join(map(dumps, value))}]"
+        return f"[{comma.join(dumps(item, separators=separators) for item in value)}]"
     if isinstance(value, dict) and all(isinstance(key, str) for key in value):
-        return "{" + ", ".join(f"{dumps(key)}: {dumps(item)}" for key, item in value.items()) + "}"
+        pairs = (dumps(key) + colon + dumps(item, separators=separators) for key, item in value.items())
+        return "{" + comma.join(pairs) + "}"
     raise TypeError(f"type {type(value).__name__} is not JSON serializable")
 
 

@@ -69,6 +69,7 @@ def read_head(path: Path, size: int) -> bytes:
         return file.read(size)
 
 
+@primitive
 def read_range(path: Path, offset: int, size: int) -> bytes:
     """Return ``size`` bytes at ``offset``, or fewer at the end of the file."""
     with open(path, "rb", opener=open_regular) as file:
@@ -246,6 +247,42 @@ def copy_durably(source: Path, target: Path, mode: int = 0o600) -> None:
     fsync_dir(target.parent)
 
 
+@time_limit(3600.0)
+@primitive
+def copy_head(source: Path, target: Path, size: int) -> None:
+    """Copy at most the first ``size`` bytes of a file to a new, private file. The copy is not synced."""
+    with open(source, "rb", buffering=0, opener=open_regular) as reader:
+        fd = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        with open(fd, "wb") as writer:
+            # Not every system can copy in the kernel. The second loop takes over, and reports any real error.
+            with contextlib.suppress(AttributeError, OSError):
+                while size and (count := os.copy_file_range(reader.fileno(), fd, min(size, 64 * _BLOCK))):
+                    size -= count
+            while size and (block := reader.read(min(size, _BLOCK))):
+                size -= writer.write(block)
+
+
+@primitive
+def write_at(path: Path, offset: int, data: bytes) -> None:
+    """Overwrite or extend part of a file that a run created. The write is not atomic, and is not synced."""
+    with path.open("r+b") as file:
+        file.seek(offset)
+        file.write(data)
+
+
+@primitive
+def extend(path: Path, size: int) -> None:
+    """Pad a file with zeros to at least ``size`` bytes, and allocate the space if the file system can."""
+    with path.open("r+b") as file:
+        file.truncate(max(size, file.seek(0, os.SEEK_END)))
+        try:
+            if hasattr(os, "posix_fallocate"):
+                os.posix_fallocate(file.fileno(), 0, size)
+        except OSError as err:
+            if err.errno not in (errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS):
+                raise
+
+
 def xattr_names(path: Path) -> list[str]:
     """Return the names of a file's extended attributes, without following symlinks.
 
@@ -282,6 +319,7 @@ def remove_created(path: Path) -> None:
 
 
 @time_limit(1800.0)
+@primitive
 def compute_sha256(path: Path) -> str:
     """Return the SHA-256 hex digest of a file."""
     digest = hashlib.sha256()
@@ -302,6 +340,7 @@ def same_content(path: Path, other: Path) -> bool:
     return True
 
 
+@primitive
 def read_size(path: str) -> int:
     """Return the size of a file in bytes."""
     return os.stat(path).st_size

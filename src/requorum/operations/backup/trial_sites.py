@@ -45,7 +45,7 @@ class Site:
         """Return the binaries, after extracting them into ``scratch`` if necessary."""
         if isinstance(self.etcd, Binaries):
             return self.etcd
-        kinds.driver_for(self.etcd).extract_binaries(self.host, self.etcd, ("etcd", "etcdctl", "etcdutl"), scratch)
+        kinds.driver_for(self.etcd).extract_binaries(self.host, self.etcd, binaries.NEEDED, scratch)
         return self.host.call(binaries.find, [scratch], of_image=True)
 
 

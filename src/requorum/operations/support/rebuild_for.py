@@ -75,11 +75,11 @@ def write(
     """Bump and package a snapshot that is in a private scratch directory, and move the result to the target.
 
     The revision is bumped even if no write is lost, because the servers may have run since their disks were copied.
+    ``binaries`` is accepted for compatibility, and is not used.
     """
-    scratch, restore, bumped = Path(built.path).parent, RESTORES[request.name], built
-    if bump.is_supported(binaries):
-        amount = max(source.bump, MIN_BUMP + max(survey.seen_revision - built.revision, 0))
-        bumped = bump.apply(built, amount, scratch / "bump", binaries)
+    scratch, restore = Path(built.path).parent, RESTORES[request.name]
+    amount = max(source.bump, MIN_BUMP + max(survey.seen_revision - built.revision, 0))
+    bumped = bump.apply(built, amount, scratch / "bump")
     inputs = Inputs(paths=request.dirs, backup=Path(source.db) if source.from_snapshot else None)
     staged = scratch / "package"
     file = restore.package(Path(bumped.path), staged, inputs)
@@ -100,12 +100,5 @@ def write(
 
 
 def warnings(restore: DistributionRestore | None, binaries: Binaries) -> tuple[Reason, ...]:
-    """Return a warning if the snapshot lacks the revision bump."""
-    if restore is None or restore.bump:
-        return ()
-    text = (
-        f"the snapshot has no revision bump, because {binaries.etcdutl} is older than 3.5.10; rebuild with a newer "
-        "patch release in `--etcd-dir DIR`, or restart every Kubernetes component after the restore, including the "
-        "kubelets"
-    )
-    return (Reason(code="revision-not-bumped", text=text),)
+    """Return no warnings, because every snapshot gets its bump. This function remains for callers of the Python API."""
+    return ()

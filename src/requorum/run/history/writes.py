@@ -139,7 +139,7 @@ def _count(extents: Sequence[DataExtent], first: int) -> Count:
 def _restored_revision(context: Context) -> int:
     """Return the revision of the restored db, including the revision bump.
 
-    etcdutl adds the bump to the revision of the snapshot's last key-value record. If the snapshot was compacted at its
+    A restore adds the bump to the revision of the snapshot's last key-value record. If the snapshot was compacted at its
     latest revision, that record can be older than the snapshot's own revision.
     """
     plan = context.plan

@@ -14,7 +14,7 @@ from typing import Any
 from requorum.deployments import kinds
 from requorum.deployments.values import Deployment, is_plain_process
 from requorum.errors import Refused, RequorumError, UsageError
-from requorum.etcd.binaries import Binaries
+from requorum.etcd.binaries import Binaries, expected_in
 from requorum.etcdfiles import datadir
 from requorum.evidence import codec
 from requorum.evidence.model import DiskLayout, Unknown
@@ -178,8 +178,7 @@ def _reconcile_member(plan: Plan, member: PlanMember, report: HostReport, binari
     if isinstance(report.binaries, Binaries) and not member.bring_tools:
         return replace(member, tools=report.binaries)
     directory = f"{report.layout.work}/{plan.run}/tools" if member.bring_tools else binaries_dir
-    paths = {name: f"{directory}/{name}" for name in ("etcd", "etcdctl", "etcdutl")}
-    return replace(member, tools=Binaries(**paths, version=member.tools.version))
+    return replace(member, tools=expected_in(directory, member.tools.version))
 
 
 def _paths(layout: DiskLayout, deployment: Deployment) -> tuple[object, ...]:

@@ -4,26 +4,31 @@ The WAL is fetched to this machine and read locally. From the db, only the metad
 not compared until a recovery copies the whole file (see :mod:`requorum.datafiles.copies`).
 
 Fetched files go into a directory with mode 0700 and are removed as soon as they are read. Once etcd has stopped,
-``etcdutl snapshot status`` reads the whole db on the host.
+``snapshot status`` reads the whole db on the host, if a tool there has that command. Otherwise, a small snapshot is read
+in this machine's memory.
 """
 
+import contextlib
 import dataclasses
 import errno
 import io
 import json
 import os
 import tarfile
+import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from requorum import private_dirs, shell_scripts
+from requorum.datafiles import copies
 from requorum.errors import RequorumError
+from requorum.etcd import binaries, versions
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.datadir import Layout
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import dbfile, users
+from requorum.etcdfiles.mvcc import dbfile, users, verify
 from requorum.etcdfiles.replay import simulate
 from requorum.etcdfiles.wal import waldir
 from requorum.evidence.model import (
@@ -49,6 +54,9 @@ META_PAGE_BYTES = 16384
 PAGES_PER_FETCH = 4
 """The number of consecutive pages to fetch at a time, because a bbolt page may have overflow pages."""
 STATUS_SECONDS = 1800.0
+MAX_MEMORY_BYTES = 256 << 20
+"""The size of the largest snapshot that is read in memory. Only one is held at a time."""
+_MEMORY_LOCK = threading.Lock()
 WAL_PATTERNS = ("*.wal", "*.wal.broken*")
 """The file name patterns of WAL segments, and of the copies that etcd saves before it truncates one."""
 
@@ -244,11 +252,11 @@ def _fetch_range(host: Shell, path: str, local: Path, offset: int, size: int) ->
 
 
 def _with_status(host: Shell, db: DbEvidence) -> DbEvidence:
-    """Return ``db`` with the hash and key count from ``etcdutl snapshot status``, which also checks the page structure."""
+    """Return ``db`` with the hash and key count from ``snapshot status``, which also checks the page structure."""
     try:
         status = _snapshot_status(host, db.path)
     except (RequorumError, commands.ProgramError, ValueError, KeyError) as err:
-        return dataclasses.replace(db, checked=Unknown(code="failed", unknown=f"etcdutl could not read the db: {err}"))
+        return dataclasses.replace(db, checked=Unknown(code="failed", unknown=f"the db was not read in full: {err}"))
     checked = DbStatus(
         hash=f"{int(status['hash']):x}",
         revision=int(status["revision"]),
@@ -262,11 +270,43 @@ def _with_status(host: Shell, db: DbEvidence) -> DbEvidence:
 
 
 def _snapshot_status(host: Shell, path: str) -> Any:
-    etcdutl = host.call(commands.find_executable, "etcdutl", commands.PATH.split(":"))
-    if etcdutl is None:
-        raise RequorumError("etcdutl was not found on the host")
-    argv = [str(etcdutl), "snapshot", "status", path, "-w", "json"]
-    return json.loads(host.call(commands.run, argv, seconds=STATUS_SECONDS).out)
+    """Return the output of ``snapshot status``. etcdctl has that command before 3.6, and any version can read any db."""
+    failure: Exception = RequorumError("the host has no Python, and no tool that has `snapshot status`")
+    for name in ("etcdutl", "etcdctl"):
+        tool = host.call(commands.find_executable, name, binaries.USUAL_DIRECTORIES)
+        if tool is None or host.call(binaries.starts_container, tool):
+            continue
+        try:
+            if name == "etcdutl" or versions.restore_tool(host.call(binaries.version_of, [tool, "version"])) == name:
+                argv = [str(tool), "snapshot", "status", path, "-w", "json"]
+                return json.loads(host.call(commands.run, argv, seconds=STATUS_SECONDS).out)
+        except commands.NotFound as err:  # built for another system
+            failure = err
+    raise failure
+
+
+def _verified_in_memory(host: Shell, db: DbEvidence) -> DbEvidence:
+    """Return ``db`` with the result of a full read, or unchanged if that is not possible.
+
+    The file contains every Secret, and no plan names a directory for it, so it is not written to this machine's disk.
+    """
+    if db.file_size > MAX_MEMORY_BYTES or not hasattr(os, "memfd_create"):
+        return db
+    with (
+        _MEMORY_LOCK,
+        contextlib.suppress(RequorumError, EtcdFileError, OSError),
+        open(os.memfd_create("db"), "wb") as file,
+    ):
+        with host.read_from(db.path, 0) as stream:
+            while file.tell() <= db.file_size and (block := stream.read(1 << 20)):
+                file.write(block)
+        file.flush()
+        if file.tell() == db.file_size:
+            path = copies.path_of(file)
+            full = data_dir_reader.db_evidence(dbfile.read_facts(path), verify.verify_db(path), db.applied_index)
+            faults = tuple(dataclasses.replace(fault, path=db.path) for fault in full.faults)
+            return dataclasses.replace(full, path=db.path, modified=db.modified, faults=faults)
+    return db
 
 
 def _with_host_paths(wal: LogEvidence, names: dict[str, str]) -> LogEvidence:
@@ -319,7 +359,11 @@ def _missing_mount(host: Shell, directory: Directory) -> Obstacle | None:
 def read_snapshot(host: Shell, path: str, name: str, *, in_full: bool) -> SnapshotEvidence:
     """Read a snapshot file on a host without Python."""
     with private_dirs.create("requorum-read-") as temp_dir:
-        return SnapshotEvidence(path=path, host=name, db=_read_db(host, path, temp_dir / "db", in_full=in_full))
+        db = _read_db(host, path, temp_dir / "db", in_full=in_full)
+    # Only a saved snapshot is known not to change during the transfer.
+    if in_full and isinstance(db, DbEvidence) and db.saved_snapshot and db.status is None:
+        db = _verified_in_memory(host, db)
+    return SnapshotEvidence(path=path, host=name, db=db)
 
 
 def read_entries(host: Shell, wal_dir: str, first: int, last: int, max_bytes: int) -> tuple[bytes, ...]:

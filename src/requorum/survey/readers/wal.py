@@ -10,6 +10,7 @@ import os
 from collections.abc import Iterable, Sequence
 from typing import Callable
 
+from requorum.etcd import versions
 from requorum.etcdfiles import datadir, messages, spans
 from requorum.etcdfiles.faults import Damage, EtcdFileError
 from requorum.etcdfiles.messages import Entry
@@ -96,10 +97,10 @@ def read(
         if before is not None:
             wal, newest = before, 0
             wal_dir, end = wal.wal_dir, wal.end
-        start = _start_snap(wal, snaps)
+        start = _start_snap(wal, snaps, facts)
         if newest and start is None:
             wal = read_wal(wal_dir, keep_after=keep_after)
-            start = _start_snap(wal, snaps)
+            start = _start_snap(wal, snaps, facts)
         if keep_after >= wal.last[1] > 0:
             # The db is ahead of the WAL, so load the WAL's last entries to compare them with the db's last records.
             keep_after = max(wal.last[1] - LOOK_BACK - min(consistent - wal.last[1], alignment.MAX_REVISIONS), 0)
@@ -297,8 +298,14 @@ def _snap_index_ahead_of_wal(layout: datadir.Layout, wal: Log, snaps: tuple[Snap
     return index if index > wal.last[1] and not os.path.exists(received_db) else 0
 
 
-def _start_snap(wal: Log, snaps: tuple[SnapFile, ...]) -> SnapFile | None:
-    """Return the .snap file that etcd would load: the newest intact one that is recorded in the WAL and committed."""
+def _start_snap(wal: Log, snaps: tuple[SnapFile, ...], facts: DbFacts | None) -> SnapFile | None:
+    """Return the raft snapshot that etcd would load: the newest intact one that is recorded in the WAL and committed.
+
+    For a version without .snap files, the WAL's record is enough (etcdserver/bootstrap.go), and the path is empty.
+    """
+    if facts is not None and not versions.has_snap_files(facts.storage_version):
+        marks = [mark for mark in reversed(wal.marks) if mark.index]
+        snaps = tuple(SnapFile("", mark.index, mark.term, mark.conf_state or messages.ConfState()) for mark in marks)
     commit = wal.hard_state.commit if wal.hard_state else 0
     recorded = {(mark.index, mark.term) for mark in wal.marks if mark.index <= commit}
     return next((snap for snap in snaps if (snap.index, snap.term) in recorded), None)

@@ -2,7 +2,7 @@
 # Arguments: the directories to search before the PATH.
 copy() { /requorum/tools/ld --library-path /requorum/tools /requorum/tools/cp "$@"; }
 IFS=:
-for name in etcd etcdctl etcdutl; do
+for name in etcd etcdctl; do
     for directory in "$@" $PATH; do
         if [ -f "$directory/$name" ]; then
             copy -L "$directory/$name" "/requorum/bin/$name" || exit

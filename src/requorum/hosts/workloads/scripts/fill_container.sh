@@ -5,7 +5,7 @@ shift 3
 "$engine" exec -u 0 "$helper" sh -c 'mkdir -p /requorum/bin /requorum/state && chmod -R 777 /requorum && chmod 666 /etc/hosts' || exit
 copies=$(mktemp -d) || exit
 trap 'rm -r "$copies"' EXIT
-for name in etcd etcdctl etcdutl; do
+for name in etcd etcdctl; do
     for directory in "$@"; do
         link=$("$engine" cp -L "$member:$directory/$name" "$copies/$name" 2>&1) && break
         case $link in *"unknown shorthand flag"*) "$engine" cp "$member:$directory/$name" "$copies/$name" 2>/dev/null && break ;; esac

@@ -12,13 +12,11 @@ from requorum.etcd import binaries, versions
 from requorum.etcd.binaries import Binaries
 from requorum.hosts import transfer
 from requorum.hosts.connection import Connection, LocalConnection
-from requorum.hosts.system import commands, files
+from requorum.hosts.system import files
 from requorum.procedures.model import Plan, PlanMember, work_dir_of
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line
-
-LINK_SECONDS = 10.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,8 +42,8 @@ def do(context: Context, member: PlanMember) -> CopiedBinaries:
     use_supplied = supplied is not None and (supplied.minor == member.tools.minor or member.deployment.sealed_by)
     if member.deployment.image and not use_supplied:
         return _extract_from_image(context, member)
-    donor, donor_binaries = _find_donor(context)
-    for source in (donor_binaries.etcd, donor_binaries.etcdctl, donor_binaries.etcdutl):
+    donor, donor_binaries = _find_donor(context, member.tools.minor)
+    for source in (donor_binaries.etcd, donor_binaries.etcdctl):
         target = directory / Path(source).name
         digest = donor.call(files.compute_sha256, Path(source))
         transfer.copy(donor, source, [(host, str(target))], digest, context.on_transfer)
@@ -54,37 +52,26 @@ def do(context: Context, member: PlanMember) -> CopiedBinaries:
 
 
 def _extract_from_image(context: Context, member: PlanMember) -> CopiedBinaries:
-    """Extract the binaries from the member's own image, so that the version matches exactly.
-
-    An etcd 3.5 image may lack etcdutl. In that case etcdctl, which can also restore snapshots in 3.5, is hard-linked as
-    etcdutl. A link is used because a copy could be left half-written if the run is killed.
-    """
+    """Extract the binaries from the member's own image, so that the version matches exactly."""
     host, directory = context.host(member), Path(member.tools.folder)
     image = member.deployment.image
-    names = kinds.driver_for(member.deployment).extract_binaries(
-        host, member.deployment, ("etcd", "etcdctl", "etcdutl"), directory
-    )
-    if "etcdutl" not in names and "etcdctl" in names:
-        if versions.parse(member.tools.version) >= versions.NO_RESTORE_IN_CTL:
-            raise RequorumError(
-                f"image {image} has no etcdutl, and this version of etcdctl cannot restore snapshots",
-                hint=f"supply etcd {member.tools.version} binaries with `--etcd-dir DIR`",
-            )
-        host.call(commands.run, ["ln", "-f", directory / "etcdctl", directory / "etcdutl"], seconds=LINK_SECONDS)
-    version = host.call(binaries.find, [directory]).version
+    kinds.driver_for(member.deployment).extract_binaries(host, member.deployment, binaries.NEEDED, directory)
+    version = host.call(binaries.find, [directory], of_image=True).version
     if versions.minor_of(version) != member.tools.minor:
         raise RequorumError(f"image {image} contains etcd {version}, but the plan expects {member.tools.version}")
     return CopiedBinaries(origin=image, version=version)
 
 
-def _find_donor(context: Context) -> tuple[Connection, Binaries]:
+def _find_donor(context: Context, minor: str) -> tuple[Connection, Binaries]:
     if context.local_binaries is not None:
         return LocalConnection(), context.local_binaries
     for member in context.members:
         if not member.bring_tools:
             return context.host(member), member.tools
     raise RequorumError(
-        "no host has etcd binaries of the required version", hint="supply the binaries with `--etcd-dir DIR`"
+        f"no host has the binaries of etcd {minor}",
+        hint=f"put etcd and etcdctl {minor} in a directory on this machine, and run "
+        f"`requorum resume {context.plan.run} --etcd-dir DIR`",
     )
 
 

@@ -26,7 +26,7 @@ def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
     path = work_path(plan, plan.speaker, NAME)
     return (
         line(*etcdctl_argv((plan.speaker,)), "snapshot", "save", path),
-        line("etcdutl", "snapshot", "status", path, note="then copy the snapshot to every host"),
+        line("sha256sum", path, note="then copy the snapshot to every host, and compare the checksums"),
     )
 
 

@@ -16,7 +16,7 @@ from requorum.hosts import transfer
 from requorum.hosts.parallel import in_background
 from requorum.hosts.system import files
 from requorum.procedures.model import Plan, PlanMember, work_dir_of
-from requorum.run.support import mirrors, rewind
+from requorum.run.support import manual_restore, mirrors, rewind
 from requorum.run.support.context import Context, require_fenced
 from requorum.run.support.disk_probe import min_free_space
 from requorum.run.support.step_type import StepType
@@ -44,7 +44,7 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     assert source is not None
     work, peer = work_dir_of(member, plan.run), "http://127.0.0.1:PORT"
     db = f"{work}/brought.db" if is_stored(source.db) or source.salvage else source.db or "empty.db"
-    restore = ["etcdutl", "snapshot", "restore", db, "--data-dir", f"{work}/bench/data"]
+    restore = [db, "--data-dir", f"{work}/bench/data"]
     restore += [
         "--name",
         TEMPORARY_MEMBER_NAME,
@@ -55,8 +55,6 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     ]
     if not source.saved_snapshot:
         restore.append("--skip-hash-check")
-    if source.restore_bump:
-        restore += ["--bump-revision", str(source.restore_bump), "--mark-compacted"]
     notes = [
         (
             f"take entries {wal_slice.first} to {wal_slice.last} from {wal_slice.origin}, and append "
@@ -78,7 +76,7 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     return (
         *([comment(mirrors.builder_note(plan))] if mirrors.builds_locally(plan) else []),
         *preparation,
-        line(*restore),
+        *manual_restore.lines(member.tools, restore, source.restore_bump),
         *map(comment, notes),
         line("etcd", "--data-dir", f"{work}/bench/data", "...", note=f"revision must be {source.revision}"),
         line("etcdctl", "snapshot", "save", f"{work}/source.db"),

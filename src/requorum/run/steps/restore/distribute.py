@@ -51,7 +51,6 @@ def do(context: Context, _: None) -> Distributed:
     """Copy the restored db to each member, fsync it and verify its SHA-256. Skip members that already have it."""
     owner = context.plan.member(context.plan.source_on)
     expected = _staging_result(context, owner).sha256
-    _require_same_wal_start(context, owner)
     source = restored_db(context, owner)
     size = context.host(owner).call(files.read_size, str(source))
     targets: list[tuple[PlanMember, str]] = []
@@ -81,23 +80,6 @@ def _staging_result(context: Context, member: PlanMember) -> Restored:
     if restored is None:
         raise RequorumError(f"the journal has no record of the data restored on {member.name}")
     return restored
-
-
-def _require_same_wal_start(context: Context, owner: PlanMember) -> None:
-    """Raise RequorumError unless every member's WAL starts at the term and index at which the restored db ends.
-
-    The name of each member's ``.snap`` file encodes both numbers. The files' contents cannot be compared, because etcd
-    3.6 was observed to write the member list in arbitrary order.
-    """
-    expected = _staging_result(context, owner).snap
-    for member in context.plan.started:
-        snap = _staging_result(context, member).snap
-        if snap != expected:
-            raise RequorumError(
-                f"etcdutl created {snap} on {member.name} but {expected} on {owner.name}; the file names must "
-                "match, because they encode the raft term and index",
-                hint="check that both hosts have the same etcdutl version",
-            )
 
 
 def _send_direct(

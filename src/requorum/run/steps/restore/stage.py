@@ -3,32 +3,31 @@
 The snapshot is restored only once, on the host that built it. During the restore, the snapshot is also read in full and
 compared with the members' dbs. The restored db is then compared with the snapshot.
 
-The WAL and ``.snap`` file that ``etcdutl snapshot restore`` creates depend only on the membership. The other members
-therefore create these two files from an empty db and receive the restored db afterward. All members get an identical
-db, with half the disk writes and space that copying and restoring the snapshot on each host would take.
+A new WAL and ``.snap`` file depend only on the membership. The other members therefore create only these, and receive
+the restored db afterward. All members get an identical db, with half the disk writes and space that copying and
+restoring the snapshot on each host would take.
 """
 
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from requorum.errors import Refused, RequorumError
+from requorum.etcdfiles import new_cluster
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import emptydb
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import in_background
-from requorum.hosts.system import commands, files, mounts
-from requorum.hosts.timeouts import timeout_for_size
+from requorum.hosts.system import files, mounts
 from requorum.procedures.model import Plan, PlanMember, dir_pairs, snap_work_dir_of, stored_trees, work_dir_of
 from requorum.run.state.journal import Journal
 from requorum.run.steps.restore import build_snapshot
-from requorum.run.support import mirrors
+from requorum.run.support import manual_restore, mirrors
 from requorum.run.support.context import Context
 from requorum.run.support.disk_probe import WAL_FILE_BYTES
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, comment, line, quote
+from requorum.shellwords import Line, comment, quote
 from requorum.survey.readers import data_dir
 from requorum.verdict.explain.text import describe_source
-from requorum.workbench import audit, build
+from requorum.workbench import audit, build, restore
 from requorum.workbench.audit import Audit
 
 
@@ -37,7 +36,7 @@ class Restored:
     """The result of staging one member's data.
 
     - ``sha256``: the checksum of the restored db, or empty if the member has yet to receive it.
-    - ``snap``: the name of the ``.snap`` file, which encodes the term and index at which the WAL starts.
+    - ``snap``: the name of the ``.snap`` file, or empty if the etcd version has none.
     - ``audit``: on the build host, the result of comparing the snapshot with the members' dbs.
     """
 
@@ -47,9 +46,15 @@ class Restored:
 
 
 def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
-    restore = line(*restore_command(member.tools.etcdutl, plan, member))
-    if member.name == plan.source_on:
-        return (restore, comment("compare the restored db with source.db, page by page"))
+    is_builder = member.name == plan.source_on
+    (staged_dir, _), *wal_trees = stored_trees(member, plan.run, "new")
+    args = [f"{work_dir_of(member, plan.run)}/{'source' if is_builder else 'empty'}.db", "--data-dir", staged_dir]
+    args += ["--name", member.config.name, "--initial-cluster", plan.initial_cluster]
+    args += ["--initial-cluster-token", plan.token, "--initial-advertise-peer-urls", ",".join(member.config.peer_urls)]
+    args += [word for new_wal, _ in wal_trees for word in ("--wal-dir", new_wal)]
+    lines = manual_restore.lines(member.tools, [*args, "--skip-hash-check=true"], plan.bump if is_builder else 0)
+    if is_builder:
+        return (*lines, comment("compare the restored db with source.db, page by page"))
     source = plan.member(plan.source_on)
     snapshot = f"{source.host}:{work_dir_of(source, plan.run)}/source.db"
     return (
@@ -57,71 +62,52 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
             f"any etcd db can serve as empty.db, for example {quote(snapshot)}; the next step replaces this "
             "placeholder with the restored db"
         ),
-        restore,
+        *lines,
     )
 
 
-def restore_command(etcdutl: str, plan: Plan, member: PlanMember) -> list[str]:
-    """Return the ``etcdutl snapshot restore`` command that stages a member's new data next to its old data.
-
-    Only the host that built the snapshot restores it. The other hosts restore an empty db, just to create their own
-    WALs.
-
-    The command skips etcdutl's hash check, because the run has just computed that hash. The run also compares the
-    restored db with the snapshot.
-    """
-    work, is_builder = work_dir_of(member, plan.run), member.name == plan.source_on
-    (staged_dir, _), *wal_trees = stored_trees(member, plan.run, "new")
-    argv = [
-        etcdutl,
-        "snapshot",
-        "restore",
-        f"{work}/source.db" if is_builder else f"{work}/empty.db",
-        "--data-dir",
-        staged_dir,
-        "--name",
-        member.config.name,
-        "--initial-cluster",
-        plan.initial_cluster,
-        "--initial-cluster-token",
-        plan.token,
-        "--initial-advertise-peer-urls",
-        ",".join(member.config.peer_urls),
-    ]
-    argv += [word for new_wal, _ in wal_trees for word in ("--wal-dir", new_wal)]
-    argv.append("--skip-hash-check=true")
-    if is_builder and plan.bump:
-        argv += ["--bump-revision", str(plan.bump), "--mark-compacted"]
-    return argv
-
-
 def do(context: Context, member: PlanMember) -> Restored:
-    """Run ``etcdutl snapshot restore`` with the member's name and URLs, discarding any incomplete earlier attempt."""
+    """Write a member's new data next to its old data, discarding any incomplete earlier attempt."""
     host, is_builder = context.host(member), member.name == context.plan.source_on
-    empty = context.work_dir(member) / "empty.db"
     for tree, _ in stored_trees(member, context.plan.run, "new"):
         host.call(files.make_dir, Path(tree).parent)
         host.call(files.remove_created, Path(tree))
     _require_space(context, member)
-    if not is_builder:
-        host.call(files.write_durably, empty, emptydb.content())
-    argv = restore_command(context.binaries_of(member).etcdutl, context.plan, member)
-    limit = timeout_for_size(build_snapshot.built_snapshot(context).size if is_builder else 0)
     source = context.work_dir(member) / "source.db"
     with in_background(
         lambda: _audit_snapshot(context, member, source) if is_builder else Restored().audit
     ) as auditing:
-        try:
-            host.call(commands.run, argv, seconds=limit, cwd=str(context.work_dir(member)))
-        except commands.ProgramError as err:
-            raise RequorumError(
-                f"{member.name}: the snapshot could not be restored: {err}", hint=f"the command was: {err.command}"
-            ) from err
+        _write_files(context, member, source if is_builder else None)
         with in_background(lambda: _verify_restored_db(context, member) if is_builder else "") as comparing:
             audited, digest = auditing.result(), comparing.result()
-    host.call(files.remove_created, empty)
     chown_and_sync(context, member)
-    return Restored(sha256=digest, snap=_snap_file_name(context, member), audit=audited)
+    names = host.call(files.list_dir, restored_db(context, member).parent)
+    return Restored(sha256=digest, snap=next((name for name in names if name.endswith(".snap")), ""), audit=audited)
+
+
+def _write_files(context: Context, member: PlanMember, snapshot: Path | None) -> None:
+    """Create a member's staged directories. Without ``snapshot``, they lack the db."""
+    host, plan = context.host(member), context.plan
+    configs = [peer.config for peer in plan.members if peer.role != "leave fenced"]  # as in plan.initial_cluster
+    try:
+        cluster = new_cluster.define([(config.name, config.peer_urls) for config in configs], plan.token)
+    except ValueError as err:
+        raise RequorumError(
+            f"the members cannot form a cluster: {err}",
+            hint=f"run `requorum rollback {plan.run}`, correct etcd's settings, and start the recovery again",
+        ) from err
+    wal_dir, snap_dir = (Path(pair.kept) for pair in dir_pairs(member, plan.run, "new"))
+    try:
+        if snapshot is not None:
+            # A built snapshot has no checksum. It is read in full, and compared with the restored db, instead.
+            host.call(restore.write_db, snapshot, snap_dir, cluster, bump=plan.bump, checksum=False)
+        host.call(restore.write_snap, snap_dir, cluster, member.tools.version)
+        host.call(restore.write_wal, wal_dir, cluster, member.config.name)
+    except (EtcdFileError, OSError) as err:
+        raise RequorumError(
+            f"{member.name}: the snapshot could not be restored: {err}",
+            hint="check the host's disk and its free space, then resume the run",
+        ) from err
 
 
 def audit_of(journal: Journal) -> Audit:
@@ -208,14 +194,6 @@ def _verify_restored_db(context: Context, member: PlanMember) -> str:
             hint="the host's disk or memory may be failing; resume the run to retry the restore",
         )
     return sha256
-
-
-def _snap_file_name(context: Context, member: PlanMember) -> str:
-    host, directory = context.host(member), restored_db(context, member).parent
-    names = [name for name in host.call(files.list_dir, directory) if name.endswith(".snap")]
-    if len(names) != 1:
-        raise RequorumError(f"{member.name}: expected one .snap file in {directory}, but etcdutl created {len(names)}")
-    return names[0]
 
 
 def chown_and_sync(context: Context, member: PlanMember) -> None:
