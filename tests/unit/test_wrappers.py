@@ -154,6 +154,13 @@ def test_sourced_file_is_edited_through_its_link_and_keeps_its_mode(tmp_path):
     assert (tmp_path / "real.requorum-r1").read_text() == "# S=new\nS='new'\n"
 
 
+def test_empty_variable_is_filled_in_because_a_flag_would_conflict_with_it(tmp_path):
+    script = write_script(tmp_path / "start", 'export ETCD_INITIAL_CLUSTER_STATE=""\nexec etcd --name=a')
+    deployment = deploy(FakeUnit(tmp_path), f"/bin/sh -c {script}")
+    driver.change_settings(HOST, deployment, "r1", {STATE: "existing"})
+    assert (config(deployment).state, config(deployment).hazards) == ("existing", ())
+
+
 def test_computed_setting_is_not_edited(tmp_path):
     script = write_script(tmp_path / "start", f"exec etcd --{STATE}=$(x)")
     with pytest.raises(Refused):

@@ -93,6 +93,9 @@ def after_check(survey: Survey, verdict: Verdict, findings: Sequence[Finding], c
     """Return the commands that address a check's findings, most urgent first."""
     codes = {finding.code for finding in findings if finding.level != "info"}
     steps = [suggest(*args) for args, cleared in _REMEDIES.items() if codes.intersection(cleared)]
+    hides_edit = any(finding.name == "old-drop-in" and finding.level != "info" for finding in findings)
+    if hides_edit and suggest("harden") not in steps:
+        steps.append(suggest("harden"))
     if verdict.all_serving:
         return [_survey(choices, "store"), *steps] if "backup-store-unreadable" in codes else steps
     leftovers = [step for step in steps if step.args == ("status",)]  # resolve these before acting on the verdict

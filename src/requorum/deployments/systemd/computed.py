@@ -77,7 +77,7 @@ def observe(
     if not hides_data_dir(start):
         return observed
     seen = dict(observed.values)
-    if not _is_host_path(host, unit, observed, seen.get("config-file") or seen.get("data-dir", "")):
+    if not _is_host_path(host, observed, seen.get("config-file") or seen.get("data-dir", "")):
         return None
     mentioned = filter(_SETTINGS_FILE.fullmatch, re.findall(r"/[\w./@-]+", " ".join([*unit.argv, *scripts.values()])))
     paths = {*deployment.unit_files, *deployment.env_files, *scripts, *mentioned} - {seen.get("config-file", "")}
@@ -85,15 +85,14 @@ def observe(
     return replace(observed, changed=next((path for path, time in times.items() if time > observed.started), ""))
 
 
-def _is_host_path(host: Connection, unit: Unit, observed: Observation, path: str) -> bool:
+def _is_host_path(host: Connection, observed: Observation, path: str) -> bool:
     """Return whether etcd's ``path`` appears to be the same on the host. An opaque wrapper may change the root."""
     path = os.path.join(observed.directory, path)
     if not os.path.isabs(path):
         return False
-    if observed.source == "process" and unit.main_pid:
-        views = programs.output_of(host, "stat", "-Lc", "%d:%i", path, f"/proc/{unit.main_pid}/root{path}").split()
-        if views:
-            return len(set(views)) == 1
+    identify = ("stat", "-Lc", "%d:%i")
+    if observed.pid and (inode := programs.output_of(host, *identify, f"/proc/{observed.pid}/root{path}")):
+        return inode == programs.output_of(host, *identify, path)
     parent = Path(path).parent  # the data dir itself may have been deleted
     return host.call(files.check_exists, parent if parent.name else Path(path))
 

@@ -24,6 +24,8 @@ from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files
 
+EDITED = ("initial-cluster", "initial-cluster-state", "initial-cluster-token", "quota-backend-bytes")
+"""The settings that runs change."""
 _RELATED = ("initial-cluster", "initial-cluster-state", "initial-advertise-peer-urls", "advertise-client-urls")
 ANCHORS = (*_RELATED, "name", "data-dir")
 """The settings beside which a missing one is added, best first."""
@@ -157,7 +159,7 @@ def is_same(old: str | None, new: str) -> bool:
 
 def _is_needless(written: Written, name: str, value: str) -> bool:
     """Return whether a missing setting is better left out."""
-    if name in written.values:
+    if written.values.get(name):
         return False
     if name == "initial-cluster":  # the default is the member itself, and etcd rejects a list beside a discovery method
         return "," not in value or any(other.startswith("discovery") for other in written.values)

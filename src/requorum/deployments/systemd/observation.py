@@ -88,16 +88,17 @@ def from_process(host: Connection, main_pid: int) -> Observation | None:
         with contextlib.suppress(OSError, ValueError, IndexError):  # the process may exit at any time
             program = str(host.call(files.resolve, Path(f"/proc/{pid}/exe"))).removesuffix(" (deleted)")
             if programs.is_etcd(host, program):
-                return _read_process(host, f"/proc/{pid}", program)
+                return _read_process(host, int(pid), program)
         children = programs.output_of(host, "sh", "-c", 'grep -ls "^PPid:.$1$" /proc/[0-9]*/status; true', "sh", pid)
         pids.extend(re.findall(r"\d+", children)[: _MAX_PROCESSES - len(pids)])
     return None
 
 
-def _read_process(host: Connection, process: str, program: str) -> Observation | None:
+def _read_process(host: Connection, pid: int, program: str) -> Observation | None:
     def read(path: str) -> str:
         return hostfile.decode(hostfile.read(host, path))
 
+    process = f"/proc/{pid}"
     argv = read(f"{process}/cmdline").removesuffix("\0").split("\0")
     entries = programs.output_of(host, "grep", "-az", "^ETCD_", f"{process}/environ")  # the rest stays on the host
     variables = dict(entry.partition("=")[::2] for entry in entries.split("\0"))
@@ -114,6 +115,7 @@ def _read_process(host: Connection, process: str, program: str) -> Observation |
         program=program,
         directory=directory,
         user=user,
+        pid=pid,
         started=booted + ticks / 100,
     )
 

@@ -1,15 +1,11 @@
 """Examine the drop-in to which earlier releases copied a unit's ExecStart. It hides later edits of the unit."""
 
 from requorum.deployments.config import Hazard
-from requorum.deployments.systemd.editing import Draft, Reader, Written, is_same
+from requorum.deployments.systemd.editing import EDITED, Draft, Reader, Written, is_same
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.deployments.wrappers import programs
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import systemd
-
-_QUOTA = "quota-backend-bytes"
-_OVERRIDDEN = ("initial-cluster", "initial-cluster-state", "initial-cluster-token", _QUOTA)
-"""The settings that runs wrote to the drop-in."""
 
 
 def path_in(deployment: SystemdDeployment) -> str:
@@ -36,10 +32,10 @@ def compare(host: Connection, deployment: SystemdDeployment, reader: Reader) -> 
 
 def _is_from_run(name: str, effective: Written, own: Written, *, edited: bool) -> bool:
     """Return whether a run, and not a later edit, made a setting differ between the drop-in and the unit."""
-    if name not in _OVERRIDDEN or name not in effective.values:
+    if name not in EDITED or name not in effective.values:
         return False
     # Only the file times can tell these two apart. A changed state or token has no effect on a member that has data.
-    return not (edited and name in own.values and name in (_QUOTA, "initial-cluster"))
+    return not (edited and name in own.values and name in ("quota-backend-bytes", "initial-cluster"))
 
 
 def hazards(host: Connection, deployment: SystemdDeployment, reader: Reader) -> tuple[Hazard, ...]:

@@ -15,7 +15,7 @@ from requorum.deployments.command import Command
 from requorum.deployments.config import Hazard, MemberConfig
 from requorum.deployments.flagnames import KNOWN
 from requorum.deployments.systemd import computed, exec_line, unitfile
-from requorum.deployments.systemd.editing import Written
+from requorum.deployments.systemd.editing import EDITED, Written
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.deployments.wrappers import programs
 from requorum.deployments.wrappers.expansion import UNKNOWN
@@ -198,10 +198,13 @@ def read_written(host: Connection, deployment: SystemdDeployment) -> Written:
         raise RequorumError(f"{deployment.exec_at}: the wrapper does not show where etcd's data is")
     env_files = tuple(path.lstrip("-") for path in deployment.env_files)
     prefix = takewhile(lambda word: word != start.argv[0] and not re.search(r"[ =$]|^--", word), deployment.argv)
+    # Even an empty variable conflicts with its flag, so it must be filled in.
+    empty = {name: "" for name in EDITED if start.variables.get(settings.variable_name(name)) == ""}
     return Written(
         flags=settings.from_flags(start.argv),
         # A variable that etcd does not know may be the very one that a flag expands.
-        variables={name: value for name, value in settings.from_variables(start.variables).items() if name in KNOWN},
+        variables=empty
+        | {name: value for name, value in settings.from_variables(start.variables).items() if name in KNOWN},
         rest=(*prefix, start.argv[0], settings.stray_argument(start.argv), start.directory, start.user),
         files=(*env_files, *tracer.scripts),
         env_files=env_files,

@@ -34,6 +34,7 @@ class Observation:
     """The settings of an earlier start of etcd, without secrets.
 
     - ``program``, ``directory``, ``user``: the binary, working directory and user ID; empty if unknown
+    - ``pid``: the process, if it is the source
     - ``started``: the time of that start, in seconds since the epoch
     - ``changed``: a file that was modified since, and might now select another data dir
     """
@@ -43,6 +44,7 @@ class Observation:
     program: str = ""
     directory: str = ""
     user: str = ""
+    pid: int = 0
     started: float = 0.0
     changed: str = ""
 

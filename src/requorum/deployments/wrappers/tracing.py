@@ -50,6 +50,7 @@ class Tracer:
         self._host = host
         self._starts: list[Start] = []
         self._steps = self._reads = 0
+        self._follows_paths = False
         self.scripts: dict[str, str] = {}
         self.written: set[str] = set()
 
@@ -58,7 +59,10 @@ class Tracer:
         values: dict[str, tuple[str, ...]] = {name: (value,) for name, value in variables.items()}
         state = State(variables=values, exported=frozenset(values), directory=directory, file=location)
         try:
-            self._program(list(words), state, final=True)
+            self._program(list(words), state.copy(), final=True)
+            if not self._starts:  # etcd may be behind a program whose name does not suggest it
+                self._follows_paths = True
+                self._program(list(words), state, final=True)
         except RecursionError as err:
             raise Opaque(_TOO_COMPLEX) from err
         if not self._starts:
@@ -81,7 +85,9 @@ class Tracer:
             raise Opaque("the command is empty")
         name = os.path.basename(words[0])
         names = words if name in (*programs.PREFIXES, *command.SHELLS) else [name]
-        if not final and not re.search(r"etcd(?!ctl|utl)", " ".join(names)):
+        if not final and not (
+            re.search(r"etcd(?!ctl|utl)", " ".join(names)) or (self._follows_paths and "/" in words[0])
+        ):
             return  # a preparation such as mkdir, which cannot change the script's variables
         if name in programs.PREFIXES:
             self._program(programs.without_prefix(words, state), state, final=final)
