@@ -105,11 +105,12 @@ class Secured(clusters.Cluster):
             lines = (f"cert-file: {cert}", f"key-file: {key}", f"trusted-ca-file: {ca}", "client-cert-auth: true")
             self.set(member, client_transport_security="".join(f"\n  {line}" for line in lines))
 
-    def certificate(self, name, *, signed=True):
+    def certificate(self, name, *, signed=True, usage=""):
         cert, key = self.root / f"{name}.pem", self.root / f"{name}-key.pem"
         signing = (
             *("-CA", self.root / "ca.pem", "-CAkey", self.root / "ca-key.pem"),
             *("-addext", "basicConstraints=CA:FALSE", "-addext", "subjectAltName=IP:127.0.0.1"),
+            *(("-addext", f"extendedKeyUsage={usage}") if usage else ()),
         )
         run(
             [

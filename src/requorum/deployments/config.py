@@ -53,12 +53,22 @@ class Hazard:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ClientTls:
+    """The files on a member's host that verify its server certificate (``ca``), and that identify a client."""
+
+    ca: str
+    cert: str
+    key: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class MemberConfig:
     """A member's configuration, read from its config file, env file or manifest.
 
     - ``endpoint``: the client URL
     - ``quota``: the backend quota in bytes
     - ``ca``, ``cert``, ``key``: TLS files on the host for connecting as a client; empty without TLS
+    - ``client``: the files that replace those three if they cannot work
     - ``certificates``: all certificate files that the member itself uses
     - ``private_keys``: the paths of the key files of those certificates
     - ``peer``: the TLS files for peer connections
@@ -88,6 +98,12 @@ class MemberConfig:
     unsafe_no_fsync: bool = False
     listen_peer_urls: tuple[str, ...] = field(default=(), compare=False)  # older plans lack them
     private_keys: tuple[str, ...] = field(default=(), compare=False)
+    client: ClientTls | None = field(default=None, compare=False)
+
+    @property
+    def tls(self) -> ClientTls:
+        """The files to connect with."""
+        return self.client or ClientTls(ca=self.ca, cert=self.cert, key=self.key)
 
     @property
     def founder_id(self) -> int:

@@ -10,7 +10,7 @@ from requorum import shell_scripts
 from requorum.etcd.binaries import Binaries
 from requorum.hosts import timeouts
 from requorum.hosts.credentials import Credentials
-from requorum.hosts.system import commands
+from requorum.hosts.system import commands, net
 
 DIAL_SECONDS = 3.0
 LOGIN_SECONDS = 10.0
@@ -23,6 +23,8 @@ _PEM_PATH = "/proc/self/fd/3"
 def client_flags(endpoint: str, ca: str, cert: str, key: str) -> list[str]:
     """Return the etcdctl flags for an endpoint and its TLS files."""
     flags = [f"--endpoints={endpoint}"]
+    if ca == net.UNVERIFIED:
+        return [*flags, "--insecure-transport=false", "--insecure-skip-tls-verify"]
     for name, value in (("cacert", ca), ("cert", cert), ("key", key)):
         if value:
             flags.append(f"--{name}={value}")

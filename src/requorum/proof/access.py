@@ -95,7 +95,7 @@ def check_on_disk(survey: Survey, connections: Connections, source: Source | Non
         return None
     host, config = connections[members[0][0]], members[0][1]
     db_host = connections[store.host] if store.host else LocalConnection()
-    if config.cert and not _check_login(Credentials(cert=config.cert), host, config, db_host, store):
+    if config.tls.cert and not _check_login(Credentials(cert=config.tls.cert), host, config, db_host, store):
         return None
     if host.credentials is None:
         return Problem(kind="missing", text="authentication is enabled, and no credentials were given")

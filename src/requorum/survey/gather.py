@@ -40,7 +40,15 @@ from requorum.inventory.inventory import Host, Inventory
 from requorum.shellwords import quote
 from requorum.survey.comparison import WAL_HASH_KEY, ComparisonResults, compare_with_backups
 from requorum.survey.member import binaries as member_binaries
-from requorum.survey.member import distribution, leftovers, liveness, shell_fallback, shutdown_record, status
+from requorum.survey.member import (
+    client_tls,
+    distribution,
+    leftovers,
+    liveness,
+    shell_fallback,
+    shutdown_record,
+    status,
+)
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import causes, data_dir, disk_layout
 from requorum.survey.snapshots import places
@@ -271,7 +279,7 @@ def survey_member(
         deployment = kinds.find(connection, host.etcd)
         if deployment is None:
             return _unknown_member(host, Unknown(code="not-installed", unknown=kinds.not_found_message(host.etcd)))
-        config = kinds.driver_for(deployment).read_config(connection, deployment)
+        config = client_tls.choose(connection, kinds.driver_for(deployment).read_config(connection, deployment))
         local_process = not deployment.supervised and connection.local
         etcd_binaries = binaries if local_process and binaries else member_binaries.find(connection, deployment, config)
         member = read_dir(

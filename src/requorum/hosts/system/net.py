@@ -17,6 +17,10 @@ from urllib.parse import urlsplit
 from requorum.hosts.parallel import Task
 
 RESPONSE_SECONDS = 3.0
+UNVERIFIED = "unverified"
+"""Stands in for a CA file if the server's certificate is not to be verified."""
+_PARTIAL_CHAIN = 0x80000
+"""The OpenSSL flag to trust a certificate that is not a root, as Go does. Python 3.8 has no name for it."""
 RESOLVE_SECONDS = 8.0
 """The timeout for name lookups. It allows for one dead name server, which causes a 5 s delay (resolv.conf(5))."""
 
@@ -169,7 +173,11 @@ def _get(url: str, path: str, ca: str, cert: str, key: str) -> str:
     if parts.scheme == "unix":
         connection = _UnixConnection(parts.path)
     elif parts.scheme == "https":
-        context = ssl.create_default_context(cafile=ca or None)
+        context = ssl.create_default_context(cafile=None if ca in ("", UNVERIFIED) else ca)
+        if ca == UNVERIFIED:
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+        context.verify_flags |= _PARTIAL_CHAIN
         # Python 3.13 sets this flag, which rejects a CA without key usage. Kubespray creates such a CA, and etcd accepts it.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if cert and key:

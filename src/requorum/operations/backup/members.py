@@ -15,7 +15,7 @@ from requorum.hosts.system import commands, processes
 from requorum.inventory.inventory import Host
 from requorum.operations.hosts import ClusterAccess
 from requorum.reasons import Reason
-from requorum.survey.member import binaries, status
+from requorum.survey.member import binaries, client_tls, status
 from requorum.survey.member.endpoint import Denied, Endpoint
 
 MAX_LAG = 1000
@@ -161,7 +161,7 @@ def _client(access: ClusterAccess, host: Host) -> Endpoint | None:
         if host.assumed:
             return None
         raise RequorumError(kinds.not_found_message(host.etcd))
-    config = kinds.driver_for(deployment).read_config(connection, deployment)
+    config = client_tls.choose(connection, kinds.driver_for(deployment).read_config(connection, deployment))
     ports: list[int] = []
     if not status.is_listening(connection, config.endpoint):
         holders = connection.call(processes.find_holders, [Path(config.data_dir)])

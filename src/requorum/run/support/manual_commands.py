@@ -6,6 +6,7 @@ from pathlib import Path
 from requorum.deployments import parked_manifests
 from requorum.deployments.controlplane.programs import API_SERVER
 from requorum.deployments.staticpod.values import ControlPod
+from requorum.etcd.client import client_flags
 from requorum.procedures.model import DirPair, Plan, PlanMember, work_dir_of
 from requorum.proof.alarms import LONG_TIMEOUT
 from requorum.shellwords import THEN, Line, comment, line, literal_pattern, matching, operands
@@ -32,8 +33,8 @@ def etcdctl_argv(members: Sequence[PlanMember], *, slow: bool = False) -> list[s
 
 
 def _tls_flags(member: PlanMember) -> list[str]:
-    pairs = (("cacert", member.config.ca), ("cert", member.config.cert), ("key", member.config.key))
-    return [f"--{name}={value}" for name, value in pairs if value]
+    tls = member.config.tls
+    return client_flags("", tls.ca, tls.cert, tls.key)[1:]
 
 
 def work_path(plan: Plan, member: PlanMember, name: str) -> str:

@@ -51,7 +51,8 @@ class Endpoint:
     @property
     def flags(self) -> list[str]:
         """The etcdctl flags for the member's endpoint and TLS files."""
-        return client.client_flags(self.config.endpoint, self.config.ca, self.config.cert, self.config.key)
+        tls = self.config.tls
+        return client.client_flags(self.config.endpoint, tls.ca, tls.cert, tls.key)
 
     def find_bad_page(self) -> str:
         """Describe a page on which a hash request would crash the member. Return "" if none is known."""

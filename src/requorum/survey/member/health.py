@@ -42,7 +42,7 @@ class Health:
 def check(host: Connection, config: MemberConfig, find: FindBinaries) -> Health:
     """Return a member's health, ignoring alarms. Needs no credentials."""
     try:
-        if host.call(net.probe_health, config.endpoint, config.ca, config.cert, config.key):
+        if host.call(net.probe_health, config.endpoint, config.tls.ca, config.tls.cert, config.tls.key):
             return Health(serving=True)
         return Health(serving=False, reason=f"nothing is listening at {config.endpoint}, or the member has no leader")
     except OSError as err:
@@ -77,7 +77,7 @@ def read_fault(member: Endpoint) -> str:
 def read_metrics(host: Connection, config: MemberConfig) -> MemberMetrics | Unknown:
     """Return a member's metrics, or why they cannot be read."""
     try:
-        page = host.call(net.fetch_metrics, config.endpoint, config.ca, config.cert, config.key)
+        page = host.call(net.fetch_metrics, config.endpoint, config.tls.ca, config.tls.cert, config.tls.key)
     except OSError as err:
         return Unknown(code="no-answer", unknown=str(err.strerror))
     return parse_metrics(page) or Unknown(

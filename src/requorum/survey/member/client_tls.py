@@ -1,0 +1,89 @@
+"""Choose the TLS files with which a member's own host can query it.
+
+By default, requorum presents the server's certificate and verifies it with the CA for clients. Many guides issue
+certificates for which that fails. The choice reads only certificates, so it also works while etcd is down.
+"""
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from requorum.deployments.config import ClientTls, MemberConfig
+from requorum.hosts.connection import Connection
+from requorum.hosts.system import files, net
+
+if TYPE_CHECKING:
+    from cryptography.x509 import Certificate
+
+MAX_NEIGHBORS = 16
+MAX_BYTES = 1 << 20
+
+
+def choose(host: Connection, config: MemberConfig) -> MemberConfig:
+    """Return the configuration, with other files in ``client`` if the default ones cannot work."""
+    if not config.endpoint.startswith("https:"):
+        return config
+    if not config.cert:
+        # With auto-tls, etcd signs its own certificate. A connection that stays on the host needs no verification.
+        is_local = host.call(net.find_local_names, [urlsplit(config.endpoint).hostname or ""])
+        return replace(config, client=ClientTls(ca=net.UNVERIFIED, cert="", key="")) if is_local else config
+    if config.cert not in config.certificates:
+        return config  # the installer has set up a client certificate
+    server, trusted = _read(host, config.cert), _read(host, config.ca)
+    if not server or (config.ca and not trusted):
+        return config  # the survey reports the file
+    # The clients' CA is optional, and need not have issued the server's certificate. That file is then trusted itself.
+    chosen = config.tls if _is_issued(server, trusted) else replace(config.tls, ca=config.cert)
+    if trusted and not _is_client(server, trusted):  # with a CA, etcd demands a client certificate
+        for cert, key in _other_pairs(host, config):
+            if _is_client(_read(host, cert), trusted):
+                chosen = replace(chosen, cert=cert, key=key)
+                break
+    return config if chosen == config.tls else replace(config, client=chosen)
+
+
+def _other_pairs(host: Connection, config: MemberConfig) -> Iterator[tuple[str, str]]:
+    """Yield the paths of the peer certificate and its key, then those of the pairs next to the server's."""
+    if config.peer:
+        yield config.peer.cert, config.peer.key
+    directory = Path(config.cert).parent
+    with contextlib.suppress(OSError):
+        names = host.call(files.list_dir, directory)
+        pairs = [
+            (str(directory / name), str(directory / key))
+            for name in sorted(names, key=lambda name: ("client" not in name, name))
+            if name.endswith((".pem", ".crt")) and name.isprintable()
+            for key in (f"{name[:-4]}-key.pem", f"{name[:-4]}.key")
+            if key in names
+        ]
+        yield from pairs[:MAX_NEIGHBORS]
+
+
+def _read(host: Connection, path: str) -> list["Certificate"]:
+    from cryptography import x509  # imported late, because it is slow to load
+
+    try:
+        return x509.load_pem_x509_certificates(host.call(files.read_head, Path(path), MAX_BYTES)) if path else []
+    except (OSError, ValueError):
+        return []
+
+
+def _is_issued(chain: Sequence["Certificate"], trusted: Sequence["Certificate"]) -> bool:
+    return any(certificate.issuer == ca.subject for certificate in chain for ca in trusted)
+
+
+def _is_client(chain: Sequence["Certificate"], trusted: Sequence["Certificate"]) -> bool:
+    """Return whether etcd accepts a certificate from a client. A CA's own key is never used to connect."""
+    from cryptography import x509
+
+    if not _is_issued(chain, trusted) or chain[0] in trusted:
+        return False
+    try:
+        usages = chain[0].extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    except (x509.ExtensionNotFound, ValueError):
+        return True
+    oids = x509.oid.ExtendedKeyUsageOID
+    return oids.CLIENT_AUTH in usages or oids.ANY_EXTENDED_KEY_USAGE in usages
