@@ -73,9 +73,10 @@ def read_launch(host: Connection, service: Service) -> Launch:
 def read_state(host: Connection, service: Service) -> State:
     """Return a container's current state."""
     if (container := engines.find(host, service.engine, service.unit)) is None:
-        return State(running=False, final=True)
+        return State(running=False)  # its unit may be about to create it
     attempt = str(container.details["State"].get("StartedAt", ""))
-    return State(running=container.status == "running", attempt=attempt, final=not container.active)
+    final = not container.active and not fences.read_supervision(host, container).units
+    return State(running=container.status == "running", attempt=attempt, final=final)
 
 
 def start(host: Connection, service: Service) -> None:
