@@ -123,6 +123,37 @@ def test_docker_does_not_restart_etcd_during_a_run(up: Callable[..., World]) -> 
     world.assert_recovered(world.end(world.resume_elsewhere(run, yes)).answer)
 
 
+@pytest.mark.parametrize("engine", ENGINES)
+def test_container_without_a_unit_resumes_after_a_reboot(up: Callable[..., World], engine: str) -> None:
+    """The container is found through an Ansible inventory. Docker's publishes its ports, as in etcd's own guide."""
+    world = up(engine=engine)
+    for host in world.hosts:
+        network = "--net=host"
+        if engine == "docker":
+            network = "-p 2379:2379 -p 2380:2380 -e ETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:2379"
+            network += " -e ETCD_LISTEN_PEER_URLS=https://0.0.0.0:2380 -e ETCD_LISTEN_METRICS_URLS="
+        script = wrapper_script(host).read_text().replace("on-failure:5", "always -d").replace("--net=host", network)
+        remove = f"systemctl disable --now etcd; rm /{UNIT} {containers.SCRIPT}; systemctl daemon-reload"
+        at_boot = "systemctl enable podman-restart" if engine == "podman" else ":"
+        world.lab.ssh(host.name, f"{remove}; {at_boot}; {engine} rm -f {host.etcd_name}\n{script}", timeout=120)
+    world.lab.wait_healthy(scaled_timeout(60))
+    break_all_members(world)
+    yes = world.yes
+    child = world.start("recover", *yes)
+    child.wait_for_step("set aside", "done")
+    child.kill()
+    world.lab.cut("node2")
+    world.lab.boot("node2")
+    world.end(world.resume_elsewhere(world.run_name(), yes))
+    world.audit_writes()
+    for host in world.hosts:
+        policy = world.lab.ssh(
+            host.name, f"{engine} inspect -f '{{{{.HostConfig.RestartPolicy.Name}}}}' {host.etcd_name}"
+        )
+        assert policy == "always\n"
+        assert not (host.root / "var/lib/requorum-fences").exists()
+
+
 def test_survey_does_not_start_a_stopped_docker(up: Callable[..., World]) -> None:
     """A query would start docker by socket activation, and docker would start etcd."""
     world = up(engine="docker", hosts=1)

@@ -17,7 +17,6 @@ from requorum.hosts.system import cri
 
 _INITS = ("dumb-init", "tini", "tini-static", "docker-init", "podman-init", "catatonit")
 _KOLLA_CONFIG = "/var/lib/kolla/config_files/config.json"
-_FIRST_START_ONLY = ("initial-cluster", "initial-cluster-state", "initial-cluster-token")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,11 +110,9 @@ def _with_arguments(script: str, arguments: Sequence[str]) -> str:
 
 def _follow_script(script: str, start: Start, title: str) -> Start:
     """Find etcd's command in a script. Only the settings that etcd ignores once it has a WAL may be computed."""
-    argv, variables = launch.etcd_command_in_script(script, start.variables, title)
-    if re.search(r"\betcd\s.*\$\{?[@*]", script.replace("\\\n", " ")):
-        raise RequorumError(f"{title}: only running its script would tell etcd's arguments")
+    argv, variables = launch.etcd_command_in_script(script, start.variables, title, exact=True)
     for name, value in (settings.from_variables(variables) | settings.from_flags(argv)).items():
-        if launch.UNKNOWN in value and name in flagnames.KNOWN and name not in _FIRST_START_ONLY:
+        if launch.UNKNOWN in value and name in flagnames.KNOWN and name not in launch.FIRST_START_ONLY:
             raise RequorumError(f"{title}: only running its script would tell the value of {name}")
     return replace(
         start,

@@ -17,7 +17,7 @@ from requorum.hosts.system import files, helper, net
 from requorum.hosts.workloads.base import Description, Obstacle
 from requorum.hosts.workloads.connection import HelperConnection
 
-_FIRST_START_ONLY = ("initial-cluster", "initial-cluster-state", "initial-cluster-token")
+FIRST_START_ONLY = ("initial-cluster", "initial-cluster-state", "initial-cluster-token")
 _LISTENERS = ("listen-client-urls", "listen-client-http-urls", "listen-peer-urls", "listen-metrics-urls")
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 _COPY_HINT = "copy the data dirs to this machine, and run `requorum survey DIR…`"
@@ -61,7 +61,7 @@ def read(host: HelperConnection) -> Launch:
         argv, variables = _etcd_command(words, variables, label)
     values: dict[str, Any] = settings.from_variables(variables) | settings.from_flags(argv)
     if unknown := [name for name, value in values.items() if UNKNOWN in value and name in flagnames.KNOWN]:
-        if needed := [name for name in unknown if name not in _FIRST_START_ONLY]:
+        if needed := [name for name in unknown if name not in FIRST_START_ONLY]:
             hint = f"set it with a flag or variable that needs no script, or {_COPY_HINT}"
             raise RequorumError(f"{label}: only running its script would tell the value of {needed[0]}", hint=hint)
         argv = [word for word in argv if UNKNOWN not in word]
@@ -196,11 +196,13 @@ def _on_any_address(text: str) -> str:
     return f"{url.scheme}://0.0.0.0:{url.port}"
 
 
-def etcd_command_in_script(script: str, variables: Mapping[str, str], label: str) -> tuple[list[str], dict[str, str]]:
+def etcd_command_in_script(
+    script: str, variables: Mapping[str, str], label: str, *, exact: bool = False
+) -> tuple[list[str], dict[str, str]]:
     """Return etcd's arguments, and the variables at its start. Raises RequorumError if the script has no etcd.
 
     The conditions are not evaluated. If the script starts etcd in several places, or gives a variable several values,
-    whatever differs is :data:`UNKNOWN`.
+    whatever differs is :data:`UNKNOWN`. With ``exact``, a variable that may hold whole flags is an error.
     """
     known, assigned, starts = dict(variables), set[str](), []
     for words in _commands(script.replace("\\\n", ""), known):
@@ -214,6 +216,8 @@ def etcd_command_in_script(script: str, variables: Mapping[str, str], label: str
             starts.append(words)
     if not starts:
         raise RequorumError(f"{label}: its script does not start etcd directly")
+    if exact and any(settings.stray_argument(argv) or any(" -" in word for word in argv) for argv in starts):
+        raise RequorumError(f"{label}: only running its script would tell etcd's arguments")
     return _common(starts), known
 
 

@@ -49,9 +49,11 @@ def _find_in_container(
     Only a process that has the member's files open is trusted, because any container can name a binary ``etcd``.
     """
     for holder in connection.call(processes.find_holders, [Path(config.data_dir), Path(config.wal_dir)]):
-        if os.path.basename(holder.command.split(" ")[0]) != "etcd":
+        own_directory, program = os.path.split(holder.command.split(" ")[0])
+        if program != "etcd":
             continue
-        directories = [f"/proc/{holder.pid}/root{directory}" for directory in cri.IMAGE_BIN_DIRS]
+        inside = [own_directory] if own_directory.startswith("/") else []
+        directories = [f"/proc/{holder.pid}/root{directory}" for directory in (*inside, *cri.IMAGE_BIN_DIRS)]
         try:
             etcd_binaries = connection.call(binaries.find, directories, of_image=True)
         except RequorumError as err:
