@@ -18,7 +18,7 @@ write. You need Linux, bash and [requorum](../README.md), but not root. The outp
 
 ## 1. Start a cluster
 
-If `etcd`, `etcdctl` and `etcdutl` are not on your `PATH`, run `requorum rehearse --download-etcd` once to get them. \
+If `etcd` and `etcdctl` are not on your `PATH`, run `requorum rehearse --download-etcd` once to get them. \
 Then open a new shell. Clear any variables that could select a real cluster, and create a directory:
 
 ```sh

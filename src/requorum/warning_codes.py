@@ -19,7 +19,7 @@ WARNINGS: Mapping[str, str] = {
     "set-aside-data-incomplete": "Undoing the rollback may not have restored every write.",
     "v2-keys-dropped": "Keys in etcd's v2 store are not copied to the rebuilt cluster.",
     "revision-not-bumped": (
-        "This etcd version does not support `--bump-revision`, so Kubernetes components must be restarted to "
+        "An earlier release planned this run without a revision bump, so Kubernetes components must be restarted to "
         "refresh their caches."
     ),
     "salvage-records-lost": "Records of a damaged db survive in no input.",

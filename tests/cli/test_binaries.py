@@ -55,7 +55,7 @@ def test_only_the_same_or_next_minor_version_is_accepted(requorum: Requorum, one
     for version in ("3.4.35", "3.7.1"):
         directory = _install_scripts(tmp_path / version, **dict.fromkeys(NAMES, _version_script(version)))
         ended = requorum.fails("version-mismatch", "plan", "-i", one.inventory, "--etcd-dir", directory)
-        assert "etcdutl 3.5" in ended.hint
+        assert "etcdctl 3.5" in ended.hint
     directory = _install_scripts(tmp_path / "3.6.1", **dict.fromkeys(NAMES, _version_script("3.6.1")))
     assert "minor-upgrade" in warning_codes(requorum.json("plan", "-i", one.inventory, "--etcd-dir", directory))
     mixed = _install_scripts(

@@ -42,12 +42,12 @@ def test_rebuild_needs_the_minor_version_that_wrote_the_data(
         "version-mismatch", "recover", "-i", three.inventory, "--etcd-dir", next_etcd_dir, *three.yes
     )
     assert "m1 3.6.16" in ended.err
-    assert "etcd, etcdctl and etcdutl 3.5 for m1, m2, m3 with `--etcd-dir DIR`" in ended.hint
+    assert "etcd and etcdctl 3.5 for m1, m2, m3 with `--etcd-dir DIR`" in ended.hint
     assert three.disks() == before
     requorum("plan", "-i", three.inventory, "--etcd-dir", etcd_dir, code=0)
     out = three.root / "out.db"
     ended = requorum(
         "rebuild", *(member.data_dir for member in three.members), "-o", out, "--etcd-dir", next_etcd_dir, code=4
     )
-    assert "etcdutl 3.5" in ended.hint
+    assert "etcdctl 3.5" in ended.hint
     assert not out.exists()

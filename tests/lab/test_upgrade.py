@@ -53,7 +53,7 @@ def test_power_cut_loses_nothing_and_the_upgrade_can_finish(up: Callable[..., Wo
     world.lab.boot()
     if verdict == "rebuild" and STEPS[done - 1] == ("node3", "installed"):
         refused = world.requorum("recover", *world.yes, codes=(REFUSED,))
-        assert "version 3.5 of etcd, etcdctl and etcdutl in /usr/local/bin" in refused.err
+        assert "version 3.5 of etcd and etcdctl in /usr/local/bin" in refused.err
         install(world, "node3", OLD)
         done -= 1
     report = world.recover(codes=(DONE, WITH_WARNINGS))

@@ -306,7 +306,7 @@ class TestUpgrade:
         with pytest.raises(Refused) as err:
             make_plan(surveyed, verdict, run="r1", bin_dir="/opt/etcd")
         assert "m1 3.6.16, m2 3.6.16, m3 3.6.16" in err.value.message
-        assert "install version 3.5 of etcd, etcdctl and etcdutl in /opt/bin on host1" in err.value.hint
+        assert "install version 3.5 of etcd and etcdctl in /opt/bin on host1" in err.value.hint
         intact = self.of("3.6.16", "3.6.16", "3.6.16")
         verdict = decide(intact)
         with pytest.raises(Refused, match="different minor version"):
@@ -317,7 +317,7 @@ class TestUpgrade:
         verdict = decide(self.of(version, version, version, data=data))
         assert verdict.kind == model.START_AS_IS
         assert f"etcd {data[:3]}" in verdict.refusal
-        assert f"version {data[:3]} of etcd, etcdctl and etcdutl in /opt/bin" in verdict.refusal_hint
+        assert f"version {data[:3]} of etcd and etcdctl in /opt/bin" in verdict.refusal_hint
 
 
 def test_hazard_setting_and_pod_summary_defaults() -> None:

@@ -379,7 +379,7 @@ def etcd_dir(func: F) -> F:
         "--etcd-dir",
         "--tools",
         type=click.Path(path_type=Path, exists=True, file_okay=False),
-        help="The directory on this machine that contains etcd, etcdctl and etcdutl (default: the inventory's "
+        help="The directory on this machine that contains etcd and etcdctl (default: the inventory's "
         "'tools' setting, then PATH). Hosts that lack these binaries get a copy when needed.",
     )(func)
 

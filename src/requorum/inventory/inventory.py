@@ -2,7 +2,7 @@
 
     schema: requorum/Inventory/v1
     cluster: demo                     # default: the name of the file's directory
-    tools: /opt/etcd                  # the directory of etcd, etcdctl and etcdutl; default: search the PATH
+    tools: /opt/etcd                  # the directory of etcd and etcdctl; default: search the PATH
     snapshots: [backups/monday.db]    # backups to recover from if the disks are not enough
     clusters:                         # other etcd clusters on the same hosts; select one with --cluster events
       events: {unit: etcd-events.service}

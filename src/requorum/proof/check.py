@@ -259,10 +259,4 @@ def _member_findings(member: MemberEvidence, survey: Survey) -> list[Finding]:
                 f"the member is still a learner; run `etcdctl member promote {member.status.member_id:x}` to "
                 "promote it",
             )
-    if member.binaries and not member.binaries.can_bump:
-        warn(
-            "no-revision-bump",
-            "no-revision-bump",
-            f"etcd {member.binaries.version} cannot bump the revision during a restore (3.5.10 or later can)",
-        )
     return findings

@@ -155,7 +155,7 @@ FINDINGS: Mapping[str, str] = {
     "layout-unknown": "The member's directories cannot be inspected.",
     "binaries-missing": "No usable etcd binaries are available for the member.",
     "config-changed": "The member's configuration has changed since it started.",
-    "no-revision-bump": "This etcd version cannot bump the revision during a restore.",
+    "no-revision-bump": "No longer reported: requorum bumps the revision on every etcd version.",
     "quorum-margin": "The number of additional voter failures that the cluster can tolerate.",
     "member-unstarted": "A member was added and has never started.",
     "unlisted-member": "The member IDs are inconsistent between a running etcd process, its files and the cluster's member list.",

@@ -46,8 +46,8 @@ def copy_binaries(deployment: ContainerDeployment, directory: str, _: str) -> tu
             "mkdir", directory, THEN, *engine, "create", "--name", "requorum-copy", *operands(deployment.image, "none")
         ),
         *(
-            line(*engine, "cp", f"requorum-copy:/usr/local/bin/{name}", f"{directory}/")
-            for name in ("etcd", "etcdctl", "etcdutl")
+            line(*engine, "cp", f"requorum-copy:/usr/local/bin/{name}", f"{directory}/", note=note)
+            for name, note in (("etcd", ""), ("etcdctl", ""), ("etcdutl", "ignore the error if the image has none"))
         ),
         line(*engine, "rm", "requorum-copy"),
     )

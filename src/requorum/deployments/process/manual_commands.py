@@ -42,5 +42,5 @@ def start(deployment: ProcessDeployment) -> tuple[Line, ...]:
 def copy_binaries(_: ProcessDeployment, directory: str, version: str) -> tuple[Line, ...]:
     return (
         line("mkdir", directory),
-        line("cp", "etcd", "etcdctl", "etcdutl", f"{directory}/", note=f"version {version}"),
+        line("cp", "etcd", "etcdctl", f"{directory}/", note=f"version {version}"),
     )

@@ -84,5 +84,5 @@ def start(deployment: SystemdDeployment) -> tuple[Line, ...]:
 def copy_binaries(_: SystemdDeployment, directory: str, version: str) -> tuple[Line, ...]:
     return (
         line("mkdir", directory),
-        line("cp", "etcd", "etcdctl", "etcdutl", f"{directory}/", note=f"version {version}"),
+        line("cp", "etcd", "etcdctl", f"{directory}/", note=f"version {version}"),
     )

@@ -131,10 +131,7 @@ class SystemdDeployment:
         return not (self.config or self.scripts or self.observed)
 
     def upgrade(self, version: str, host: str) -> str:
-        return (
-            f"install version {version} of etcd, etcdctl and etcdutl in {self.programs_in or '/usr/local/bin'} on "
-            f"{host}"
-        )
+        return f"install version {version} of etcd and etcdctl in {self.programs_in or '/usr/local/bin'} on {host}"
 
     @property
     def named(self) -> UnitSpec:

@@ -59,4 +59,4 @@ def hand_back(deployment: WorkloadDeployment) -> tuple[Line, ...]:
 
 
 def copy_binaries(_: WorkloadDeployment, directory: str, version: str) -> tuple[Line, ...]:
-    return (comment(f"copy etcd, etcdctl and etcdutl {version} to {directory}"),)
+    return (comment(f"copy etcd and etcdctl {version} to {directory}"),)

@@ -22,10 +22,6 @@ from requorum.hosts.workloads.pod import PodWorkload
 
 _RETRY_SECONDS = 60.0
 """How long a helper that failed to start is not tried again. Each attempt can take minutes."""
-_LINK_ETCDUTL = (
-    f"cd {helper.BINARIES} && [ ! -e etcdutl ] && ./etcd --version | grep -q 'Version: 3.5' && ln -s etcdctl etcdutl\n"
-)
-"""Some 3.5 images have no etcdutl, but their etcdctl can restore snapshots."""
 
 
 class HelperConnection(RemoteConnection):
@@ -83,7 +79,7 @@ class HelperConnection(RemoteConnection):
             return channel
 
     def _start_agent(self) -> client.Session:
-        script = f"({_LINK_ETCDUTL}) 2>/dev/null\n{shell_scripts.load('hosts/scripts/start_agent.sh')}"
+        script = shell_scripts.load("hosts/scripts/start_agent.sh")
         session = self.start_session(script, [bundle.BOOT, f"{client.TAG}=", "python3"])
         hello, banner = self._greet(session, lambda: "start the agent", sent=False)
         if "hello" in hello:

@@ -132,8 +132,6 @@ def _install_hint(data_version: str, members: Sequence[MemberEvidence]) -> str:
     }
     hints = []
     if unmanaged := [name for name, instruction in instructions.items() if not instruction]:
-        hints.append(
-            f"supply etcd, etcdctl and etcdutl {data_version} for {', '.join(unmanaged)} with `--etcd-dir DIR`"
-        )
+        hints.append(f"supply etcd and etcdctl {data_version} for {', '.join(unmanaged)} with `--etcd-dir DIR`")
     hints += [instruction for instruction in instructions.values() if instruction]
     return "; ".join(hints) + "; then rerun the command"

@@ -124,7 +124,7 @@ def _require_binaries(context: Context, member: PlanMember) -> None:
             f"{supplied.folder} contains etcd {supplied.version}, but the data requires {member.tools.minor}",
             code="version-mismatch",
             changed="nothing was changed",
-            hint=f"supply etcd, etcdctl and etcdutl {member.tools.minor} with `--etcd-dir DIR`",
+            hint=f"supply etcd and etcdctl {member.tools.minor} with `--etcd-dir DIR`",
         )
 
 
