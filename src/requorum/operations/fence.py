@@ -268,6 +268,8 @@ def _lift(names: Sequence[str], is_finished: leftover_fences.IsFinished, connect
             driver.restore_config(connection, target.deployment, fenced_by)
             if should_start and target.binaries:
                 driver.start(connection, target.deployment, Path(target.binaries.etcd))
+            elif should_start and target.deployment.image and not driver.STARTS_WHEN_UNFENCED:
+                driver.start(connection, target.deployment, Path("etcd"))  # the binary is in the image
             advice = (
                 ""
                 if not is_plain_process(target.deployment)
