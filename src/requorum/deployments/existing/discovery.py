@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from requorum import shell_scripts
 from requorum.deployments import command
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import engines, fences, restarts
@@ -23,8 +24,6 @@ from requorum.hosts.system import commands, files, systemd
 from requorum.hosts.workloads.base import runs_etcd
 
 _USUAL_NAME = "etcd"
-_VERSION = r'("etcd-version":"|etcd Version: )3\.[0-9]+\.[0-9]+'
-_ETCD_CGROUPS = 'for comm in $(grep -lsx etcd /proc/[0-9]*/comm); do cat "${comm%comm}cgroup"; done; :'
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,7 +56,7 @@ def find(host: Connection, spec: ContainerSpec, unit: str = "") -> ExistingDeplo
     cannot be managed from the host.
     """
     containers = engines.list_containers(host)
-    cgroups = _shell(host, _ETCD_CGROUPS) if containers else ""
+    cgroups = _shell(host, "etcd_cgroups") if containers else ""
     examined = (_examine(host, item, certain=item.id in cgroups or item.name == spec.name) for item in containers)
     candidates = [candidate for candidate in examined if candidate]
     eligible = [
@@ -232,13 +231,13 @@ def _read_version(host: Connection, container: Container) -> str:
     """
     if (tagged := versions.from_image(container.image)).startswith("3."):
         return tagged
-    script = '"$1" logs "$2" 2>&1 | grep -aoE -m1 "$3" || "$1" exec "$2" etcd --version; :'
-    match = re.search(r"3\.\d+\.\d+", _shell(host, script, container.engine, container.name, _VERSION))
+    match = re.search(r"3\.\d+\.\d+", _shell(host, "etcd_version", container.engine, container.name))
     return match[0] if match else ""
 
 
-def _shell(host: Connection, script: str, *args: str) -> str:
+def _shell(host: Connection, name: str, *args: str) -> str:
     """Return the output of a script that gathers optional evidence, or an empty string if it fails."""
+    script = shell_scripts.load(f"deployments/existing/scripts/{name}.sh")
     with contextlib.suppress(commands.ProgramError):
-        return host.call(commands.run, ["sh", "-c", script, "sh", *args], seconds=restarts.QUERY_SECONDS).out
+        return host.call(commands.run, ["sh", "-c", script, name, *args], seconds=restarts.QUERY_SECONDS).out
     return ""
