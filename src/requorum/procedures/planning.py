@@ -1,8 +1,10 @@
 """Build the parts that every kind of plan takes from a survey: its members, hosts and common fields."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from requorum.errors import Refused
+from requorum.etcd.binaries import expected_in
 from requorum.etcd.versions import minor_of
 from requorum.evidence.model import Binaries, MemberEvidence, Survey, Unknown
 from requorum.procedures import authentication
@@ -135,9 +137,10 @@ def _binaries_for(evidence: MemberEvidence, survey: Survey, directory: str, run:
         version = survey.etcd_version  # the operator's binaries take precedence over the image's
     if evidence.name in _members_without_binaries(survey):
         directory = f"{evidence.layout.work}/{run}/tools"
-    return Binaries(
-        etcd=f"{directory}/etcd", etcdctl=f"{directory}/etcdctl", etcdutl=f"{directory}/etcdutl", version=version
-    )
+    tools = expected_in(directory, version)
+    image_has_etcdutl = evidence.binaries is not None and bool(evidence.binaries.etcdutl)
+    # A printed command must not name an etcdutl that may not exist.
+    return tools if tools.etcdutl == tools.etcdctl or image_has_etcdutl else replace(tools, etcdutl="")
 
 
 def _members_without_binaries(survey: Survey) -> set[str]:
@@ -180,11 +183,13 @@ def _require_binaries(members: Sequence[PlanMember], survey: Survey) -> None:
         reasons = [
             f"{member.name}: {member.tools.unknown}" for member in survey.members if isinstance(member.tools, Unknown)
         ]
+        version = survey.etcd_version or versions.data_minor(survey.members) or "of the cluster's version"
         raise Refused(
             f"no host has working etcd binaries: {'; '.join(reasons)}",
             code="binaries-missing",
             changed="nothing was changed",
-            hint=f"supply the binaries of etcd {survey.etcd_version} with `--etcd-dir DIR`",
+            hint=f"put etcd and etcdctl {version} in a directory on this machine, and rerun the command with "
+            "`--etcd-dir DIR`; both are in etcd's release archive, and in Debian's etcd-server and etcd-client packages",
         )
     for member in members:
         deployment = member.deployment

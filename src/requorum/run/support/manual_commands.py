@@ -20,6 +20,7 @@ LOGIN_COMMENT = comment(
 The runbook does not use etcdctl's password prompt. If etcdctl ran in the background, the operator would type the
 password into the shell instead.
 """
+NO_SNAP_NOTE = "ignore the error if there is no .snap file"
 
 
 def etcdctl_argv(members: Sequence[PlanMember], *, slow: bool = False) -> list[str]:
@@ -50,8 +51,9 @@ def move_commands(parts: Sequence[DirPair], *, back: bool = False) -> tuple[Line
     lines = []
     for part in parts:
         source, target = (part.kept, part.directory) if back else (part.directory, part.kept)
-        patterns = ("*.wal*",) if part.is_wal else ("db", "*.snap*")
-        note = "" if back or part.is_wal else "ignore the error if there is no .snap file"
+        snap_patterns = ("*",) if back else ("db", "*.snap*")  # the work directory has only etcd's files
+        patterns = ("*.wal*",) if part.is_wal else snap_patterns
+        note = "" if back or part.is_wal else NO_SNAP_NOTE
         lines += [
             line("mkdir", "-p", target),
             line("mv", "-n", *(matching(source, pattern) for pattern in patterns), f"{target}/", note=note),

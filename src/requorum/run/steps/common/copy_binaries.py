@@ -55,7 +55,10 @@ def _extract_from_image(context: Context, member: PlanMember) -> CopiedBinaries:
     """Extract the binaries from the member's own image, so that the version matches exactly."""
     host, directory = context.host(member), Path(member.tools.folder)
     image = member.deployment.image
-    kinds.driver_for(member.deployment).extract_binaries(host, member.deployment, binaries.NEEDED, directory)
+    for_runbook = ["etcdutl"] if Path(member.tools.etcdutl).name == "etcdutl" else []
+    kinds.driver_for(member.deployment).extract_binaries(
+        host, member.deployment, [*binaries.NEEDED, *for_runbook], directory
+    )
     version = host.call(binaries.find, [directory], of_image=True).version
     if versions.minor_of(version) != member.tools.minor:
         raise RequorumError(f"image {image} contains etcd {version}, but the plan expects {member.tools.version}")
