@@ -76,6 +76,22 @@ def test_fence_survives_a_reboot_and_a_manual_start(installed, installer):
     assert installed_state(site) == before
 
 
+def test_entrypoint_script_is_read_from_the_stopped_container(installed):
+    operator = installed("kolla", members=1)
+    site = operator.site
+    script = '#!/bin/sh\n. /srv/settings\nset -- etcd --name "$MEMBER" "$@"\nexec "$@"\n'
+    site.members[0].write("/srv/start", script, 0o755)
+    site.members[0].write("/srv/settings", "MEMBER=scripted\n")
+    site.lab.ssh(
+        "node1",
+        "docker create --name=store --network=host --volumes-from=etcd --entrypoint=/srv/start "
+        "$(docker inspect -f '{{.Image}}' etcd) --data-dir=/var/lib/etcd && docker cp /srv store:/ && "
+        f"systemctl disable --now {site.layout.unit} && docker rm -f etcd",
+    )
+    (member,) = operator.ask("survey").report["survey"]["members"]
+    assert (member["name"], member["data_dir"]) == ("scripted", site.layout.real_data_dir), member["config"]
+
+
 def test_member_is_told_from_other_containers(installed):
     operator = installed("rke1", plane=None, members=1)
     lab = operator.site.lab

@@ -38,6 +38,7 @@ def config_of(found):
         ("/usr/local/bin/etcd", "--name=m1"),
         ("/sbin/tini", "-g", "--", "etcd", "--name", "m1"),
         ("sh", "-ec", "exec etcd --name=$MEMBER --initial-cluster=$(cat /peers)"),
+        ("sh", "-c", 'set -- etcd "$@"; exec gosu 1000 nice "$@"', "sh", "--name=m1"),
         ("sh", "-c", 'umask 077; exec "$@"', "sh", "etcd", "--name=m1"),
     ],
 )
@@ -50,7 +51,7 @@ def test_entrypoint_is_followed_to_etcd(argv):
     ("script", "problem"),
     [
         ("etcd --data-dir=$(cat /where)", "value of data-dir"),
-        ('shift; etcd "$@"', "arguments"),
+        (". /etc/passwd; etcd", "reads a file"),  # the host's file is not the container's
         ("FLAGS=$(cat /flags); etcd $FLAGS", "arguments"),
         ("etcd --data-dir=/elsewhere", "not mounted"),
     ],

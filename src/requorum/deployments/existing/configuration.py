@@ -27,7 +27,7 @@ def read(host: Connection, container: Container, start: Start) -> MemberConfig:
     title, container_paths = container.title, {}
 
     def on_host(path: str) -> str:
-        path = posixpath.normpath(posixpath.join(container.folder, path))
+        path = posixpath.normpath(posixpath.join(start.folder, path))
         host_path = options.host_path(path, start.paths, title)
         container_paths[host_path] = path
         return host_path
@@ -38,7 +38,7 @@ def read(host: Connection, container: Container, start: Start) -> MemberConfig:
         if name.startswith("ETCD_") or (name.startswith("ETCDCTL_") and entrypoint.is_mounted(value, start.paths))
     }
     invocation = unitsettings.Invocation(command=command.Command(argv=start.argv), variables=variables, locations={})
-    origin = SystemdDeployment(unit=title, exec_at=title, working_dir=container.folder)
+    origin = SystemdDeployment(unit=title, exec_at=title, working_dir=start.folder)
     config = unitsettings.build_config(host, invocation, origin, lambda _: title, on_host)
     for target, source in container.mounts:
         if f"{target}/".startswith(f"{container_paths[config.data_dir]}/member/") and source != config.wal_dir:
@@ -61,7 +61,7 @@ def config_files(container: Container, start: Start) -> tuple[str, ...]:
     path = (settings.from_variables(start.variables) | settings.from_flags(start.argv)).get("config-file")
     if not path:
         return start.files
-    return *start.files, options.host_path(posixpath.join(container.folder, path), start.paths, container.title)
+    return *start.files, options.host_path(posixpath.join(start.folder, path), start.paths, container.title)
 
 
 def peer_urls(config: MemberConfig) -> tuple[str, ...]:

@@ -141,7 +141,7 @@ def _build_deployment(host: Connection, member: Candidate, duplicates: Sequence[
         image=container.image,
         version=_read_version(host, container),
         data_dir=config.data_dir,
-        user=_read_user(host, container),
+        user=_read_user(host, container, start.user),
         policy=supervision.policy,
         wanted=supervision.wanted,
         units=supervision.units,
@@ -212,9 +212,8 @@ def network_problem(container: Container, config: MemberConfig) -> str:
     return ""
 
 
-def _read_user(host: Connection, container: Container) -> str:
+def _read_user(host: Connection, container: Container, user: str) -> str:
     """Return the container's user as a number, because the host has other names."""
-    user = str(container.details["Config"].get("User") or "").partition(":")[0] or "root"
     if user == "root" or user.isdecimal():
         return user
     passwd = engines.read_file(host, container, "/etc/passwd")

@@ -1,8 +1,6 @@
 """Follow a container's entrypoint to etcd's command line, without running anything in the container."""
 
 import posixpath
-import re
-import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -11,6 +9,9 @@ from requorum.deployments import command, flagnames, hostfile, settings
 from requorum.deployments.container import engines, options
 from requorum.deployments.container.engines import Container
 from requorum.deployments.workload import launch
+from requorum.deployments.wrappers import programs, tracing
+from requorum.deployments.wrappers.expansion import UNKNOWN, State
+from requorum.deployments.wrappers.syntax import Opaque
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import cri
@@ -24,12 +25,15 @@ class Start:
     """How a container starts etcd.
 
     - ``paths``: pairs of a container path and a host path, for the mounts and for files that the entrypoint copies
+    - ``folder``, ``user``: etcd's working directory and user, as the container names them
     - ``files``: the host's files that define the command
     """
 
     argv: tuple[str, ...]
     variables: Mapping[str, str] = field(repr=False)
     paths: tuple[tuple[str, str], ...]
+    folder: str
+    user: str
     files: tuple[str, ...] = ()
 
 
@@ -48,13 +52,18 @@ class _KollaConfig:
 def read(host: Connection, container: Container) -> Start:
     """Return how a container starts etcd. Raises RequorumError if it does not, or if only running it would tell."""
     variables = {"HOSTNAME": container.details["Config"].get("Hostname", ""), **container.variables}
-    start = Start(argv=without_init(container.argv), variables=variables, paths=container.mounts)
+    user = str(container.details["Config"].get("User") or "").partition(":")[0] or "root"
+    start = Start(
+        argv=without_init(container.argv),
+        variables=variables,
+        paths=container.mounts,
+        folder=container.folder,
+        user=user,
+    )
     if posixpath.basename(start.argv[0]) == "kolla_start":
         start = _follow_kolla(host, container, start)
-    if script := _read_script(host, container, start.argv):
-        start = _follow_script(script, start, container.title)
-    parsed = command.parse(start.argv, container.title)
-    return replace(start, argv=parsed.argv, variables={**start.variables, **parsed.environment})
+    start = _follow_wrappers(host, container, start)
+    return replace(start, argv=command.parse(start.argv, container.title).argv)  # this rejects a proxy
 
 
 def without_init(argv: Sequence[str]) -> tuple[str, ...]:
@@ -87,37 +96,65 @@ def is_mounted(path: str, paths: Sequence[tuple[str, str]]) -> bool:
     return any(f"{path}/".startswith(f"{target}/") for target, _ in paths)
 
 
-def _read_script(host: Connection, container: Container, argv: Sequence[str]) -> str:
-    """Return the shell script that a command runs, with its arguments filled in, or an empty string if it runs none."""
-    through_shell = bool(argv) and posixpath.basename(argv[0]) in command.SHELLS
-    if through_shell:
-        count = next((number for number, word in enumerate(argv) if number and not word.startswith("-")), len(argv))
-        if count < len(argv) and any("c" in option for option in argv[1:count]):
-            return _with_arguments(argv[count], argv[count + 2 :])
-        argv = argv[count:]
-    if not argv or command.starts_etcd(argv):
-        return ""
-    paths = [posixpath.join(container.folder, argv[0])] if through_shell else search_path(container, argv[0])
-    text = next(filter(None, (engines.read_file(host, container, path) for path in paths)), "")
-    return _with_arguments(text, argv[1:]) if through_shell or re.match(r"#!.*sh\b", text) else ""
+class _ContainerSystem:
+    """A container's files and programs, for :class:`~requorum.deployments.wrappers.tracing.Tracer`."""
+
+    def __init__(self, container: Container) -> None:
+        self._container = container
+        self._texts: dict[str, str] = {}
+
+    def _text(self, host: Connection, path: str) -> str:
+        if path not in self._texts and path.startswith("/"):
+            self._texts[path] = engines.read_file(host, self._container, path)
+        return self._texts.get(path, "")
+
+    def read_text(self, host: Connection, path: str) -> str:
+        if text := self._text(host, path):
+            return text
+        raise Opaque("the script reads a file that is empty, missing or computed")
+
+    def locate(self, host: Connection, program: str, state: State) -> str:
+        if "/" in program or UNKNOWN in program:
+            return programs.absolute(program, state)
+        paths = [] if command.is_etcd_name(program) else search_path(self._container, program)
+        return next((path for path in paths if self._text(host, path)), program)
+
+    def is_etcd(self, _: Connection, path: str) -> bool:
+        return command.is_etcd_name(path)
+
+    def is_script(self, host: Connection, path: str) -> bool:
+        return self._text(host, path).startswith("#!")
+
+    def predict_output(self, _: Connection, words: Sequence[str], __: State) -> str:
+        return str(self._container.details["Config"].get("Hostname") or UNKNOWN) if words == ["hostname"] else UNKNOWN
+
+    def predict_test(self, host: Connection, words: Sequence[str]) -> bool | None:
+        if {"-e", "-f", "-r", "-s"}.isdisjoint(words):
+            return programs.predict_test(host, words)
+        # A failed copy does not show that a file is absent, and a run moves the member's files.
+        is_stable = len(words) == 2 and UNKNOWN not in words[1] and "/member" not in words[1]
+        return True if is_stable and self._text(host, words[1]) else None
 
 
-def _with_arguments(script: str, arguments: Sequence[str]) -> str:
-    if re.search(r"\b(shift\b|set\s+--)", script):  # the script changes its arguments, so they stay unknown
-        return script
-    return re.sub(r'"\$@"|"\$\{@\}"|\$@|\$\*', lambda _: shlex.join(arguments), script)
-
-
-def _follow_script(script: str, start: Start, title: str) -> Start:
-    """Find etcd's command in a script. Only the settings that etcd ignores once it has a WAL may be computed."""
-    argv, variables = launch.etcd_command_in_script(script, start.variables, title, exact=True)
-    for name, value in (settings.from_variables(variables) | settings.from_flags(argv)).items():
-        if launch.UNKNOWN in value and name in flagnames.KNOWN and name not in launch.FIRST_START_ONLY:
+def _follow_wrappers(host: Connection, container: Container, start: Start) -> Start:
+    """Find etcd behind any scripts. Only the settings that etcd ignores once it has a WAL may be computed."""
+    title, tracer = container.title, tracing.Tracer(host, _ContainerSystem(container))
+    try:
+        found = tracer.trace(start.argv, start.variables, start.folder, title)
+    except Opaque as err:
+        raise RequorumError(f"{title}: cannot tell how it starts etcd: {err}") from err
+    for name, value in (settings.from_variables(found.variables) | settings.from_flags(found.argv)).items():
+        if UNKNOWN in value and name in flagnames.KNOWN and name not in launch.FIRST_START_ONLY:
             raise RequorumError(f"{title}: only running its script would tell the value of {name}")
+    if UNKNOWN in found.directory:
+        raise RequorumError(f"{title}: only running its script would tell etcd's working directory")
+    computed = {name: value for name, value in settings.from_flags(found.argv).items() if UNKNOWN in value}
     return replace(
         start,
-        argv=tuple(word for word in argv if launch.UNKNOWN not in word),
-        variables={name: value for name, value in variables.items() if launch.UNKNOWN not in value},
+        argv=tuple(word for word in settings.with_flags(found.argv, computed) if UNKNOWN not in word),
+        variables={name: value for name, value in found.variables.items() if UNKNOWN not in value},
+        folder=found.directory,
+        user=found.user or start.user,
     )
 
 

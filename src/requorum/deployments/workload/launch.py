@@ -196,13 +196,11 @@ def _on_any_address(text: str) -> str:
     return f"{url.scheme}://0.0.0.0:{url.port}"
 
 
-def etcd_command_in_script(
-    script: str, variables: Mapping[str, str], label: str, *, exact: bool = False
-) -> tuple[list[str], dict[str, str]]:
+def etcd_command_in_script(script: str, variables: Mapping[str, str], label: str) -> tuple[list[str], dict[str, str]]:
     """Return etcd's arguments, and the variables at its start. Raises RequorumError if the script has no etcd.
 
     The conditions are not evaluated. If the script starts etcd in several places, or gives a variable several values,
-    whatever differs is :data:`UNKNOWN`. With ``exact``, a variable that may hold whole flags is an error.
+    whatever differs is :data:`UNKNOWN`.
     """
     known, assigned, starts = dict(variables), set[str](), []
     for words in _commands(script.replace("\\\n", ""), known):
@@ -216,8 +214,6 @@ def etcd_command_in_script(
             starts.append(words)
     if not starts:
         raise RequorumError(f"{label}: its script does not start etcd directly")
-    if exact and any(settings.stray_argument(argv) or any(" -" in word for word in argv) for argv in starts):
-        raise RequorumError(f"{label}: only running its script would tell etcd's arguments")
     return _common(starts), known
 
 

@@ -12,6 +12,7 @@ import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Protocol
 
 from requorum.deployments import command, settings
 from requorum.deployments.wrappers import programs, syntax
@@ -39,6 +40,17 @@ class Start:
     file: str
 
 
+class System(Protocol):
+    """The files and programs that a start command sees. :mod:`.programs` has those of the host itself."""
+
+    def read_text(self, host: Connection, path: str, /) -> str: ...
+    def locate(self, host: Connection, program: str, state: State, /) -> str: ...
+    def is_etcd(self, host: Connection, path: str, /) -> bool: ...
+    def is_script(self, host: Connection, path: str, /) -> bool: ...
+    def predict_output(self, host: Connection, words: Sequence[str], state: State, /) -> str: ...
+    def predict_test(self, host: Connection, words: Sequence[str], /) -> bool | None: ...
+
+
 class Tracer:
     """The reading of one start command.
 
@@ -46,8 +58,8 @@ class Tracer:
     - ``written``: the files that the scripts may overwrite
     """
 
-    def __init__(self, host: Connection) -> None:
-        self._host = host
+    def __init__(self, host: Connection, system: System = programs) -> None:
+        self._host, self._system = host, system
         self._starts: list[Start] = []
         self._steps = self._reads = 0
         self._follows_paths = False
@@ -76,7 +88,7 @@ class Tracer:
         if path in self.written:
             raise Opaque("the script reads a file that it generates")
         if path not in self.scripts:
-            self.scripts[path] = programs.read_text(self._host, path)
+            self.scripts[path] = self._system.read_text(self._host, path)
         return self.scripts[path]
 
     def _program(self, words: list[str], state: State, *, final: bool) -> None:
@@ -93,11 +105,11 @@ class Tracer:
             self._program(programs.without_prefix(words, state), state, final=final)
         elif name in command.SHELLS:
             self._shell(words[2:] if name == "busybox" else words[1:], state)
-        elif UNKNOWN in (path := programs.locate(self._host, words[0], state)):
+        elif UNKNOWN in (path := self._system.locate(self._host, words[0], state)):
             raise Opaque("the script computes which program to run")
-        elif programs.is_etcd(self._host, path):
+        elif self._system.is_etcd(self._host, path):
             self._record([path, *words[1:]], state)
-        elif programs.is_script(self._host, path):
+        elif self._system.is_script(self._host, path):
             interpreter = self._read(path).partition("\n")[0][2:].split()
             if any(os.path.basename(word) in command.SHELLS for word in interpreter[:2]):
                 self._program([*interpreter, path, *words[1:]], state, final=True)
@@ -249,7 +261,7 @@ class Tracer:
         if state.output is None:
             self._program(words, child, final=False)
         else:
-            state.output += programs.predict_output(self._host, words, state)
+            state.output += self._system.predict_output(self._host, words, state)
 
     def _declare(self, raw: list[str], state: State) -> None:
         options = "".join(word[1:] for word in raw if word.startswith("-"))
@@ -299,7 +311,7 @@ class Tracer:
                 state.succeeded = name != "false"
             case ["test", *operands] | ["[" | "[[", *operands, _]:
                 is_generated = self.written.intersection(operands)
-                state.succeeded = None if is_generated else programs.predict_test(self._host, operands)
+                state.succeeded = None if is_generated else self._system.predict_test(self._host, operands)
             case ["break" | "continue", *_]:
                 state.leaving = "break"
             case ["cd" | "pushd" | "popd", *operands]:
