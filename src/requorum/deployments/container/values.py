@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import ClassVar, Literal
 
 from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
@@ -30,6 +30,17 @@ class RunCommand:
     def last(self, name: str) -> str:
         """Return the last value of an option, or an empty string if it is not set."""
         return (self.all(name) or ("",))[-1]
+
+    def with_variables(self, variables: dict[str, str]) -> RunCommand:
+        """Return a copy with additional environment variables, which override existing ones."""
+        return replace(
+            self, options=(*self.options, *(("env", f"{name}={value}") for name, value in variables.items()))
+        )
+
+    def with_command(self, words: list[str]) -> RunCommand:
+        """Return a copy that runs ``words`` in the container, overriding the image's entrypoint and command."""
+        options = (*((name, value) for name, value in self.options if name != "entrypoint"), ("entrypoint", words[0]))
+        return replace(self, options=options, words=tuple(words[1:]))
 
     @property
     def argv(self) -> tuple[str, ...]:
