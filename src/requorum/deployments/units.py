@@ -92,3 +92,8 @@ def remove_old_drop_in(host: Connection, deployment: Deployment, run: str) -> No
     """Remove the drop-in that an earlier release left, after moving its settings to the unit's own files."""
     if found := _unit_of(deployment):
         driver.remove_old_drop_in(host, found[0], run, found[1])
+
+
+def server_of(deployment: Deployment) -> str:
+    """Return the etcd binary that a unit starts on its host, or an empty string for any other deployment."""
+    return deployment.program if isinstance(deployment, SystemdDeployment) else ""

@@ -73,18 +73,22 @@ def expected_in(directory: str, version: str) -> Binaries:
 
 
 @timeouts.composite
-def find(directories: Sequence[Path | str], *, of_image: bool = False) -> Binaries:
+def find(directories: Sequence[Path | str], *, of_image: bool = False, server: str = "") -> Binaries:
     """Return the etcd binaries from the first of ``directories`` that contains ``etcd``.
 
     etcdctl is also searched for on PATH and in :data:`USUAL_DIRECTORIES`, unless ``of_image`` marks the directories of a
     container image. Wrapper scripts that start a container are skipped, because even ``--version`` would start a member.
 
+    ``server`` is the binary that a systemd unit starts, which may have another name. It is tried first, and every
+    script named etcd is then skipped, because it may be the unit's wrapper.
+
     Raises RequorumError if etcd or etcdctl is missing or does not run.
     """
     directories = [Path(directory).absolute() for directory in directories or commands.PATH.split(":")]
-    for directory in directories:
-        etcd = commands.find_executable("etcd", [directory])
-        if etcd is not None and not starts_container(etcd):
+    own = [Path(server)] if os.path.isabs(server) else []
+    for path in (*own, *(Path(directory, "etcd") for directory in directories)):
+        etcd = commands.find_executable(path.name, [path.parent])
+        if etcd is not None and not (_is_script(etcd) if server else starts_container(etcd)):
             break
     else:
         raise RequorumError(
@@ -143,6 +147,13 @@ def _search(name: str, directories: Sequence[Path | str], version: str) -> _Foun
 
 
 @timeouts.composite
+def _is_script(path: Path) -> bool:
+    try:
+        return files.read_head(path, 2) == b"#!"
+    except OSError:
+        return False
+
+
 def starts_container(path: Path) -> bool:
     """Return whether a program is a script that calls a container engine."""
     try:

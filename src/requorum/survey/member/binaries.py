@@ -4,6 +4,7 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
+from requorum.deployments import units
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.values import Deployment
 from requorum.errors import RequorumError, Unreachable
@@ -22,7 +23,9 @@ def find(connection: Connection, deployment: Deployment, config: MemberConfig) -
     """
     own_directories = [deployment.programs_in] if deployment.programs_in else []
     try:
-        etcd_binaries = connection.call(binaries.find, [*own_directories, *commands.PATH.split(":")])
+        etcd_binaries = connection.call(
+            binaries.find, [*own_directories, *commands.PATH.split(":")], server=units.server_of(deployment)
+        )
         if deployment.image and not _matches_image(etcd_binaries, deployment):
             raise RequorumError(
                 f"etcd in {etcd_binaries.folder} is version {etcd_binaries.version}, but the member's container "
