@@ -351,7 +351,7 @@ def _diagnose_apiserver(host: Shell, url: str, identities: Sequence[Sequence[str
     argv = ["curl", "-qgksS", "--noproxy", "*", "-w", r"\n%{http_code}", url]
     for options in ([], *(["--cert", cert, "--key", key] for cert, key in identities)):
         try:
-            text, _, status = _run(host, [*argv, *options], seconds=net.RESPONSE_SECONDS).out.rpartition("\n")
+            text, _, status = _run(host, [*argv, *options], seconds=net.READYZ_SECONDS).out.rpartition("\n")
         except commands.NotFound:
             return "" if _probe_port(host, url) else "nothing is listening"
         except commands.ProgramError as err:

@@ -21,6 +21,8 @@ UNVERIFIED = "unverified"
 """Stands in for a CA file if the server's certificate is not to be verified."""
 _PARTIAL_CHAIN = 0x80000
 """The OpenSSL flag to trust a certificate that is not a root, as Go does. Python 3.8 has no name for it."""
+READYZ_SECONDS = 8.0
+"""The timeout for an API server's /readyz. Without etcd, two of its checks take 2 s each."""
 RESOLVE_SECONDS = 8.0
 """The timeout for name lookups. It allows for one dead name server, which causes a 5 s delay (resolv.conf(5))."""
 
@@ -232,7 +234,7 @@ def _ask_apiserver(url: str, identity: Sequence[str]) -> tuple[int, str]:
     if identity:
         context.load_cert_chain(identity[0], identity[1], password="")
     connection = http.client.HTTPSConnection(
-        parts.hostname or "", parts.port or 6443, timeout=RESPONSE_SECONDS, context=context
+        parts.hostname or "", parts.port or 6443, timeout=READYZ_SECONDS, context=context
     )
     with contextlib.closing(connection):
         connection.request("GET", parts.path)
