@@ -102,7 +102,7 @@ WARNINGS: Mapping[str, str] = {
     "snapshot-not-saved": "No snapshot was saved.",
     "snapshot-not-verified": "The saved snapshot was not fully verified.",
     "control-plane-not-stopped": "The host's Kubernetes control plane could not be stopped. Restart it once etcd is back.",
-    "apiserver-not-ready": "An API server is not ready.",
+    "apiserver-not-ready": "An API server is not ready, or another control plane component does not stay running.",
     "service-held": "A service was not started, because another unfinished run still has it fenced.",
     "hook-failed": "An after-recovery hook failed or was interrupted; the remaining hooks did not run.",
     "hook-timed-out": "An after-recovery hook timed out and was killed; the remaining hooks did not run.",
