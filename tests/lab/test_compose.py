@@ -2,12 +2,15 @@
 
 import json
 import shutil
+import sys
+import time
 from pathlib import Path
 
 import pytest
 
-from lab import ups, workloads
+from lab import network, ups, workloads
 from requorum.rehearsal.wreck import fingerprint
+from tests.cli.terminal import run_scripted
 
 from .workloads import Site, tear_db, workload_lab
 
@@ -105,6 +108,20 @@ def test_round_trip(compose):
     cut_and_tear(site, data_dir(site, MILVUS))
     report = site.json("recover", *site.yes)
     assert report["predicted_lost_max"] == 0
+    site.assert_nothing_lost()
+    assert containers(site) == ["milvus-etcd"]
+
+
+def test_on_call_starts_one_helper(compose):
+    site = compose({"etcd": MILVUS})
+    cut_and_tear(site, data_dir(site, MILVUS))
+    name, since = site.yes[-1], time.time()
+    argv = [sys.executable, "-m", "requorum", "on-call", "--hosts", "node1", "--container", "milvus-etcd"]
+    script = [("Recover the cluster", "y"), ("Begin the recovery", "y"), ("to continue", name)]
+    code, screen = run_scripted(network.enter(site.lab.name, argv), site.env, script)
+    assert code in (0, 3), screen
+    created = site.lab.ssh("node1", f"docker events --since {since} --until 0s -f type=container -f event=create")
+    assert len(created.splitlines()) == 1
     site.assert_nothing_lost()
     assert containers(site) == ["milvus-etcd"]
 

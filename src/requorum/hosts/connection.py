@@ -23,6 +23,7 @@ from requorum.hosts.shell.root_shells import RootShells
 from requorum.hosts.ssh import client, logins
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import capabilities, files, flock
+from requorum.hosts.workloads import reuse
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -312,11 +313,20 @@ def socket_directory() -> tempfile.TemporaryDirectory[str]:
     return tempfile.TemporaryDirectory(prefix="rq-", dir=parent if usable else "/tmp")  # noqa: S108 - mode 0700
 
 
+@contextlib.contextmanager
+def keeping_helpers() -> Iterator[None]:
+    """Let the connections that are opened during the block reuse each other's helper containers."""
+    with socket_directory() as sockets, reuse.keeping_helpers(Path(sockets)):
+        yield
+
+
 def _connection(
     name: str, address: Address, control: Path, password: str, notify: Notify, announced: threading.Lock
 ) -> Connection:
     if address.local:
         return LocalConnection(name, notify)
+    if pool := reuse.pool_for(address):
+        control = pool.sockets / str(next(pool.numbers))
     ssh = SshConnection(name, address, control, password, notify) if address.uses_ssh else None
     if address.workload is None:
         assert ssh

@@ -24,6 +24,7 @@ def on_call(where: HostSelection) -> int:
     before running it. Nothing is changed until you confirm, and pressing Enter always selects the safe default.
     """
     from requorum.cli import wizard
+    from requorum.hosts.connection import keeping_helpers
 
     if not sys.stdin.isatty():
         raise Refused(
@@ -31,4 +32,5 @@ def on_call(where: HostSelection) -> int:
             code="no-terminal",
             hint="run `requorum survey` to see the recommended command",
         )
-    return wizard.run_wizard(where)
+    with keeping_helpers():
+        return wizard.run_wizard(where)

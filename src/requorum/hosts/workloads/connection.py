@@ -16,6 +16,7 @@ from requorum.hosts.rpc.client import Channel
 from requorum.hosts.ssh import client
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import commands, files, helper
+from requorum.hosts.workloads import reuse
 from requorum.hosts.workloads.base import Description, Workload
 from requorum.hosts.workloads.container import ContainerWorkload
 from requorum.hosts.workloads.pod import PodWorkload
@@ -41,6 +42,10 @@ class HelperConnection(RemoteConnection):
             f"note: each member's volumes are read in a temporary helper {kind} with the image {target.helper_image}"
         )
         self.workload: Workload = PodWorkload(target) if target.statefulset else ContainerWorkload(target, ssh)
+        self._pool = reuse.pool_for(address)
+        self._has_kept_helper = False
+        if self._pool and (kept := self._pool.idle.pop(address, None)):
+            self.workload, self._ssh, self._has_kept_helper = kept.workload, kept.ssh, True
         self._failure: tuple[float, RequorumError] | None = None
         self._helper_variables: dict[str, str] = {}
         self._address = ""
@@ -59,24 +64,36 @@ class HelperConnection(RemoteConnection):
         with self._lock:
             if self._channel is not None and self._channel.alive:
                 return self._channel
-            if self._failure and time.monotonic() < self._failure[0]:
-                raise self._failure[1]
-            if self._announced.acquire(blocking=False):
-                self._notify(self._note)
-            try:
-                with activity.waiting(self.name, lambda: "start a helper"):
-                    self.workload.close()
-                    self.workload.start_helper()
-            except RequorumError as err:
-                message = f"{self.name}: {err.message.removeprefix(f'{self.name}: ')}"
-                failure = Unreachable(message, hint=err.hint, hosts=(self.name,))
-                self._failure = time.monotonic() + _RETRY_SECONDS, failure
-                raise failure from err
-            channel = self._adopt_agent(self._start_agent())
+            channel = self._adopt_agent(self._enter_kept_helper() or self._enter_new_helper())
             self._address = ""
             self._read_variables(channel)
             self._locate(channel, self.workload.describe())
             return channel
+
+    def _enter_kept_helper(self) -> client.Session | None:
+        """Start the agent in an earlier command's helper. Return None if there is none, or if it has exited since."""
+        was_kept, self._has_kept_helper = self._has_kept_helper, False
+        if was_kept:
+            with contextlib.suppress(Unreachable):
+                self.workload.describe(fresh=True)  # this also restores a lost login
+                return self._start_agent()
+        return None
+
+    def _enter_new_helper(self) -> client.Session:
+        if self._failure and time.monotonic() < self._failure[0]:
+            raise self._failure[1]
+        if self._announced.acquire(blocking=False):
+            self._notify(self._note)
+        try:
+            with activity.waiting(self.name, lambda: "start a helper"):
+                self.workload.close()
+                self.workload.start_helper()
+        except RequorumError as err:
+            message = f"{self.name}: {err.message.removeprefix(f'{self.name}: ')}"
+            failure = Unreachable(message, hint=err.hint, hosts=(self.name,))
+            self._failure = time.monotonic() + _RETRY_SECONDS, failure
+            raise failure from err
+        return self._start_agent()
 
     def _start_agent(self) -> client.Session:
         script = shell_scripts.load("hosts/scripts/start_agent.sh")
@@ -152,8 +169,11 @@ class HelperConnection(RemoteConnection):
         return self.workload.session(f"export {client.TAG}=\n{script}", args)
 
     def close(self) -> None:
-        """Stop the agent, and remove the helper unless it stands in for a fenced member."""
+        """Stop the agent, and remove the helper unless it stands in for a fenced member or is kept for reuse."""
+        has_helper = self._has_kept_helper or self._channel is not None
         super().close()
-        self.workload.close()
-        if self._ssh:
-            self._ssh.close()
+        used = reuse.Helper(self.workload, self._ssh)
+        if self._pool and has_helper and self.address not in self._pool.idle:
+            self._pool.idle[self.address] = used
+        else:
+            used.close()
