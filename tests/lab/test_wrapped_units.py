@@ -135,3 +135,24 @@ def test_harden_removes_an_old_drop_in_that_hides_an_edit(up):
     world.lab.ssh(host.name, "sudo systemctl restart etcd")
     assert "--max-wals=9" in effective_settings(world.lab, host.name)
     assert "existing" in effective_settings(world.lab, host.name)
+
+
+def test_renamed_binary_behind_an_opaque_wrapper_is_recovered(up):
+    def renamed(host):
+        opaque(host)
+        program = host.root / "usr/local/bin/etcd"
+        program.rename(program.with_name("etcd.real"))
+        program.write_text("#!/bin/sh\nexec /usr/local/bin/etcd.real $(sort /etc/member.args)\n")
+        program.chmod(0o755)
+        rewrite_unit(host, "/usr/local/bin/etcd")
+
+    world = up(hosts=1, no_python=("node1",))
+    install(world, renamed)
+    assert sources(world) == ["process"]
+    world.write_until_cut()
+    world.lab.boot()
+    world.lab.wait_healthy()
+    world.lab.ssh("node1", "sudo systemctl stop etcd")
+    assert world.survey()["survey"]["members"][0]["tools"]["etcd"] == "/usr/local/bin/etcd.real"
+    world.recover(codes=(0, 3))
+    world.audit_writes()
