@@ -5,9 +5,12 @@ import subprocess
 import pytest
 
 from lab import python38
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.rpc import bundle
 from requorum.survey.readers import data_dir, leftovers
 from tests.contract.test_agent import Agent
+from tests.contract.test_restore_files import CLUSTER, tree
+from tests.fixtures.restoring import restore_member
 
 pytestmark = pytest.mark.slow
 
@@ -38,6 +41,16 @@ def test_agent_returns_the_same_evidence_as_a_local_read(read, disks_with_a_copy
         assert agent.call(read, *disks_with_a_copy, **options) == read(*disks_with_a_copy, **options)
     finally:
         agent.end()
+
+
+def test_agent_restores_the_same_bytes(crashed, tmp_path):
+    agent, db = Agent(tmp_path, python38.cpython()), crashed / "m1/data/member/snap/db"
+    try:
+        restore_member(agent, db, tmp_path / "remote", CLUSTER, "a", bump=5, checksum=False)
+    finally:
+        agent.end()
+    restore_member(LocalConnection(), db, tmp_path / "local", CLUSTER, "a", bump=5, checksum=False)
+    assert tree(tmp_path / "remote") == tree(tmp_path / "local")
 
 
 @pytest.fixture
