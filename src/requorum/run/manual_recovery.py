@@ -1,8 +1,10 @@
 """Generate a manual recovery procedure with this cluster's names and paths, for use when requorum is unavailable.
 
 The procedure restores a db without its WAL, so it loses the latest writes, which requorum itself would preserve.
+If a host has no tool for that, it uses :mod:`requorum.run.manual_rejoin` instead.
 """
 
+import functools
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
@@ -10,11 +12,13 @@ from requorum.deployments import kinds
 from requorum.deployments.controlplane import manual_commands as service_commands
 from requorum.evidence.model import HostEvidence
 from requorum.procedures.model import PlanMember, dir_pairs, stored_trees, work_dir_of
+from requorum.run import manual_rejoin
 from requorum.run.support import manual_commands
 from requorum.shellwords import PIPE, Line, Syntax, chain, comment, line, matching
 
 BUMP = 1_000_000_000
 """A revision bump large enough to exceed any revision that a client has seen (from etcd's disaster recovery guide)."""
+_Commands = dict[str, tuple[Line, ...]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,18 +36,39 @@ def runbook(
     members: Sequence[PlanMember], hosts: Sequence[HostEvidence], run: str, *, auth_enabled: bool = False
 ) -> tuple[Section, ...]:
     """Return the steps of a manual recovery. ``run`` is used as the work directory name and the new cluster token."""
-    cluster = ",".join(f"{member.config.name}={url}" for member in members for url in member.config.peer_urls)
-
-    def per_host(lines: Callable[[PlanMember], Iterable[Line]]) -> dict[str, tuple[Line, ...]]:
-        return {member.host: tuple(lines(member)) for member in members}
-
-    bump = all(member.tools.can_bump for member in members)  # all members must end up at the same revision
+    per_host = functools.partial(_per_host, members)
+    can_restore = all(member.tools.etcdutl for member in members)
     log_in = [manual_commands.LOGIN_COMMENT] if auth_enabled else []
     steps = {
         "Stop the services that write to etcd": {host.name: _stop_commands(host, run) for host in hosts},
         "Stop etcd and prevent it from restarting": per_host(
             lambda member: kinds.manual_commands_for(member.deployment).fence(member.deployment, run)
         ),
+        **(_restore_steps(members, run) if can_restore else _rejoin_steps(members, run, log_in)),
+        "Check that all members are healthy and report the same hash": per_host(
+            lambda member: [*log_in, *_health_commands(member)]
+        ),
+        "Start the services that you stopped earlier, then restart kubelet on all other nodes": {
+            host.name: _restart_commands(host, run) for host in hosts
+        },
+    }
+    return tuple(
+        Section(title=title, commands={host: lines for host, lines in commands.items() if lines})
+        for title, commands in steps.items()
+        if any(commands.values())
+    )
+
+
+def _per_host(members: Sequence[PlanMember], lines: Callable[[PlanMember], Iterable[Line]]) -> _Commands:
+    return {member.host: tuple(lines(member)) for member in members}
+
+
+def _restore_steps(members: Sequence[PlanMember], run: str) -> dict[str, _Commands]:
+    """Return the steps that restore one db on every member, and start them."""
+    per_host = functools.partial(_per_host, members)
+    cluster = ",".join(f"{member.config.name}={url}" for member in members for url in member.config.peer_urls)
+    bump = all(member.tools.can_bump for member in members)  # all members must end up at the same revision
+    return {
         "Choose the readable db with the highest revision, or use a backup": per_host(
             lambda member: _inspect_commands(member, run)
         ),
@@ -63,18 +88,34 @@ def runbook(
         "Start etcd on all hosts": per_host(
             lambda member: kinds.manual_commands_for(member.deployment).start(member.deployment)
         ),
-        "Check that all members are healthy and report the same hash": per_host(
-            lambda member: [*log_in, *_health_commands(member)]
-        ),
-        "Start the services that you stopped earlier, then restart kubelet on all other nodes": {
-            host.name: _restart_commands(host, run) for host in hosts
-        },
     }
-    return tuple(
-        Section(title=title, commands={host: lines for host, lines in commands.items() if lines})
-        for title, commands in steps.items()
-        if any(commands.values())
-    )
+
+
+def _rejoin_steps(members: Sequence[PlanMember], run: str, log_in: Sequence[Line]) -> dict[str, _Commands]:
+    """Return the steps that start one member alone, and add the others one at a time."""
+    steps = {
+        "Start a temporary etcd on a copy of each data dir, and choose the host with the highest revision": _per_host(
+            members,
+            lambda member: [*_prepare_commands(member, run), *log_in, *manual_rejoin.copy_commands(member, run)],
+        ),
+        "On the chosen host ONLY: move the copy into place, edit etcd's configuration, and start etcd": _per_host(
+            members,
+            lambda member: [
+                *_swap_commands(member, run),
+                *manual_rejoin.start_commands(member, run, joins=False),
+                _wait_command(member),
+            ],
+        ),
+    }
+    for joining in members if len(members) > 1 else ():
+        unless = f"Unless you chose {joining.host}"
+        steps[f"{unless}: add {joining.name} to the cluster, on the chosen host ONLY"] = {
+            member.host: (manual_rejoin.add_command(member, joining),) for member in members if member is not joining
+        }
+        steps[f"{unless}: set {joining.name}'s old data aside, edit its configuration, and start it"] = {
+            joining.host: (*manual_rejoin.start_commands(joining, run, joins=True), _wait_command(joining))
+        }
+    return steps
 
 
 def _stop_commands(host: HostEvidence, run: str) -> tuple[Line, ...]:
@@ -92,12 +133,16 @@ def _restart_commands(host: HostEvidence, run: str) -> tuple[Line, ...]:
     )
 
 
-def _inspect_commands(member: PlanMember, run: str) -> Iterable[Line]:
+def _prepare_commands(member: PlanMember, run: str) -> Iterable[Line]:
     yield line("mkdir", "-p", "-m", "0700", work_dir_of(member, run))
     if member.bring_tools:
         yield from kinds.manual_commands_for(member.deployment).copy_binaries(
             member.deployment, member.tools.folder, member.tools.version
         )
+
+
+def _inspect_commands(member: PlanMember, run: str) -> Iterable[Line]:
+    yield from _prepare_commands(member, run)
     yield line(
         member.tools.etcdutl, "snapshot", "status", "-w", "table", f"{dir_pairs(member, run, 'old')[1].directory}/db"
     )
@@ -112,7 +157,7 @@ def _restore_commands(member: PlanMember, run: str, cluster: str, *, bump: bool)
     yield comment("if chosen.db is a backup, omit --skip-hash-check so that its checksum is verified")
     if not bump:
         yield comment(
-            "this etcd version cannot bump the revision, so the revision will go backward: restart EVERY "
+            "this version's tools cannot bump the revision, so the revision will go backward: restart EVERY "
             "client afterward, including controllers"
         )
     yield line(*argv, *([f"--bump-revision={BUMP}", "--mark-compacted"] if bump else []))
@@ -136,12 +181,17 @@ def _configure_commands(member: PlanMember, run: str, cluster: str) -> Iterable[
     return manual.lift_fence(member.deployment, run, changes, {}, member.config)
 
 
-def _health_commands(member: PlanMember) -> Iterable[Line]:
-    yield line(
+def _wait_command(member: PlanMember) -> Line:
+    return line(
         member.tools.etcdctl,
         *manual_commands.etcdctl_argv((member,))[1:],
+        "--dial-timeout=90s",
         "--command-timeout=90s",
         "endpoint",
         "health",
     )
+
+
+def _health_commands(member: PlanMember) -> Iterable[Line]:
+    yield _wait_command(member)
     yield line(member.tools.etcdctl, *manual_commands.etcdctl_argv((member,), slow=True)[1:], "endpoint", "hashkv")
