@@ -45,8 +45,11 @@ def copy_commands(member: PlanMember, run: str) -> Iterable[Line]:
         has_files,
         line("cd", work_dir_of(member, run)),
         line(
-            *(Syntax("{"), *etcd, Syntax(">etcd.log 2>&1 &")),
-            *(*query, "get", "health", "-w", "fields", Syntax("; kill $!; wait $! || true; }")),
+            Syntax("{"),
+            *etcd,
+            Syntax(">etcd.log 2>&1 &"),
+            *(*query, "get", "health", "-w", "fields"),
+            Syntax("; kill $!; wait $! || true; }"),
             note="do not choose this host unless it prints a Revision",
         ),
     )
