@@ -37,7 +37,7 @@ def _describe_call(function: Callable[..., object], args: Sequence[object]) -> s
     first, *rest = _loggable_args(function, args)
     if first.endswith(f".{function.__name__}"):
         return " ".join([function.__name__.replace("_", " "), *rest[:1]])
-    if any("\n" in word for word in rest[:2]):
+    if (first, *rest[:1]) == ("sh", "-c") or any("\n" in word for word in rest[:2]):
         return "run a script"
     return " ".join([Path(first).name, *[word for word in rest if not word.startswith("-")][:2]])
 
