@@ -34,6 +34,7 @@ TRAITS: Weights = {
     "wrapper": {"none": 5, "bash": 3, "nice": 2, "script": 3, "container": 1, "attached": 1},
     "unit": {"etcd": 5, "etcd-member": 1, "etcd3": 1, "k8s-etcd": 1},
     "unit_dir": {"/etc/systemd/system": 2, PACKAGED_UNITS: 1},
+    "read_only_units": {False: 9, True: 1},
     "unit_type": {"notify": 3, "simple": 2, "exec": 1},
     "restart": {"always": 2, "on-failure": 2, "no": 1},
     "user": {"root": 1, "etcd": 1},

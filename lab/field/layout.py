@@ -66,6 +66,8 @@ class Layout:
     """A ``container`` has no unit. An ``attached`` one has a unit that runs ``docker start -a``."""
     unit: str = "etcd"
     unit_dir: str = "/etc/systemd/system"
+    read_only_units: bool = False
+    """Whether only the installer can write to /etc/systemd/system."""
     unit_type: Literal["notify", "simple", "exec"] = "notify"
     restart: str = "on-failure"
     alias: str = ""

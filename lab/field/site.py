@@ -17,7 +17,7 @@ import msgspec
 from lab import certificates, disk, etcds, kubeadm, machine, rootfs
 from lab.field import backups, client, install, layers, plane
 from lab.field.layout import PASSWORD, Layout
-from lab.field.member import CLIENT_PORT, QUOTA, Member, flags
+from lab.field.member import CLIENT_PORT, QUOTA, UNITS, Member, flags
 from lab.lab import Lab
 from lab.programs import LabError, run
 from requorum.hosts.parallel import parallel_map
@@ -204,6 +204,8 @@ class Site:
             member.write("/etc/docker/daemon.json", json.dumps(DOCKER))
         if layout.has_kubelet:
             machine.bind_outside_overlay(member.host.machine, kubeadm.OVERLAY_SNAPSHOTS)
+        if layout.read_only_units:
+            member.write("/etc/fstab", f"{UNITS} {UNITS} none bind,ro 0 0\n")
         install.prepare(member, self.lab.pki)
         start = install.configure(member, "new", QUOTA)
         if layout.in_container:

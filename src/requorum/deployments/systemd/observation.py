@@ -26,6 +26,7 @@ from requorum.hosts.system.systemd import Unit
 
 _SECRETS = ("auth-token", "discovery-password", "discovery-token", "discovery-user", "discovery", "discovery-proxy")
 _MAX_PROCESSES = 32
+_RECORD = "requorum-observed.json"
 _MAX_LINES = 600
 _START_LINES = (
     "recognized and used environment variable|Running: |starting an etcd server|oad(ing|ed) server configuration"
@@ -47,29 +48,27 @@ def observe(host: Connection, unit: Unit) -> Observation | None:
     """Return the settings of the unit's latest start, or None if nothing shows them."""
     if running := from_process(host, unit.main_pid):
         return running
-    if unit.fenced_by:
+    for directory in systemd.fence_dirs(unit.name) if unit.fenced_by else ():
         with contextlib.suppress(OSError, msgspec.DecodeError):
-            return decoding.from_json(hostfile.read(host, _record_path(unit.name)), Observation)
+            return decoding.from_json(hostfile.read(host, directory / _RECORD), Observation)
     script = 'journalctl "_SYSTEMD_UNIT=$1" --reverse --all --no-pager -o json | grep -E -m "$2" "$3"'
     return from_journal(
         host, programs.output_of(host, "sh", "-c", script, "sh", unit.name, f"{_MAX_LINES}", _START_LINES)
     )
 
 
-def _record_path(unit: str) -> Path:
-    return systemd.drop_in_dir(unit) / "requorum-observed.json"
-
-
 def keep(host: Connection, unit: str, observed: Observation) -> None:
     """Store an observation beside the fence, because fencing ends the process and a reboot may empty the journal."""
-    host.call(files.make_dir, systemd.drop_in_dir(unit), 0o755)
-    host.call(files.write_durably, _record_path(unit), msgspec.json.encode(observed))
+    directory = host.call(systemd.choose_fence_dir, unit)
+    host.call(files.make_dir, directory, 0o755)
+    host.call(files.write_durably, directory / _RECORD, msgspec.json.encode(observed))
 
 
 def discard(host: Connection, unit: str) -> None:
     """Remove the file that :func:`keep` wrote."""
-    host.call(files.remove_created, _record_path(unit))
-    host.call(files.remove_if_empty, systemd.drop_in_dir(unit))
+    directory = host.call(systemd.choose_fence_dir, unit)
+    host.call(files.remove_created, directory / _RECORD)
+    host.call(files.remove_if_empty, directory)
 
 
 def _public(values: Mapping[str, str]) -> tuple[tuple[str, str], ...]:

@@ -24,7 +24,8 @@ _PRCTL = getattr(ctypes.CDLL(None), "prctl", None)
 _PR_SET_PDEATHSIG = 1
 _RUNNING: set[int] = set()
 """The pids of the programs that this process is waiting for."""
-PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/run/current-system/sw/bin"
+"""The search path on hosts. NixOS has its programs only in the last directory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

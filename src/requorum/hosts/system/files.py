@@ -311,7 +311,7 @@ def remove_created(path: Path) -> None:
     """Remove a file or directory tree if it exists. Use this only for paths that a run created."""
     if path.is_dir() and not path.is_symlink():
         shutil.rmtree(path)
-    else:
+    elif os.path.lexists(path):  # on a read-only file system, unlink fails with EROFS even for a missing file
         with contextlib.suppress(FileNotFoundError):
             path.unlink()
     if path.parent.is_dir():

@@ -109,6 +109,23 @@ def drop_in_dir(unit: str) -> Path:
     return Path("/etc/systemd/system") / f"{unit}.d"
 
 
+def fence_dirs(unit: str) -> tuple[Path, Path]:
+    """Return the usual directory for a unit's fences, and the alternative. systemd reads both, also after a reboot.
+
+    Readers must look in both, because a file system can become read-only after a fence was written.
+    """
+    return drop_in_dir(unit), Path("/etc/systemd/system.control") / f"{unit}.d"
+
+
+@composite
+def choose_fence_dir(unit: str) -> Path:
+    """Return the directory for a new fence. On NixOS, the usual one is part of a read-only store."""
+    usual, alternative = fence_dirs(unit)
+    script = 'if [ ! -w "$1" ] && [ -w "${1%/*}" ]; then echo read-only; fi'
+    read_only = commands.run(["sh", "-c", script, "sh", str(usual.parent)], seconds=30.0, tied=False).out
+    return alternative if read_only else usual
+
+
 def _systemctl(*words: str, seconds: float = 30.0) -> str:
     """Run systemctl and return its output."""
     # Let systemctl outlive this process, because killing it would not cancel systemd's job anyway.
@@ -245,10 +262,9 @@ class _Fence:
 
 def _read_fences(unit: str) -> list[_Fence]:
     fences = []
-    for name in files.list_dir(drop_in_dir(unit)):
-        if not name.startswith(_FENCE_PREFIX) or not name.endswith(".conf"):
+    for path in (directory / name for directory in fence_dirs(unit) for name in files.list_dir(directory)):
+        if not path.name.startswith(_FENCE_PREFIX) or path.suffix != ".conf":
             continue
-        path = drop_in_dir(unit) / name
         try:
             lines = files.read_file(path).decode(errors="replace").splitlines()
         except FileNotFoundError:
@@ -290,7 +306,7 @@ def fence(names: Sequence[str], run: str, *, shared: bool = False) -> tuple[Unit
             _write_fence(unit, run, f"{_FENCE_PREFIX}-{run}.conf" if shared else FENCE)
         needed = {str(fence.path) for fence in _read_fences(unit.name) if fence.run == run}
         if not shared:  # the prepared drop-in has the same condition as the fence
-            needed = (needed - {str(drop_in_dir(unit.name) / FENCE)}) | {prepare(unit.name)}
+            needed = {path for path in needed if Path(path).name != FENCE} | {prepare(unit.name)}
         needs_reload = needs_reload or not needed <= set(unit.drop_ins)
     if needs_reload:  # also true if an earlier attempt crashed between writing a fence and reloading
         _reload()
@@ -303,7 +319,7 @@ def fence(names: Sequence[str], run: str, *, shared: bool = False) -> tuple[Unit
 
 
 def _write_fence(unit: Unit, run: str, name: str) -> None:
-    path = drop_in_dir(unit.name) / name
+    path = choose_fence_dir(unit.name) / name
     files.make_dir(path.parent, 0o755)
     text = (
         f"{MARK}{run}: this unit must not start\n"
@@ -356,7 +372,8 @@ def _remove_fences(names: Sequence[str], runs: Sequence[str] = ()) -> bool:
             if not runs or fence.run in runs:
                 files.remove_created(fence.path)
                 changed = True
-        files.remove_if_empty(drop_in_dir(name))
+        for directory in fence_dirs(name):
+            files.remove_if_empty(directory)
     return changed
 
 
@@ -374,7 +391,8 @@ def prepare(name: str) -> str:
     drop_in, env = _runtime_paths(name)
     if not files.check_exists(drop_in):
         files.make_dir(drop_in.parent, 0o755)
-        text = f"[Unit]\nConditionPathExists=!{drop_in_dir(name) / FENCE}\n[Service]\nEnvironmentFile=-{env}\n"
+        conditions = "".join(f"ConditionPathExists=!{directory / FENCE}\n" for directory in fence_dirs(name))
+        text = f"[Unit]\n{conditions}[Service]\nEnvironmentFile=-{env}\n"
         files.write_durably(drop_in, text.encode(), 0o644)
     return str(drop_in)
 
