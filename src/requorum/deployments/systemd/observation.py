@@ -31,6 +31,7 @@ _MAX_LINES = 600
 _START_LINES = (
     "recognized and used environment variable|Running: |starting an etcd server|oad(ing|ed) server configuration"
     "|(peer|[Cc]lient) ?TLS|embed: (name|data dir|dedicated WAL dir|.*advertise .* URLs) = |embed: force new cluster"
+    "|etcdserver: starting member|membership: added member"
 )
 _PLAIN_NAMES = {
     "name": "name",
@@ -164,6 +165,7 @@ def _logged_settings(entries: Sequence[Mapping[str, Any]]) -> tuple[dict[str, st
     variables: dict[str, str] = {}
     resulting: dict[str, str] = {}
     argv: list[str] = []
+    member_id = ""
     for entry in entries:
         line = str(entry.get("MESSAGE"))
         fields = _json_object(line[max(line.find("{"), 0) :])
@@ -171,6 +173,10 @@ def _logged_settings(entries: Sequence[Mapping[str, Any]]) -> tuple[dict[str, st
             variables[str(fields["variable-name"])] = str(fields.get("variable-value", ""))
         elif match := re.search(r"used environment variable (\w+)=(.*)", line):
             variables[match[1]] = match[2]
+        elif match := re.search(r"etcdserver: starting member (\w+)", line):
+            member_id = match[1]  # at its very first start, 3.4 logs its peer URLs only as part of the membership
+        elif match := re.search(rf"added member {member_id} \[(.*)\]", line):
+            resulting["initial-advertise-peer-urls"] = match[1].replace(" ", ",")
         elif isinstance(fields.get("args"), list):
             argv = [str(word) for word in fields["args"]]
         else:
