@@ -19,6 +19,7 @@ from requorum.deployments.run_names import is_power_run as is_power_run
 from requorum.deployments.staticpod.values import ControlPod as ControlPod
 from requorum.deployments.values import MANUAL_FENCE_PREFIX as MANUAL_FENCE_PREFIX
 from requorum.deployments.values import Deployment as Deployment
+from requorum.deployments.values import has_fixed_settings as has_fixed_settings
 from requorum.etcd.binaries import Binaries as Binaries
 from requorum.etcdfiles.wal import waldir
 from requorum.evidence.codes import LogRefusalCode, UnknownCode

@@ -1,6 +1,6 @@
 """Choose the etcd settings for each member's first start, and decide whether to stagger the members' starts."""
 
-from requorum.deployments.values import has_fixed_settings
+from requorum.evidence.model import has_fixed_settings
 from requorum.procedures.model import Plan, PlanMember
 
 CORRUPT_CHECK = "experimental-initial-corrupt-check"
