@@ -5,8 +5,31 @@ from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from requorum.deployments.config import MemberConfig
+from requorum.deployments.settings import DEFAULT_PEER_URL
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import net
+
+_ANY_ADDRESS = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
+_LOOPBACK = ("localhost", "127.0.0.1", "::1")
+
+
+def peer_urls(config: MemberConfig) -> tuple[str, ...]:
+    """Return the URLs at which a member's peers reach it.
+
+    etcd needs ``initial-advertise-peer-urls`` only at its first start, and kolla-ansible removes it afterward. The
+    default, localhost, is then wrong, so the listeners are used. The survey compares the result with the disk.
+    """
+    is_set = any(setting.name == "initial-advertise-peer-urls" for setting in config.settings)
+    if is_set or config.peer_urls != (DEFAULT_PEER_URL,):
+        return config.peer_urls
+    client_host = urlsplit(config.endpoint).netloc.rpartition(":")[0]
+    urls = [
+        urlsplit(f"{url.scheme}://{client_host}:{url.netloc.rpartition(':')[2]}")
+        if url.hostname in _ANY_ADDRESS
+        else url
+        for url in (urlsplit(listener) for listener in config.listen_peer_urls if _host_and_port(listener)[0])
+    ]
+    return tuple(url.geturl() for url in urls if url.hostname not in (*_ANY_ADDRESS, *_LOOPBACK)) or config.peer_urls
 
 
 def unresolved_names(host: Connection, config: MemberConfig) -> tuple[str, ...]:

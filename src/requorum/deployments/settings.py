@@ -14,6 +14,7 @@ from requorum.errors import RequorumError
 from requorum.hosts.system.peer_transfer import PeerTls
 
 DEFAULT_QUOTA = 2 << 30
+DEFAULT_PEER_URL = "http://localhost:2380"
 CERTIFICATES = ("trusted-ca-file", "cert-file", "peer-trusted-ca-file", "peer-cert-file")
 
 
@@ -176,7 +177,7 @@ def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] 
         name=str(name),
         data_dir=data_dir,
         wal_dir=str(wal_dir),
-        peer_urls=tuple(_split_list(data.get("initial-advertise-peer-urls") or "http://localhost:2380")),
+        peer_urls=tuple(_split_list(data.get("initial-advertise-peer-urls") or DEFAULT_PEER_URL)),
         endpoint=endpoint or "http://localhost:2379",
         initial_cluster=str(data.get("initial-cluster", "")),
         token=str(data.get("initial-cluster-token", "etcd-cluster")),

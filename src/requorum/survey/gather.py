@@ -293,6 +293,10 @@ def survey_member(
             binaries=etcd_binaries,
             reader=reader,
         )
+        # etcd's default peer URL is right if the disk records it, as after a bootstrap without the setting.
+        if not host.address.workload and not set(config.peer_urls) & set(_recorded_peer_urls(member)):
+            config = dataclasses.replace(member.known_config or config, peer_urls=name_resolution.peer_urls(config))
+            member = dataclasses.replace(member, config=config)
         running = member.known_process is not None and member.known_process.running
         return dataclasses.replace(
             shutdown_record.with_records(connection, member),

@@ -3,9 +3,8 @@
 import posixpath
 from dataclasses import replace
 from pathlib import Path
-from urllib.parse import urlsplit
 
-from requorum.deployments import command, settings
+from requorum.deployments import command, name_resolution, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import options
 from requorum.deployments.container.engines import Container
@@ -17,8 +16,6 @@ from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files
 
-_ANY_ADDRESS = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
-_LOOPBACK = ("localhost", "127.0.0.1", "::1")
 _KOLLA_AUTHORITIES = "/var/lib/kolla/config_files/ca-certificates"
 
 
@@ -46,7 +43,7 @@ def read(host: Connection, container: Container, start: Start) -> MemberConfig:
     recreate = ", by creating the container again with the same volumes"
     return replace(
         config,
-        peer_urls=peer_urls(config),
+        peer_urls=name_resolution.peer_urls(config),
         listen_peer_urls=config.listen_peer_urls if container.host_network else (),
         ca=config.ca or (_kolla_authority(host, start) if config.cert else ""),
         hazards=tuple(
@@ -62,24 +59,6 @@ def config_files(container: Container, start: Start) -> tuple[str, ...]:
     if not path:
         return start.files
     return *start.files, options.host_path(posixpath.join(start.folder, path), start.paths, container.title)
-
-
-def peer_urls(config: MemberConfig) -> tuple[str, ...]:
-    """Return the URLs at which a member's peers reach it.
-
-    etcd needs ``initial-advertise-peer-urls`` only at its first start, and kolla-ansible removes it afterward. The
-    default, localhost, is then wrong, so the listeners are used. The survey compares the result with the disk.
-    """
-    if any(setting.name == "initial-advertise-peer-urls" for setting in config.settings):
-        return config.peer_urls
-    client_host = urlsplit(config.endpoint).netloc.rpartition(":")[0]
-    urls = [
-        urlsplit(f"{url.scheme}://{client_host}:{url.netloc.rpartition(':')[2]}")
-        if url.hostname in _ANY_ADDRESS
-        else url
-        for url in map(urlsplit, config.listen_peer_urls)
-    ]
-    return tuple(url.geturl() for url in urls if url.hostname not in (*_ANY_ADDRESS, *_LOOPBACK)) or config.peer_urls
 
 
 def _kolla_authority(host: Connection, start: Start) -> str:
