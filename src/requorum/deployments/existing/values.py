@@ -8,8 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar, Literal
 
-FENCE_NOTE = "requorum has fenced this container from its host, so etcd refuses to start."
-"""The content of :attr:`ExistingDeployment.fence_file`."""
+from requorum.deployments.workload.values import FENCE_NOTE as FENCE_NOTE
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -22,10 +22,9 @@ import msgspec
 
 from requorum import decoding
 from requorum.deployments.config import MemberConfig
-from requorum.deployments.existing.values import FENCE_NOTE
 from requorum.deployments.run_names import MANUAL_FENCE_PREFIX
 from requorum.deployments.workload import bitnami, launch
-from requorum.deployments.workload.values import WorkloadDeployment
+from requorum.deployments.workload.values import FENCE_NOTE, WorkloadDeployment
 from requorum.errors import Refused, RequorumError
 from requorum.etcdfiles import server_messages
 from requorum.hosts.connection import Connection

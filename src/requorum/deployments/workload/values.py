@@ -8,6 +8,9 @@ from typing import ClassVar, Literal
 from requorum.hosts.system import helper
 from requorum.hosts.workload_target import Target
 
+FENCE_NOTE = "requorum has fenced this container from its host, so etcd refuses to start."
+"""The content of a fence file that was written without a helper."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkloadSpec:
