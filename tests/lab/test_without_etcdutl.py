@@ -48,6 +48,9 @@ def follow(world, runbook, chosen):
                 elif " member add " in line:
                     output = world.lab.ssh(host, f"until {line}\ndo sleep 5; done", timeout=120)
                     members = re.search(r'ETCD_INITIAL_CLUSTER="(.*)"', output)[1]
+                elif "repeat until" in line:
+                    outputs = (world.lab.ssh(host, f"exec 2>&1; {line}", check=False, timeout=200) for _ in range(2))
+                    assert any(" is healthy" in output for output in outputs), world.diagnosis()
                 elif "--force-new-cluster" in line:
                     assert '"Revision"' in world.lab.ssh(host, line, check=False, timeout=120)
                 else:

@@ -189,6 +189,7 @@ def _wait_command(member: PlanMember) -> Line:
         "--command-timeout=90s",
         "endpoint",
         "health",
+        note="repeat until it is healthy; a member can take minutes to catch up",
     )
 
 
