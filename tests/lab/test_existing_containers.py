@@ -8,6 +8,8 @@ import pytest
 from tests.field import outage
 from tests.field.operator import SUCCESS
 
+from .disk_damage import wipe
+
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 both_installers = pytest.mark.parametrize("installer", ["rke1", "kolla"])
 
@@ -53,6 +55,22 @@ def test_member_is_replaced_without_changing_its_container(installed, installer)
     site = operator.site
     before, writes = installed_state(site), outage.cause(site, "one-member")
     assert "member replace" in succeed(operator, "on-call").screen
+    assert not site.audit(writes).lost
+    assert installed_state(site) == before
+
+
+def test_wiped_member_that_started_its_own_cluster_is_replaced(installed):
+    """Without any initial-cluster setting, an empty member bootstraps alone."""
+    operator = installed("kolla")
+    site = operator.site
+    before, writes = installed_state(site), site.write(20)
+    site.lab.cut("node3")
+    wipe(outage.disk_of(site.members[2]))
+    site.lab.boot("node3")
+    site.wait_healthy()
+    assert "stop etcd only on node3, then replace node3" in operator.ask("survey").report["verdict"]["summary"]
+    site.lab.ssh("node3", f"systemctl stop {site.layout.unit}")
+    succeed(operator, "member", "replace", "node3")
     assert not site.audit(writes).lost
     assert installed_state(site) == before
 

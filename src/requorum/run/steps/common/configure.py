@@ -5,9 +5,10 @@ from dataclasses import dataclass, field
 from requorum.deployments import kinds, units
 from requorum.deployments.values import has_fixed_settings
 from requorum.errors import RequorumError
+from requorum.hosts.system import files
 from requorum.procedures import configuration
 from requorum.procedures.model import Plan, PlanMember
-from requorum.run.support import joining_wal, leftover_fences, member_api
+from requorum.run.support import joining_etcd, joining_wal, leftover_fences, member_api
 from requorum.run.support.context import Context, member_directories, require_stopped, set_aside_new_data
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment
@@ -39,6 +40,18 @@ def _needs_joining_wal(plan: Plan, member: PlanMember) -> bool:
     return plan.kind == "replace member" and has_fixed_settings(member.deployment)
 
 
+def _prepare_join(context: Context, member: PlanMember) -> None:
+    """Give a new member the files with which it needs no initial-cluster settings."""
+    host, scratch = context.host(member), context.work_dir(member) / "joining"
+    if not host.call(files.check_exists, scratch):  # otherwise, an earlier attempt's etcd may be running
+        require_stopped(context, member)
+    if all(joining_etcd.advertises_itself(other.config) for other in member_api.kept_members(context)):
+        _write_joining_wal(context, member)
+        return
+    argv = joining_etcd.command(context.binaries_of(member).etcd, member.config, context.plan.initial_cluster)
+    joining_etcd.join(host, argv, member.config, member.deployment.user, scratch, context.check_interrupt)
+
+
 def _write_joining_wal(context: Context, member: PlanMember) -> None:
     header = member_api.run_etcdctl(context, member_api.kept_members(context), "member", "list")["header"]
     if (learner := member_api.find_new_member(context)) is None:
@@ -54,9 +67,9 @@ def do(context: Context, member: PlanMember) -> Configured:
     changes = configuration.permanent_settings(context.plan, member)
     skipped = units.uneditable(host, member.deployment, changes)  # etcd ignores these once it has a WAL
     if driver.fenced_by(host, member.deployment):
-        require_stopped(context, member)
         if _needs_joining_wal(context.plan, member) or (skipped and member.role == "replace"):
-            _write_joining_wal(context, member)
+            _prepare_join(context, member)
+        require_stopped(context, member)
     if member.role == "replace" and member.deployment.supervised:  # its host may have missed the end of an earlier run
         layouts = [(other.host, other.place) for other in context.members]
         is_finished = leftover_fences.finished_on(context.connections, layouts)
