@@ -56,7 +56,8 @@ def find(host: Connection, spec: ContainerSpec, unit: str = "") -> ExistingDeplo
     cannot be managed from the host.
     """
     containers = engines.list_containers(host)
-    cgroups = _shell(host, "etcd_cgroups") if containers else ""
+    script = shell_scripts.load("deployments/existing/scripts/etcd_cgroups.sh")
+    cgroups = _shell(host, script) if containers else ""
     examined = (_examine(host, item, certain=item.id in cgroups or item.name == spec.name) for item in containers)
     candidates = [candidate for candidate in examined if candidate]
     eligible = [
@@ -230,13 +231,13 @@ def _read_version(host: Connection, container: Container) -> str:
     """
     if (tagged := versions.from_image(container.image)).startswith("3."):
         return tagged
-    match = re.search(r"3\.\d+\.\d+", _shell(host, "etcd_version", container.engine, container.name))
+    script = shell_scripts.load("deployments/existing/scripts/etcd_version.sh")
+    match = re.search(r"3\.\d+\.\d+", _shell(host, script, container.engine, container.name))
     return match[0] if match else ""
 
 
-def _shell(host: Connection, name: str, *args: str) -> str:
+def _shell(host: Connection, script: str, *args: str) -> str:
     """Return the output of a script that gathers optional evidence, or an empty string if it fails."""
-    script = shell_scripts.load(f"deployments/existing/scripts/{name}.sh")
     with contextlib.suppress(commands.ProgramError):
-        return host.call(commands.run, ["sh", "-c", script, name, *args], seconds=restarts.QUERY_SECONDS).out
+        return host.call(commands.run, ["sh", "-c", script, "sh", *args], seconds=restarts.QUERY_SECONDS).out
     return ""
