@@ -118,6 +118,16 @@ def test_units_with_other_names_are_found(world):
     world.audit_writes()
 
 
+def test_unit_whose_container_is_gone_is_still_reported(installed):
+    operator = installed(members=1, unit="etcd-member", wrapper="script")
+    (member,) = operator.site.members
+    operator.site.lab.cut()
+    member.write("/usr/local/sbin/run-etcd", '#!/bin/sh\numask 0\ndocker run --rm -u "$(id -u)" "$IMAGE"\n', 0o755)
+    operator.site.lab.boot()
+    (found,) = operator.ask("survey").report["survey"]["members"]
+    assert "/usr/local/sbin/run-etcd" in str(found["deployment"])
+
+
 def test_harden_removes_an_old_drop_in_that_hides_an_edit(up):
     world = up(hosts=1)
     (host,) = world.hosts

@@ -162,6 +162,7 @@ def find(host: Connection, spec: AnySpec) -> Deployment | None:
             or (units.find_renamed(host, deployment) if spec == UnitSpec() else None)
             or _find_container_instead(host, spec, deployment)
             or deployment
+            or (units.find_unsupported(host) if spec == UnitSpec() else None)
         )
     return _staticpod.find(host, spec) if isinstance(spec, StaticPodSpec) else _process.find(host, spec)
 

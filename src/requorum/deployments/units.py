@@ -46,6 +46,17 @@ def find_renamed(host: Connection, idle: Deployment | None) -> Deployment | None
     return best[0] if best else None
 
 
+def find_unsupported(host: Connection) -> Deployment | None:
+    """Return a unit that is in use and has a member's name, but starts a container in a way that cannot be read.
+
+    Such a unit may remove its container whenever etcd exits, so the lack of one does not show that etcd is absent.
+    """
+    for unit in driver.find_others(host):
+        if unit.wanted and _MEMBER_NAME.fullmatch(unit.unit) and not _OTHER_JOB.search(unit.unit):
+            return discovery.find_container(host, unit)
+    return None
+
+
 def _endpoint(host: Connection, found: SystemdDeployment | ContainerDeployment) -> str:
     try:
         if isinstance(found, ContainerDeployment):
