@@ -160,6 +160,17 @@ def test_unsupported_container_is_refused_with_a_reason(host: Host, line: str, e
     assert reason in err.value.message
 
 
+def test_bridged_container_must_publish_its_ports_unchanged(host: Host) -> None:
+    def read(ports):
+        urls = "--advertise-client-urls http://127.0.0.1:2379 --initial-advertise-peer-urls http://127.0.0.1:2380"
+        return discovery.read_config(LocalConnection(), host.run(f"--network=bridge {ports}", f"{ETCD} {urls}"))
+
+    assert read("-p 2379:2379 --publish=2380:2380/tcp").data_dir == str(host.data)
+    for ports in ("-p 2379:2379", "-p 12379:2379 -p 2380:2380", "-p 2379 -p 2380"):
+        with pytest.raises(RequorumError, match="is not published"):
+            read(ports)
+
+
 def test_nfs_volume_is_refused(host: Host) -> None:
     """It is mounted only while a container runs, so its mount point would look empty."""
     host.inspect_output["volume"]["Options"] = {"type": "nfs", "device": ":/srv"}

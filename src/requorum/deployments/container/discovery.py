@@ -11,6 +11,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
+from urllib.parse import urlsplit
 
 from requorum.deployments import command, hostfile, settings
 from requorum.deployments.config import MemberConfig
@@ -218,7 +219,22 @@ def read_config(host: Connection, deployment: ContainerDeployment) -> MemberConf
                 "supported",
                 hint="if this mount holds the WAL, point etcd's `--wal-dir` at it",
             )
+    _require_published_ports(deployment, config)
     return config
+
+
+def _require_published_ports(deployment: ContainerDeployment, config: MemberConfig) -> None:
+    """Raise RequorumError unless the member's ports lead to it from the host. Another etcd could answer otherwise."""
+    if deployment.run.last("network") == "host":
+        return
+    published = {mapping.removesuffix("/tcp") for mapping in deployment.run.all("publish")}
+    for url in (config.endpoint, *config.peer_urls):
+        port = urlsplit(url).netloc.rpartition(":")[2]
+        if f"{port}:{port}" not in published:
+            raise RequorumError(
+                f"{deployment.run_at}: the port of {url} is not published under the same number on all addresses",
+                hint=f"start the container with `--publish {port}:{port}` or `--network host`",
+            )
 
 
 def _host_path(deployment: ContainerDeployment, path: str) -> str:

@@ -24,6 +24,7 @@ SHORT_OPTIONS = {
     "i": "interactive",
     "l": "label",
     "m": "memory",
+    "p": "publish",
     "q": "quiet",
     "t": "tty",
     "u": "user",
@@ -38,7 +39,7 @@ _WITH_VALUE = (
     "add-host annotation attach blkio-weight cap-add cap-drop cgroup-parent cgroupns cgroups cidfile conmon-pidfile "
     "cpu-period cpu-quota cpu-shares cpus cpuset-cpus cpuset-mems entrypoint env env-file health-cmd health-interval "
     "health-retries health-start-period health-timeout hostname ipc label log-driver log-opt memory memory-reservation "
-    "memory-swap memory-swappiness mount name network oom-score-adj pid pidfile pids-limit pull restart sdnotify "
+    "memory-swap memory-swappiness mount name network oom-score-adj pid pidfile pids-limit publish pull restart sdnotify "
     "security-opt shm-size stop-signal stop-timeout sysctl systemd tz ulimit user userns volume workdir"
 )
 _SAFE_MOUNT_OPTIONS = (
@@ -114,7 +115,8 @@ def _parse_option(words: Sequence[str], position: int) -> tuple[list[tuple[str, 
 def _validate(run: RunCommand, location: str) -> RunCommand:
     """Return ``run`` if its network, user namespace and restart policy are supported. Otherwise raise RequorumError."""
     engine = os.path.basename(run.engine[0])
-    if run.last("network") != "host":
+    publishes_ports = run.last("network") in ("", "bridge") and run.all("publish")
+    if run.last("network") != "host" and not publishes_ports:
         raise RequorumError(
             f"{location}: the container does not use the host network, so the addresses in etcd's settings are not "
             "host addresses",
