@@ -22,6 +22,7 @@ from requorum.etcd import versions
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files, systemd
 from requorum.hosts.workloads.base import runs_etcd
+from requorum.shellwords import quote
 
 _USUAL_NAME = "etcd"
 
@@ -118,7 +119,7 @@ def choose(candidates: Sequence[Candidate]) -> Candidate:
         names = sorted(candidate.container.name for candidate in in_use)
         raise RequorumError(
             f"several containers run etcd with different data: {', '.join(names)}",
-            hint=f"name the member, as in `requorum survey --container {names[0]}`; to work without a helper "
+            hint=f"name the member, as in `requorum survey --container {quote(names[0])}`; to work without a helper "
             f"image, put `etcd: {{deployment: container, name: {names[0]}}}` in the host's inventory entry",
         )
     return max(
