@@ -34,6 +34,7 @@ from requorum.run.steps.common import resurvey
 from requorum.run.support import rewind
 from requorum.shellwords import quote
 from requorum.survey.readers import bases
+from requorum.survey.snapshots.places import on_this_machine
 from requorum.verdict.checks import refusals
 from requorum.verdict.recovery import stores
 
@@ -150,7 +151,8 @@ def plan_restore(
         finder = resurvey.finder_for(survey, verdict, at, files_of(world.connections), search)
         route = rewind.require_route(finder, verdict, location) if location else finder.from_members()
         if route is None:
-            if not (backup := backups.choose(finder, places, replace(search, automatic=True))):
+            local = on_this_machine(world.inventory)
+            if not (backup := backups.choose(finder, places, replace(search, automatic=True), local)):
                 raise out_of_reach(finder)
             return plan_restore(
                 world,

@@ -14,11 +14,14 @@ MAX_READS = 3
 """How many backups of each kind to try. Each may need a download and a full read."""
 
 
-def choose(finder: Finder, places: Sequence[str], search: StoreSearch) -> str:
-    """Return the location of a suitable backup in ``places``, on the hosts or in the stores, or an empty string."""
+def choose(finder: Finder, places: Sequence[str], search: StoreSearch, local: Sequence[str] = ()) -> str:
+    """Return the location of a suitable backup in ``places``, on the hosts or in the stores, or an empty string.
+
+    ``local`` holds the patterns that a survey searches on this machine.
+    """
     members, revision = finder.survey.members, finder.revision
     disks, reader = Disks.of(members), BackupReader(files=finder.files, in_full=True)
-    listed = found.search(members, disks, reader, "")[0]
+    listed = found.search(found.usual_places(members, reader, local), members, disks, reader, "")[0]
     for pattern, listing in reader.search([selection.locate_supplied(place, reader) for place in places]).items():
         listed += [candidates.from_file(pattern.host, file) for file in listing.files]
     stored = StoredBackups(search, reader.files, refresh=True)
