@@ -14,6 +14,7 @@ _EVEN, _RARE = {False: 1, True: 1}, {False: 4, True: 1}
 TRAITS: Weights = {
     "members": {1: 1, 3: 2},
     "member_name": {"etcd{number}": 1, "{host}": 1, "etcd-{address}": 1},
+    "misspelled_peers": _RARE,
     "etcdutl": {False: 2, True: 1},
     "bin_dir": {"/usr/local/bin": 2, "/usr/bin": 1, "/opt/etcd/bin": 1, "/srv/apps/bin": 1},
     "tools_dir": {"": 5, "/usr/local/bin": 1},

@@ -43,6 +43,8 @@ class Layout:
     members: int = 3
     member_name: str = "etcd{number}"
     """A template that can use ``host``, ``number`` and ``address``."""
+    misspelled_peers: bool = False
+    """Whether each member's ``initial-cluster`` spells the others' names differently, which etcd accepts."""
 
     etcdutl: bool = False
     bin_dir: str = "/usr/local/bin"

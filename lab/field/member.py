@@ -81,6 +81,9 @@ class Member:
                 settings[f"{prefix}client-cert-auth"] = "true"
         return settings
 
+    def _name_of(self, member: "Member") -> str:
+        return f"{member.name}-peer" if self.layout.misspelled_peers and member.host != self.host else member.name
+
     def settings(self, state: str, quota: int) -> dict[str, str]:
         """Return all of etcd's settings by flag name. ``state`` is a value of ``Layout.after_bootstrap``."""
         layout = self.layout
@@ -92,7 +95,7 @@ class Member:
         data_dir = layout.mounted_at if layout.in_container else layout.data_dir
         initial = {
             "initial-advertise-peer-urls": self.peer_url,
-            "initial-cluster": ",".join(f"{member.name}={member.peer_url}" for member in self.cluster),
+            "initial-cluster": ",".join(f"{self._name_of(member)}={member.peer_url}" for member in self.cluster),
             "initial-cluster-token": "etcd-cluster-0",
             "initial-cluster-state": state,
         }

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.etcdfiles import datadir, messages
+from requorum.etcdfiles import datadir, messages, protowire
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry, SnapshotRecord
 from requorum.etcdfiles.spans import Indexes
@@ -247,6 +247,19 @@ def test_entry_hash_is_independent_of_the_encoding(tmp_path: Path) -> None:
         assert log.hashes is not None
         sums.add((log.hashes.sum(1, 2), log.hashes[300]))
     assert len(sums) == 1
+
+
+def test_only_bootstrap_entries_may_differ_in_a_name(tmp_path: Path) -> None:
+    """Each member writes the entries of term 1 from its own initial-cluster."""
+
+    def hash_of(term: int, member: int, name: str) -> int:
+        change = protowire.int_field(3, member) + protowire.bytes_field(4, b'{"name":"%s"}' % name.encode())
+        record = ENTRY, messages.encode_entry(Entry(messages.ENTRY_CONF_CHANGE, term, 1, change))
+        directory = write(tmp_path / f"{term}-{member}-{len(name)}", chain([metadata(), record])[0] + TAIL)
+        return waldir.read_log(str(directory), key=KEY).hashes[1]
+
+    assert hash_of(1, 7, "m3") == hash_of(1, 7, " m3") != hash_of(1, 8, "m3")
+    assert hash_of(2, 7, "m3") != hash_of(2, 7, " m3")
 
 
 def test_hashes_cover_current_entries_and_depend_on_content_and_key(tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ from requorum.etcdfiles.protowire import WireError, signed
 
 ENTRY_NORMAL, ENTRY_CONF_CHANGE, ENTRY_CONF_CHANGE_V2 = 0, 1, 2
 ADD_NODE, REMOVE_NODE, UPDATE_NODE, ADD_LEARNER_NODE = 0, 1, 2, 3
+BOOTSTRAP_TERM = 1
 
 
 @dataclass(frozen=True)
@@ -223,6 +224,22 @@ def encode_snapshot_record(mark: SnapshotRecord) -> bytes:
     """Encode a walpb.Snapshot."""
     encoded = protowire.int_field(1, mark.index) + protowire.int_field(2, mark.term)
     return encoded + protowire.bytes_field(3, encode_conf_state(mark.conf_state)) if mark.conf_state else encoded
+
+
+def comparable(entry: Entry) -> Entry:
+    """Return an entry without the part in which the members of one cluster may differ.
+
+    No leader replicates the bootstrap entries of term 1. Each member writes them from its own ``initial-cluster``, where
+    a peer's name can have another spelling, such as a space after the comma. The member ID covers the peer URLs.
+    """
+    if entry.term != BOOTSTRAP_TERM or entry.type != ENTRY_CONF_CHANGE:
+        return entry
+    try:
+        (change,) = decode_conf_change(entry)
+    except WireError:
+        return entry
+    data = protowire.int_field(2, change.type) + protowire.int_field(3, change.node_id)
+    return Entry(entry.type, entry.term, entry.index, data)
 
 
 def decode_conf_change(entry: Entry) -> Tuple[ConfChange, ...]:

@@ -163,5 +163,7 @@ def _same_timeline(one: waldir.Log, other: waldir.Log) -> bool:
     return (
         one.cluster_id == other.cluster_id
         and any(a == b and a.data and a.type == messages.ENTRY_NORMAL for a, b in pairs)
-        and all(a == b for a, b in pairs if a.term == b.term or a.index == commit)
+        and all(
+            messages.comparable(a) == messages.comparable(b) for a, b in pairs if a.term == b.term or a.index == commit
+        )
     )
