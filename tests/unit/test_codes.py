@@ -221,6 +221,8 @@ CASES = [
     ("fenced", m1(deployment={"fenced_by": MANUAL_FENCE_PREFIX})),
     ("start-blocked", m1(hindrance="its port is in use")),
     ("member-not-examined", m1(live=Unknown(code="no-answer", unknown="timed out"))),
+    ("member-unmanaged", m1(deployment=Unknown(code="failed", unknown="no unit starts this etcd"))),
+    ("data-dir-found", m1(found_data_dirs=("/srv/etcd",))),
     ("process-holds-files", m1(process={"pids": (7,)})),
     ("alarm-active", m1(db={"alarms": ("NOSPACE",)})),
     ("wal-missing left:wal-unreadable", with_sound_peers(member(1, db(90), GONE))),

@@ -520,6 +520,8 @@ class MemberEvidence:
     distribution_data: str = ""
     denied_paths: tuple[str, ...] = ()
     """The first of the member's paths that etcd needs, but that its user cannot use."""
+    found_data_dirs: tuple[str, ...] = ()
+    """The directories on its host that look like a data dir, if its own is unknown. They were not read."""
 
     @property
     def wal(self) -> LogEvidence | None:

@@ -11,7 +11,7 @@ from requorum.evidence.model import DbEvidence, MemberEvidence, Survey, Unknown,
 from requorum.evidence.stores import is_stored
 from requorum.procedures import names
 from requorum.reasons import Reason
-from requorum.shellwords import operand, quote
+from requorum.shellwords import join, operand, quote
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers, members, packing, refusals, settings
 from requorum.verdict.checks.live_cluster import may_be_serving
@@ -275,14 +275,17 @@ def _check_members(survey: Survey, without: Sequence[str]) -> None:
             raise Refused(
                 f"{member.name}: {member.config.unknown}",
                 code="config-unknown",
-                hint="fix the member's etcd configuration (an empty data dir is fine); if the host is not a "
-                "member, use a requorum.yaml that omits it",
+                changed="nothing was changed",
+                hint=_data_dirs_hint(survey) + "fix the member's etcd configuration (an empty data dir is fine); if "
+                "the host is not a member, use a requorum.yaml that omits it",
             )
         if isinstance(member.deployment, Unknown):
             raise Refused(
                 f"{member.name}: {member.deployment.unknown}",
                 code="deployment-unknown",
-                hint="use a requorum inventory to specify how etcd is deployed on this host",
+                changed="nothing was changed",
+                hint="use a requorum inventory to specify how etcd is deployed on this host; otherwise, once you have "
+                "stopped etcd on every host, run `requorum survey --verify` to find the data dirs",
             )
         if isinstance(member.place, Unknown):
             raise Refused(
@@ -315,6 +318,13 @@ def _check_members(survey: Survey, without: Sequence[str]) -> None:
                     code="certificate-invalid",
                     hint=_certificate_hint(survey, finding),
                 )
+
+
+def _data_dirs_hint(survey: Survey) -> str:
+    """Return the command that reads the data dirs that a search found, as the first clause of a hint, or nothing."""
+    if not (data_dirs := members.data_dirs_to_survey(survey)):
+        return ""
+    return f"run `requorum survey --verify {join(data_dirs)}` to read the data dirs that were found; otherwise, "
 
 
 def _certificate_hint(survey: Survey, finding: Finding) -> str:

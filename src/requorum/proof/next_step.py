@@ -18,7 +18,7 @@ from requorum.suggestion import KEY_NEEDED, Need, Suggestion, on_host, suggest
 from requorum.verdict import model
 from requorum.verdict.checks import packing
 from requorum.verdict.checks.live_cluster import may_be_serving
-from requorum.verdict.checks.members import is_inaccessible
+from requorum.verdict.checks.members import data_dirs_to_survey, is_inaccessible
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.codes import FindingCode
@@ -53,6 +53,8 @@ def after_verdict(survey: Survey, verdict: Verdict, choices: Choices = NO_CHOICE
     """Return the command that addresses a verdict."""
     if gates.members_with_leader(survey):
         return _while_serving(survey, verdict, choices)
+    if data_dirs := data_dirs_to_survey(survey):
+        return suggest("survey", "--verify", *data_dirs, purpose="read the data dirs that were found")
     if may_be_serving(survey) and all(member.reachable for member in survey.members):
         return _survey(choices, "repair", "after the members can be examined")
     if is_shut_down(survey, verdict) and not (choices.source or choices.snapshots or choices.seen_revision):

@@ -45,6 +45,7 @@ from requorum.survey.member import (
     distribution,
     leftovers,
     liveness,
+    locating,
     shell_fallback,
     shutdown_record,
     status,
@@ -276,12 +277,17 @@ def survey_member(
 ) -> MemberEvidence:
     """Survey one member's configuration, process and disk, and its status if it is running."""
     try:
-        deployment = kinds.find(connection, host.etcd)
-        if deployment is None:
-            return _unknown_member(host, Unknown(code="not-installed", unknown=kinds.not_found_message(host.etcd)))
-        config = client_tls.choose(connection, kinds.driver_for(deployment).read_config(connection, deployment))
-        local_process = not deployment.supervised and connection.local
-        etcd_binaries = binaries if local_process and binaries else member_binaries.find(connection, deployment, config)
+        try:
+            located = locating.locate(connection, host)
+        except Unreachable:
+            raise
+        except (RequorumError, OSError) as err:
+            return _unlocated_member(host, connection, _reason_for(err))
+        if located is None:
+            reason = Unknown(code="not-installed", unknown=kinds.not_found_message(host.etcd))
+            return _unlocated_member(host, connection, reason)
+        deployment, config = located.deployment, client_tls.choose(connection, located.config)
+        local_process = deployment and not deployment.supervised and connection.local
         member = read_dir(
             connection,
             config.data_dir,
@@ -290,34 +296,48 @@ def survey_member(
             in_full=in_full,
             config=config,
             deployment=deployment,
-            binaries=etcd_binaries,
+            binaries=binaries if local_process and binaries else located.find_binaries(connection),
             reader=reader,
         )
-        # etcd's default peer URL is right if the disk records it, as after a bootstrap without the setting.
-        if not host.address.workload and not set(config.peer_urls) & set(_recorded_peer_urls(member)):
-            config = dataclasses.replace(member.known_config or config, peer_urls=name_resolution.peer_urls(config))
-            member = dataclasses.replace(member, config=config)
+        member = _with_host_facts(host, connection, member, config)
+        if deployment is None:
+            return dataclasses.replace(member, deployment=Unknown(code="failed", unknown=located.problem))
         running = member.known_process is not None and member.known_process.running
         return dataclasses.replace(
-            shutdown_record.with_records(connection, member),
+            member,
             hindrance="" if running else kinds.driver_for(deployment).supervisor_problem(connection, deployment),
             denied_paths=tuple(kinds.denied_paths(connection, deployment, config)),
-            certificates=_read_certificates(connection, config),
-            clock=connection.call(net.read_clock),
-            # The name of a pod or container exists only while it runs.
-            unresolved=() if host.address.workload else name_resolution.unresolved_names(connection, config),
-            still_at=name_resolution.equivalent_peer_urls(connection, config, _recorded_peer_urls(member)),
         )
     except (RequorumError, OSError) as err:
-        reachable = not isinstance(err, Unreachable)
-        message = (
-            (f"{err.message} ({err.hint})" if err.hint else err.message) if isinstance(err, RequorumError) else str(err)
-        )
-        return _unknown_member(
-            host,
-            Unknown(code=causes.code_of(err), unknown=message if reachable else f"unreachable: {message}"),
-            reachable=reachable,
-        )
+        return _unknown_member(host, _reason_for(err), reachable=not isinstance(err, Unreachable))
+
+
+def _reason_for(err: RequorumError | OSError) -> Unknown:
+    text = locating.describe(err)
+    return Unknown(code=causes.code_of(err), unknown=f"unreachable: {text}" if isinstance(err, Unreachable) else text)
+
+
+def _unlocated_member(host: Host, connection: Connection, reason: Unknown) -> MemberEvidence:
+    found = locating.find_data_dirs(connection, host)
+    return dataclasses.replace(_unknown_member(host, reason), found_data_dirs=found)
+
+
+def _with_host_facts(
+    host: Host, connection: Connection, member: MemberEvidence, config: MemberConfig
+) -> MemberEvidence:
+    """Add a member's shutdown records, certificates, clock and name resolution."""
+    # etcd's default peer URL is right if the disk records it, as after a bootstrap without the setting.
+    if not host.address.workload and not set(config.peer_urls) & set(_recorded_peer_urls(member)):
+        config = dataclasses.replace(member.known_config or config, peer_urls=name_resolution.peer_urls(config))
+        member = dataclasses.replace(member, config=config)
+    return dataclasses.replace(
+        shutdown_record.with_records(connection, member),
+        certificates=_read_certificates(connection, config),
+        clock=connection.call(net.read_clock),
+        # The name of a pod or container exists only while it runs.
+        unresolved=() if host.address.workload else name_resolution.unresolved_names(connection, config),
+        still_at=name_resolution.equivalent_peer_urls(connection, config, _recorded_peer_urls(member)),
+    )
 
 
 def _recorded_peer_urls(member: MemberEvidence) -> tuple[str, ...]:

@@ -142,6 +142,8 @@ FINDINGS: Mapping[str, str] = {
     "member-behind": "A member is lagging behind the others in applying raft entries.",
     "places-searched": "No recovery source was found. The finding lists the places that were searched for backups.",
     "backup-job-skipped": "A cron job or timer may save snapshots to a place that was not searched.",
+    "member-unmanaged": "The member's settings were read from its process. requorum does not know how to stop or start it.",
+    "data-dir-found": "The member's settings are unknown, and a directory on its host looks like etcd's data dir.",
     "member-not-examined": "The member's etcd is running, but could not be queried. It may be serving.",
     "member-not-serving": "The cluster has quorum, but some members are not serving.",
     "shut-down": "The cluster was shut down and has not been started since.",

@@ -4,11 +4,9 @@ The text always wins where it shows a value. A wrong name or URL is caught later
 on disk. A wrong directory is not, so an observed one counts only if no file has changed since that start.
 """
 
-import os
 import re
 from collections.abc import Mapping
 from dataclasses import replace
-from pathlib import Path
 
 from requorum.deployments import command, flagnames, settings
 from requorum.deployments.config import Hazard
@@ -19,7 +17,6 @@ from requorum.deployments.wrappers.expansion import UNKNOWN
 from requorum.deployments.wrappers.tracing import Start
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import files
 from requorum.hosts.system.systemd import Unit
 from requorum.shellwords import join
 
@@ -77,24 +74,12 @@ def observe(
     if not hides_data_dir(start):
         return observed
     seen = dict(observed.values)
-    if not _is_host_path(host, observed, seen.get("config-file") or seen.get("data-dir", "")):
+    if not observation.is_host_path(host, observed, seen.get("config-file") or seen.get("data-dir", "")):
         return None
     mentioned = filter(_SETTINGS_FILE.fullmatch, re.findall(r"/[\w./@-]+", " ".join([*unit.argv, *scripts.values()])))
     paths = {*deployment.unit_files, *deployment.env_files, *scripts, *mentioned} - {seen.get("config-file", "")}
     times = programs.modified_at(host, sorted(path for path in paths if not path.startswith("/run/")))
     return replace(observed, changed=next((path for path, time in times.items() if time > observed.started), ""))
-
-
-def _is_host_path(host: Connection, observed: Observation, path: str) -> bool:
-    """Return whether etcd's ``path`` appears to be the same on the host. An opaque wrapper may change the root."""
-    path = os.path.join(observed.directory, path)
-    if not os.path.isabs(path):
-        return False
-    identify = ("stat", "-Lc", "%d:%i")
-    if observed.pid and (inode := programs.output_of(host, *identify, f"/proc/{observed.pid}/root{path}")):
-        return inode == programs.output_of(host, *identify, path)
-    parent = Path(path).parent  # the data dir itself may have been deleted
-    return host.call(files.check_exists, parent if parent.name else Path(path))
 
 
 def complete(start: Start | None, deployment: SystemdDeployment, reason: str) -> tuple[Start, tuple[Hazard, ...]]:

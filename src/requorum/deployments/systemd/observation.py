@@ -120,6 +120,18 @@ def _read_process(host: Connection, pid: int, program: str) -> Observation | Non
     )
 
 
+def is_host_path(host: Connection, observed: Observation, path: str) -> bool:
+    """Return whether etcd's ``path`` appears to be the same on the host. An opaque wrapper may change the root."""
+    path = os.path.join(observed.directory, path)
+    if not os.path.isabs(path):
+        return False
+    identify = ("stat", "-Lc", "%d:%i")
+    if observed.pid and (inode := programs.output_of(host, *identify, f"/proc/{observed.pid}/root{path}")):
+        return inode == programs.output_of(host, *identify, path)
+    parent = Path(path).parent  # the data dir itself may have been deleted
+    return host.call(files.check_exists, parent if parent.name else Path(path))
+
+
 def from_journal(host: Connection, output: str) -> Observation | None:
     """Return the settings of the latest start in the output of ``journalctl --reverse -o json``."""
     starts: dict[str, list[dict[str, Any]]] = {}

@@ -20,6 +20,7 @@ from requorum.hosts.system import commands, files, ownership, systemd
 from requorum.inventory.inventory import Host
 from requorum.operations.hosts import ClusterAccess
 from requorum.reasons import Reason
+from requorum.survey.member import locating
 
 KUBELET = "kubelet.service"
 
@@ -63,9 +64,9 @@ def collect(access: ClusterAccess, *, include_secrets: bool = False) -> HostFile
 
 
 def find_member(connection: Connection, host: Host) -> tuple[Deployment, MemberConfig] | None:
-    """Return the deployment and configuration of a host's member, or None if etcd is not installed."""
-    deployment = kinds.find(connection, host.etcd)
-    return (deployment, kinds.driver_for(deployment).read_config(connection, deployment)) if deployment else None
+    """Return the deployment and configuration of a host's member, or None, for callers of earlier releases."""
+    member = locating.locate(connection, host)
+    return (member.deployment, member.config) if member and member.deployment else None
 
 
 class _Reader:
@@ -79,14 +80,16 @@ class _Reader:
 
     def read_all(self, *, include_secrets: bool) -> None:
         try:
-            member = find_member(self._connection, self.host) if "etcd" in self.host.roles else None
-            if member:
-                self.member = member[1].name
-                self._read_configuration(member[0])
+            member = locating.locate(self._connection, self.host) if "etcd" in self.host.roles else None
+            self.member = member.config.name if member else ""
+            if member and member.deployment:
+                self._read_configuration(member.deployment)
+            elif member:
+                self.problems.append(f"its settings are not saved: {member.problem}")
             elif "etcd" in self.host.roles and not self.host.assumed:
                 self.problems.append(kinds.not_found_message(self.host.etcd))
             if include_secrets:
-                self._read_keys(member[1] if member else None)
+                self._read_keys(member.config if member else None)
                 self._read_owners()
         except (RequorumError, commands.ProgramError, OSError) as err:
             self.problems.append(str(err).removeprefix(f"{self.host.name}: "))

@@ -15,7 +15,7 @@ from requorum.hosts.system import commands, processes
 from requorum.inventory.inventory import Host
 from requorum.operations.hosts import ClusterAccess
 from requorum.reasons import Reason
-from requorum.survey.member import binaries, client_tls, status
+from requorum.survey.member import client_tls, locating, status
 from requorum.survey.member.endpoint import Denied, Endpoint
 
 MAX_LAG = 1000
@@ -156,22 +156,22 @@ def _reach(access: ClusterAccess, host: Host) -> Member | RequorumError | None:
 
 def _client(access: ClusterAccess, host: Host) -> Endpoint | None:
     connection = access.connections[host.name]
-    deployment = kinds.find(connection, host.etcd)
-    if deployment is None:
+    located = locating.locate(connection, host)
+    if located is None:
         if host.assumed:
             return None
         raise RequorumError(kinds.not_found_message(host.etcd))
-    config = client_tls.choose(connection, kinds.driver_for(deployment).read_config(connection, deployment))
+    deployment, config = located.deployment, client_tls.choose(connection, located.config)
     ports: list[int] = []
     if not status.is_listening(connection, config.endpoint):
         holders = connection.call(processes.find_holders, [Path(config.data_dir)])
         if not holders:
             raise RequorumError("etcd is not running")
         ports = [port for holder in holders for port in holder.ports]
-    local = access.programs if connection.local and not deployment.supervised else None
-    found = local or binaries.find(connection, deployment, config)
+    local = access.programs if connection.local and deployment and not deployment.supervised else None
+    found = local or located.find_binaries(connection)
     if not isinstance(found, Binaries):
-        directories = [*filter(None, [deployment.programs_in]), *commands.PATH.split(":")]
+        directories = [*filter(None, [deployment and deployment.programs_in]), *commands.PATH.split(":")]
         etcdctl = connection.call(commands.find_executable, "etcdctl", directories)
         if etcdctl is None:
             raise RequorumError("etcdctl was not found; install it next to etcd")

@@ -11,14 +11,13 @@ from requorum.deployments.values import Deployment
 from requorum.errors import RequorumError
 from requorum.etcd import binaries
 from requorum.etcd.binaries import Binaries
-from requorum.evidence.model import Unknown
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import files
 from requorum.inventory.inventory import Host
 from requorum.operations.backup.capture import HOST_DIRECTORIES, HOST_DIRECTORY
-from requorum.operations.backup.host_files import KUBELET, find_member
+from requorum.operations.backup.host_files import KUBELET
 from requorum.operations.hosts import ClusterAccess, find_binaries
-from requorum.survey.member import binaries as member_binaries
+from requorum.survey.member import locating
 
 THIS_MACHINE = "this machine"
 _SPARE_BYTES = 400 << 20
@@ -62,15 +61,17 @@ def local_site(access: ClusterAccess | None, etcd_dir: Path | None) -> Site:
 def member_site(access: ClusterAccess, host: Host) -> Site:
     """Return a member's host. Raises RequorumError if it has no etcd binaries."""
     connection = access.connections[host.name]
-    if (member := find_member(connection, host)) is None:
+    if (member := locating.locate(connection, host)) is None:
         raise RequorumError(kinds.not_found_message(host.etcd))
-    deployment, config = member
-    found = member_binaries.find(connection, deployment, config)
-    if isinstance(found, Unknown) and (not deployment.image or deployment.sealed_by):
+    found, deployment = member.find_binaries(connection), member.deployment
+    if isinstance(found, Binaries):
+        site = Site(host=connection, etcd=found, in_cluster=True)
+    elif not (deployment and deployment.image) or deployment.sealed_by:
         raise RequorumError(found.unknown, code="binaries-missing")
-    if isinstance(found, Unknown) and KUBELET in deployment.units and (problem := kubelet.runtime_problem(connection)):
+    elif KUBELET in deployment.units and (problem := kubelet.runtime_problem(connection)):
         raise RequorumError(problem)  # extracting the binaries would start the container runtime
-    site = Site(host=connection, etcd=deployment if isinstance(found, Unknown) else found, in_cluster=True)
+    else:
+        site = Site(host=connection, etcd=deployment, in_cluster=True)
     return replace(site, directories=(HOST_DIRECTORY,)) if host.address.workload else site
 
 

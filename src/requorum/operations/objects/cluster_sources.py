@@ -13,6 +13,7 @@ from requorum.hosts import activity
 from requorum.hosts.system.commands import ProgramError
 from requorum.operations.backup import capture, members
 from requorum.operations.hosts import ClusterAccess
+from requorum.survey.member import locating
 
 
 def live(cluster: ClusterAccess, fetcher: DataFiles, *, with_wal: bool) -> Files:
@@ -45,11 +46,11 @@ def member(cluster: ClusterAccess, name: str, fetcher: DataFiles) -> tuple[Files
     for host in named or hosts:
         connection = cluster.connections[host.name]
         try:
-            if not (deployment := kinds.find(connection, host.etcd)):
+            if not (located := locating.locate(connection, host)):
                 if named:
                     failures.append(RequorumError(f"{host.name}: {kinds.not_found_message(host.etcd)}"))
                 continue
-            config = kinds.driver_for(deployment).read_config(connection, deployment)
+            config = located.config
         except (RequorumError, ProgramError, OSError) as err:
             failures.append(err if isinstance(err, RequorumError) else RequorumError(f"{host.name}: {err}"))
             continue

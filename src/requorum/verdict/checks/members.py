@@ -42,6 +42,18 @@ def is_not_located(member: MemberEvidence) -> bool:
     return not member.data_dir and isinstance(member.db, Unknown) and member.db.code not in NO_DATA_CODES
 
 
+def is_unmanaged(member: MemberEvidence) -> bool:
+    """Return whether a member's settings come only from its process, so that requorum cannot stop or start it."""
+    return member.known_config is not None and member.known_deployment is None
+
+
+def data_dirs_to_survey(survey: Survey) -> list[str]:
+    """Return the data dirs that a search found, as ``HOST:PATH``, if no member's own is known and no host has several."""
+    if any(member.data_dir or member.distribution or len(member.found_data_dirs) > 1 for member in survey.members):
+        return []
+    return [f"{member.host}:{path}" for member in survey.members for path in member.found_data_dirs]
+
+
 def is_inaccessible(survey: Survey, member: MemberEvidence) -> bool:
     """Return whether a member's host was unreachable, or its files or settings could not be accessed.
 
@@ -201,6 +213,7 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
                 "`requorum fence --lift` only if you want to continue without a recovery"
             )
             findings.append(Finding(code="fenced", level="warning", subject=member.name, text=text))
+        findings += _unmanaged_findings(member)
         if member.hindrance:
             findings.append(
                 Finding(
@@ -260,6 +273,18 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
         for alarm in alarms
     ]
     return findings
+
+
+def _unmanaged_findings(member: MemberEvidence) -> list[Finding]:
+    if member.distribution:  # its refusal says more
+        return []
+    if is_unmanaged(member) and isinstance(member.deployment, Unknown):
+        text = f"requorum cannot stop, start or recover this member in place: {member.deployment.unknown}"
+        return [Finding(code="member-unmanaged", level="warning", subject=member.name, text=text)]
+    if member.found_data_dirs:
+        text = f"etcd's data may be in {' or '.join(member.found_data_dirs)}, which was not read"
+        return [Finding(code="data-dir-found", level="warning", subject=member.name, text=text)]
+    return []
 
 
 def _file_findings(member: MemberEvidence, *, unseen: bool) -> list[Finding]:
