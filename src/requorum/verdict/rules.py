@@ -264,7 +264,7 @@ RULES = (
     ),
     _which_timeline(
         code="given-snapshot-unverified",
-        why="your snapshot has a higher revision than the disks, but it has a bad checksum or may have a "
+        why="a snapshot has a higher revision than the disks, but it has a bad checksum or may have a "
         "different history",
         histories="snapshot",
     ),
@@ -437,7 +437,7 @@ _FACT_DESCRIPTIONS = {
     },
     "histories": {
         "one|decided": "it is clear which timeline to recover",
-        "snapshot": "your snapshot has a higher revision than the disks but cannot be verified",
+        "snapshot": "a snapshot has a higher revision than the disks but cannot be verified",
         "stored backup": "a stored backup has writes that the other data lacks",
         "restored alone": "only one member was restored from a snapshot",
         "lagging diverged": "a lagging member has writes that the others lack",

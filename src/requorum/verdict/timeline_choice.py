@@ -4,10 +4,13 @@ from collections.abc import Sequence
 from typing import Literal
 
 from requorum.evidence.bases import SINCE_RESTORE
-from requorum.evidence.model import Survey
+from requorum.evidence.model import SnapshotEvidence, Survey
+from requorum.evidence.stores import is_stored
 from requorum.grammar import join_names
 from requorum.verdict.checks import leftovers
+from requorum.verdict.cluster.origin import find_origin
 from requorum.verdict.codes import Reason
+from requorum.verdict.explain import rolled_back
 from requorum.verdict.loss.incarnations import other_incarnation_dbs
 from requorum.verdict.loss.proof_gaps import has_pre_fork_majority
 from requorum.verdict.recovery import backup_timelines, replays
@@ -103,10 +106,14 @@ def _describe_untrusted_snapshot(survey: Survey, case: TimelineCase) -> str:
     """Describe a supplied snapshot that is ahead of the disks but cannot be trusted, or return an empty string.
 
     Such a snapshot may still be the right source, because the disks may have been re-bootstrapped by mistake.
-    If the disks have no writes at all, a snapshot that the survey found counts too.
+    A snapshot that the survey found counts too, if the disks have no writes at all or were bootstrapped over it.
     """
     reached = case.baseline.state.revision
-    supplied = {snapshot.name for snapshot in survey.snapshots if not snapshot.found or reached == 1}
+    supplied = {
+        snapshot.name
+        for snapshot in survey.snapshots
+        if not snapshot.found or reached == 1 or _was_bootstrapped_over(snapshot, survey, case)
+    }
     trusted = reached or max((source.revision for source in case.sources if not source.last_resort), default=0)
     ahead = [
         source
@@ -116,6 +123,18 @@ def _describe_untrusted_snapshot(survey: Survey, case: TimelineCase) -> str:
     ]
     comparison = " has a higher revision than the disks" if reached else ""
     return f"{ahead[0].id}{comparison}: {ahead[0].loss.why[0]}" if ahead else ""
+
+
+def _was_bootstrapped_over(snapshot: SnapshotEvidence, survey: Survey, case: TimelineCase) -> bool:
+    """Return whether a snapshot from a host has the member IDs of a cluster whose WALs begin with a bootstrap.
+
+    etcd bootstraps itself with its old IDs if its data dirs are lost, and an API server writes to it at once. Stored
+    backups have their own rule, and the data that a rollback set aside was given up on purpose.
+    """
+    origin, db = find_origin(case.cluster), snapshot.sound_db
+    if origin is None or db is None or is_stored(snapshot.path) or rolled_back.records_of(survey, snapshot.path):
+        return False
+    return origin.kind == "created" and any(peer.id in case.cluster.voters for peer in db.peers)
 
 
 def _ask_about_replay(survey: Survey, case: TimelineCase) -> Reason[TimelineState] | None:

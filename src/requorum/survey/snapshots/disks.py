@@ -88,10 +88,11 @@ class Disks:
             return False
         if db.consistent_index <= self.last_index or db.revision <= self.revision:
             return False
-        if self.live:  # a backup that is newer than the dbs was taken during this survey
-            return self.predate(candidate) and candidate.taken < self.written
-        # A restore with the same token reuses the IDs, so only the dates tell its incarnations apart.
-        return self.predate(candidate) or any(wal.restored_at == 0 for wal in self.wals)
+        if self.predate(candidate):  # a backup that is newer than the live dbs was taken during this survey
+            return not self.live or candidate.taken < self.written
+        # The data dirs are newer, and have the same IDs. A restore that reused the token went back on purpose.
+        # A bootstrap need not have: etcd starts empty by itself if its data dir is gone.
+        return any(wal.restored_at == 0 for wal in self.wals)
 
     def suffice(self, merged: Sequence[MergedWal], compared: Sequence[Comparison]) -> bool:
         """Return whether the cluster is live, or most members have a WAL and the newest can be replayed to its end."""

@@ -1,0 +1,34 @@
+"""etcd bootstraps an empty cluster after its data dirs are lost, while its installer's backups are on the hosts."""
+
+import pytest
+
+from tests.field import outage
+from tests.field.operator import SUCCESS, printed_commands
+from tests.lab.disk_damage import wipe
+
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(600), pytest.mark.slow]
+
+
+@pytest.mark.parametrize("new_writes", [0, 20])
+def test_on_call_leads_to_the_hosts_backup(installed, new_writes):
+    operator = installed("kubekey3", after_bootstrap="new", plane=None)
+    site = operator.site
+    writes = site.write(300)
+    site.take_backups()
+    site.lab.cut()
+    for member in site.members:
+        wipe(outage.disk_of(member))
+    site.lab.boot()
+    site.write(new_writes)
+    site.wait_healthy()
+
+    assert operator.ask("check").code == 1
+    refused = operator.type("on-call", *operator.hosts)
+    printed = {words[0]: words for words in printed_commands(refused.screen)}
+    assert refused.code == 4
+    assert operator.type(*printed["fence"]).code == 0
+    verdict = operator.ask("survey", "--verify").report["verdict"]
+    (backup,) = (source["id"] for source in verdict["sources"] if source["kind"] == "snapshot")
+    assert verdict["kind"] == "undecided" if new_writes else verdict["sources"][0]["id"] == backup
+    assert operator.type(*printed["recover"], "--source", backup).code in SUCCESS
+    assert not site.audit(writes).lost
