@@ -270,7 +270,10 @@ def _resolve_missing_members(answers: _Answers, judged: SurveyAndVerdict) -> Sur
     Ask about unreachable hosts first, then about voters that have no host in the inventory.
     """
     while unconfirmed := [name for name in _missing_members(answers, judged) if name not in answers.powered_off]:
-        answers.powered_off += _confirm_powered_off(answers, unconfirmed)
+        all_reachable = all(member.reachable for member in judged.survey.members)
+        answers.powered_off += (
+            _confirm_unlisted(unconfirmed) if all_reachable else _confirm_powered_off(answers, unconfirmed)
+        )
         judged = _survey(answers)
     return judged
 
@@ -295,6 +298,21 @@ def _confirm_powered_off(answers: _Answers, unreachable: list[str]) -> list[str]
         if not _ask_yes_no(f"Are you sure that {name} is powered off and will stay off?"):
             raise _canceled_error("on-call", "--wait", "10m", *options.selection_args(answers.where))
     return unreachable
+
+
+def _confirm_unlisted(voters: list[str]) -> list[str]:
+    """Return ``voters``, which have no listed host, once the operator confirms that each is off. Raises Refused."""
+    for name in voters:
+        _print(f"{name} is a voting member, but is not listed. Add it if you can: its disk may have the newest writes.")
+        if not _ask_yes_no(f"Are you sure that {name} is powered off and will stay off?"):
+            raise Refused(
+                "canceled at your request",
+                code="not-confirmed",
+                changed="nothing was changed",
+                hint=f"add the host of {name} to `--hosts` or the inventory; members that share a host each need an "
+                "inventory entry with their own `unit`; see `requorum help inventory`",
+            )
+    return voters
 
 
 def _ask_for_backup(answers: _Answers, judged: SurveyAndVerdict) -> SurveyAndVerdict:

@@ -180,7 +180,16 @@ def _shutdown_findings(survey: Survey) -> Iterator[Finding]:
 
 
 def _backup_finding(survey: Survey, ids: set[int]) -> Finding:
-    dbs = [(snapshot.sound_db, snapshot.found) for snapshot in survey.snapshots if snapshot.sound_db]
+    # Several members can share a host. The data dir of one is then found next to that of another.
+    neighbors = {
+        directory.db
+        for member in survey.members
+        if member.leftovers and member.wal
+        for directory in member.leftovers.folders
+        if directory.member_id in ids - {member.wal.member_id}
+    }
+    snapshots = [snapshot for snapshot in survey.snapshots if not (snapshot.found and snapshot.path in neighbors)]
+    dbs = [(snapshot.sound_db, snapshot.found) for snapshot in snapshots if snapshot.sound_db]
     backups = [(db, discovered) for db, discovered in dbs if ids & {peer.id for peer in db.peers}]
     if not backups:
         return _cluster_finding(
