@@ -1,4 +1,4 @@
-"""etcd bootstraps an empty cluster after its data dirs are lost, while its installer's backups are on the hosts."""
+"""etcd bootstraps an empty cluster by itself after its data dirs are lost."""
 
 import pytest
 
@@ -32,3 +32,14 @@ def test_on_call_leads_to_the_hosts_backup(installed, new_writes):
     assert verdict["kind"] == "undecided" if new_writes else verdict["sources"][0]["id"] == backup
     assert operator.type(*printed["recover"], "--source", backup).code in SUCCESS
     assert not site.audit(writes).lost
+
+
+def test_check_warns_of_a_data_dir_in_memory(installed):
+    operator = installed("hard-way", plane=None)
+
+    def codes():
+        return [finding["code"] for finding in operator.ask("check").report["findings"]]
+
+    assert "data-in-memory" not in codes()
+    operator.site.lab.ssh("node1", "systemctl stop etcd; mount -t tmpfs none /var/lib/etcd; systemctl start etcd")
+    assert "data-in-memory" in codes()

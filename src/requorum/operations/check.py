@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from requorum.backups.freshness import BackupFreshness
 from requorum.datafiles.files import files_of
 from requorum.errors import RequorumError
-from requorum.evidence.model import Certificate, Survey, is_power_run
+from requorum.evidence.model import Certificate, MemberEvidence, Survey, is_power_run
 from requorum.evidence.stores import StoreEvidence
 from requorum.grammar import join_names
 from requorum.hosts import launchers
@@ -88,6 +88,7 @@ def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revisio
             *_hook_findings(world),
             *_absent_store_findings(stored, backups.result()),
             *_trend_findings(world, assessment.survey, proof),
+            *_memory_findings(world, assessment.survey),
             *_kubernetes_certificates(world, assessment.survey),
         ],
         differ,
@@ -224,6 +225,23 @@ def _trend_findings(cluster_access: ClusterAccess, survey: Survey, proof: Proof 
         yield from trends.suspension_findings(member.name, history)
         if member.known_config:
             yield from trends.growth_findings(member.name, history.samples, member.known_config.quota)
+
+
+def _memory_findings(access: ClusterAccess, survey: Survey) -> Iterator[Finding]:
+    """Yield a warning for each installed member whose files are in memory, as DevStack keeps them by default."""
+
+    def is_in_memory(member: MemberEvidence) -> bool:
+        argv = ["stat", "--file-system", "--format=%T", "--", member.data_dir, member.wal_dir]
+        with contextlib.suppress(RequorumError, commands.ProgramError):  # the survey reports missing files
+            types = access.connections[member.host].call(commands.run, argv, seconds=10.0).out.split()
+            return "tmpfs" in types or "ramfs" in types
+        return False
+
+    members = [member for member in survey.members if member.known_deployment and member.known_deployment.supervised]
+    for member, in_memory in zip(members, parallel_map(is_in_memory, members), strict=True):
+        if in_memory:
+            text = "etcd's files are on a file system in memory, so a reboot erases them; move them to a disk"
+            yield Finding(code="data-in-memory", level="warning", subject=member.name, text=text, name="memory")
 
 
 def _kubernetes_certificates(cluster_access: ClusterAccess, survey: Survey) -> Iterator[Finding]:

@@ -181,6 +181,7 @@ FINDINGS: Mapping[str, str] = {
     "ups-misconfigured": "The UPS hook is not set up correctly, so it would not shut this cluster down during a power failure.",
     "hook-misconfigured": "The program of a hook that runs on this machine was not found.",
     "cron-misconfigured": "A job in the user's crontab would not find the requorum executable.",
+    "data-in-memory": "The member's data dir or WAL is on a tmpfs or ramfs, and does not survive a reboot.",
     "probe-failed": "A check could not be performed. The message gives the reason.",
     "lesser-etcd-bug": (
         "This etcd version has a known low-severity bug. Either the bug affects only one member, or Kubernetes "
