@@ -298,9 +298,10 @@ def _member_table(survey: Survey, *, wide: bool) -> Table:
 
 
 def _process_state(member: MemberEvidence) -> str:
+    running = member.status or (member.known_process and member.known_process.running)
     if not is_examined(member):
-        return "not examined"
-    return "running" if member.status or (member.known_process and member.known_process.running) else "stopped"
+        return "running, not examined" if running else "not examined"
+    return "running" if running else "stopped"
 
 
 def _file_state(survey: Survey, member: MemberEvidence) -> str:
