@@ -171,7 +171,7 @@ def _client(access: ClusterAccess, host: Host) -> Endpoint | None:
     local = access.programs if connection.local and deployment and not deployment.supervised else None
     found = local or located.find_binaries(connection)
     if not isinstance(found, Binaries):
-        directories = [*filter(None, [deployment and deployment.programs_in]), *commands.PATH.split(":")]
+        directories = [*filter(None, [deployment.programs_in if deployment else ""]), *commands.PATH.split(":")]
         etcdctl = connection.call(commands.find_executable, "etcdctl", directories)
         if etcdctl is None:
             raise RequorumError("etcdctl was not found; install it next to etcd")
