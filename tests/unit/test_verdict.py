@@ -806,6 +806,12 @@ class TestEarlierIncarnation:
             finding.code == "snapshot-other-incarnation" for finding in verdict.findings if finding.level == "danger"
         )
 
+    @pytest.mark.parametrize(("days", "kind"), [(1, model.UNDECIDED), (30, model.START_AS_IS)])
+    def test_leftover_snapshot_must_be_decided_on_after_a_recent_bootstrap(self, days: int, kind: str) -> None:
+        evidence, around = self.evidence(found=True), Leftovers(created=1e9)
+        members = [dataclasses.replace(member, around=around, clock=1e9 + days * 86400) for member in evidence.members]
+        assert decide(dataclasses.replace(evidence, members=tuple(members))).kind == kind
+
 
 class TestInaccessibleMember:
     """A member that could not be inspected is not assumed to be empty or stopped."""

@@ -12,6 +12,8 @@ from collections.abc import Sequence
 from requorum.evidence.model import DbEvidence, Fork, IndexRange, LogEvidence, MemberEvidence, TermRange
 from requorum.evidence.ranges import count, union, within
 
+_WEEK_SECONDS = 7 * 24 * 3600
+
 
 def known_commit(member: MemberEvidence) -> int:
     """Return the last index that the member's disk proves to be committed.
@@ -268,3 +270,18 @@ def is_restored_backup(member: MemberEvidence) -> bool:
     if db is None or wal is None or db.alignment is None:
         return False
     return db.alignment.kind == "moved" and wal.restored_at == wal.last_index == db.consistent_index < db.applied_index
+
+
+def was_just_bootstrapped(members: Sequence[MemberEvidence]) -> bool:
+    """Return whether the members' WALs begin with a bootstrap, and their data dirs are less than a week old.
+
+    etcd bootstraps itself with its old IDs if its data dirs are lost, and an API server writes to it at once. A
+    reinstallation looks the same, so a cluster that has been in use for longer is taken to be the intended one.
+    """
+    ages = [
+        member.clock - member.leftovers.created
+        for member in members
+        if member.wal and member.clock and member.leftovers and member.leftovers.created
+    ]
+    bootstrapped = any(member.wal and member.wal.restored_at == 0 for member in members)
+    return bootstrapped and bool(ages) and max(ages) < _WEEK_SECONDS

@@ -6,9 +6,9 @@ from typing import Literal
 from requorum.evidence.bases import SINCE_RESTORE
 from requorum.evidence.model import SnapshotEvidence, Survey
 from requorum.evidence.stores import is_stored
+from requorum.evidence.timelines import was_just_bootstrapped
 from requorum.grammar import join_names
 from requorum.verdict.checks import leftovers
-from requorum.verdict.cluster.origin import find_origin
 from requorum.verdict.codes import Reason
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.loss.incarnations import other_incarnation_dbs
@@ -106,7 +106,7 @@ def _describe_untrusted_snapshot(survey: Survey, case: TimelineCase) -> str:
     """Describe a supplied snapshot that is ahead of the disks but cannot be trusted, or return an empty string.
 
     Such a snapshot may still be the right source, because the disks may have been re-bootstrapped by mistake.
-    A snapshot that the survey found counts too, if the disks have no writes at all or were bootstrapped over it.
+    A snapshot that the survey found counts too, if the disks have no writes at all or were just bootstrapped over it.
     """
     reached = case.baseline.state.revision
     supplied = {
@@ -126,15 +126,14 @@ def _describe_untrusted_snapshot(survey: Survey, case: TimelineCase) -> str:
 
 
 def _was_bootstrapped_over(snapshot: SnapshotEvidence, survey: Survey, case: TimelineCase) -> bool:
-    """Return whether a snapshot from a host has the member IDs of a cluster whose WALs begin with a bootstrap.
+    """Return whether a snapshot from a host has the member IDs of a cluster that was just bootstrapped.
 
-    etcd bootstraps itself with its old IDs if its data dirs are lost, and an API server writes to it at once. Stored
-    backups have their own rule, and the data that a rollback set aside was given up on purpose.
+    Stored backups have their own rule, and the data that a rollback set aside was given up on purpose.
     """
-    origin, db = find_origin(case.cluster), snapshot.sound_db
-    if origin is None or db is None or is_stored(snapshot.path) or rolled_back.records_of(survey, snapshot.path):
+    db = snapshot.sound_db
+    if db is None or is_stored(snapshot.path) or rolled_back.records_of(survey, snapshot.path):
         return False
-    return origin.kind == "created" and any(peer.id in case.cluster.voters for peer in db.peers)
+    return was_just_bootstrapped(case.cluster.counted) and any(peer.id in case.cluster.voters for peer in db.peers)
 
 
 def _ask_about_replay(survey: Survey, case: TimelineCase) -> Reason[TimelineState] | None:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from requorum.backups.identity import ClusterIdentity
 from requorum.evidence import backup_order, identity, majority
 from requorum.evidence.model import Comparison, DbEvidence, LogEvidence, MemberEvidence, MergedWal
+from requorum.evidence.timelines import was_just_bootstrapped
 from requorum.survey.snapshots.candidates import Candidate
 
 
@@ -91,7 +92,8 @@ class Disks:
         if self.predate(candidate):  # a backup that is newer than the live dbs was taken during this survey
             return not self.live or candidate.taken < self.written
         # The data dirs are newer, and have the same IDs. A restore that reused the token went back on purpose.
-        # A bootstrap need not have: etcd starts empty by itself if its data dir is gone.
+        if self.live:
+            return was_just_bootstrapped(self.members)
         return any(wal.restored_at == 0 for wal in self.wals)
 
     def suffice(self, merged: Sequence[MergedWal], compared: Sequence[Comparison]) -> bool:
