@@ -154,6 +154,7 @@ def _is_script(path: Path) -> bool:
         return False
 
 
+@timeouts.composite
 def starts_container(path: Path) -> bool:
     """Return whether a program is a script that calls a container engine."""
     try:
