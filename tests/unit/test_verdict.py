@@ -780,6 +780,11 @@ def test_evidence_builders_produce_consistent_evidence() -> None:
     assert isinstance(lost(1).tail, Unknown)
 
 
+def test_healthy_summary_names_a_voter_that_was_not_surveyed() -> None:
+    verdict = decide(survey(*(dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2))))
+    assert verdict.summary == "all 2 listed members are serving and have a leader; not surveyed: m3"
+
+
 class TestEarlierIncarnation:
     """A snapshot from before the same members were re-bootstrapped."""
 

@@ -329,6 +329,9 @@ def _explain_rule(
         f"two independent counts of lost writes disagree: {observed.disagreement}; you must choose which data to keep"
     )
     all_serving = f"all {len(serving)} members are serving" if len(serving) > 1 else "the only member is serving"
+    unlisted = f"; not surveyed: {', '.join(cluster.unsurveyed)}" if cluster.unsurveyed else ""
+    if unlisted and len(serving) > 1:
+        all_serving = f"all {len(serving)} listed members are serving"
     if rule.code == "live-at-risk":
         return f"{all_serving}, but there is a problem: {observed.hazards[0]}", ()
     if rule.code == "leader-without-quorum" and not all(map(is_examined, survey.members)):
@@ -338,7 +341,7 @@ def _explain_rule(
         "A": text_of(observed.clusters),
         "B": f"the live cluster {trust}: {live.text}; {live.advice}",
         "C": f"not healthy: {live.text}; {live.advice}",
-        "D": f"{all_serving} and {'have' if len(serving) > 1 else 'has'} a leader",
+        "D": f"{all_serving} and {'have' if len(serving) > 1 else 'has'} a leader{unlisted}",
         "F": (
             f"{describe_serving(serving)}; requorum never stops a running cluster automatically, so run "
             "`requorum fence` if you need to stop it"
