@@ -1,5 +1,7 @@
 """Members whose server certificate cannot double as the client's."""
 
+from pathlib import Path
+
 import pytest
 
 from . import secured
@@ -25,6 +27,10 @@ def test_the_member_is_examined_backed_up_and_rebuilt(requorum, tmp_path, etcd_d
         requorum("backup", "create", "-i", live.inventory, "--store", tmp_path / "store", code=(0, 3))
         live.kill()
         live.db.write_bytes(b"torn" * 8192)
+        if kind != "auto-tls":
+            away = Path(server[1]).rename(tmp_path / "away")
+            assert "this private key is missing" in " ".join(requorum("plan", "-i", live.inventory, code=4).err.split())
+            away.rename(server[1])
         requorum(*live.command("recover"), code=(0, 3))
         assert live.stored(live.first) == {"/kept": 2}
     finally:

@@ -354,7 +354,7 @@ def _read_certificates(connection: Connection, config: MemberConfig) -> tuple[Ce
         return ()
     from requorum.survey.member import tls  # imported late, because cryptography is slow to load
 
-    return tls.read(connection, paths)
+    return (*tls.read(connection, paths), *tls.missing_keys(connection, config.private_keys))
 
 
 def _unknown_member(host: Host, reason: Unknown, *, reachable: bool = True) -> MemberEvidence:

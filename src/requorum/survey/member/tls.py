@@ -19,6 +19,19 @@ def read(host: Connection, paths: Sequence[str]) -> tuple[Certificate, ...]:
     return tuple(_read_certificate(host, path) for path in dict.fromkeys(paths) if path)
 
 
+def missing_keys(host: Connection, paths: Sequence[str]) -> tuple[Certificate, ...]:
+    """Return an item with a ``fault`` for each private key that does not exist. etcd cannot start without it."""
+    missing = []
+    for path in dict.fromkeys(paths):
+        try:
+            host.call(files.read_size, path)
+        except FileNotFoundError:
+            missing.append(Certificate(path=path, fault="this private key is missing"))
+        except OSError:
+            continue  # etcd's own user may still be able to read it
+    return tuple(missing)
+
+
 def _read_certificate(host: Connection, path: str) -> Certificate:
     try:
         return parse(path, host.call(files.read_file, Path(path)))
