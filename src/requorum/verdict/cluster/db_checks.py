@@ -514,7 +514,8 @@ _SHARED_METADATA: tuple[tuple[str, _Getter, bool], ...] = (
     ("authentication setting", lambda db: db.auth_enabled, False),
     (
         "member list",
-        lambda db: frozenset((peer.id, peer.name, peer.peer_urls, peer.learner) for peer in db.peers),
+        # A name can come from the member's own initial-cluster, where etcd keeps a space after a comma.
+        lambda db: frozenset((peer.id, peer.name.strip(), peer.peer_urls, peer.learner) for peer in db.peers),
         True,
     ),
     (
