@@ -40,6 +40,8 @@ class Finding:
     - ``text``: the human-readable message. Program logic uses ``code`` instead.
     - ``name``: the name that the operator can list in the inventory to acknowledge this warning. May be empty.
     - ``code``: the stable identifier of the type of finding.
+    - ``evidence``: what was measured or read, such as a log line. May be empty.
+    - ``fix``: what to do, with any commands in backquotes. May be empty.
     """
 
     level: Level
@@ -47,6 +49,8 @@ class Finding:
     text: str
     name: str = ""
     code: FindingCode = ""
+    evidence: str = ""
+    fix: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

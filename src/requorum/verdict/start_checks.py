@@ -1,0 +1,45 @@
+"""What a start of etcd needs from its host, as one table.
+
+Each check reports findings. A danger is a fact that was measured during this survey, and that makes a start fail or
+harms the data. Only such a finding refuses a run. Anything that is known only from an earlier start is a warning.
+"""
+
+from dataclasses import dataclass
+
+from requorum.verdict.codes import FindingCode
+
+
+@dataclass(frozen=True, slots=True)
+class StartCheck:
+    """One precondition of a start. ``name`` is the value for ``--ignore-check``, and ``codes`` are its findings."""
+
+    name: str
+    needs: str
+    codes: tuple[FindingCode, ...]
+
+
+START_CHECKS = (
+    StartCheck("mount", "the volume that holds the data is mounted", ("volume-not-mounted", "files-hidden-by-mount")),
+    StartCheck("space", "the file system has free space", ("disk-full",)),
+    StartCheck("inodes", "the file system has free inodes", ("no-inodes",)),
+    StartCheck("address", "the host has the addresses that etcd listens on", ("address-not-local",)),
+    StartCheck("port", "etcd's ports are free", ("port-in-use",)),
+    StartCheck("name-resolution", "the members' host names resolve", ("unresolved-name",)),
+    StartCheck(
+        "certificate-dates",
+        "the certificates exist and are valid now",
+        (
+            "certificate-unreadable",
+            "certificate-expired",
+            "certificate-not-yet-valid",
+            "kubelet-certificate-expired",
+            "kubernetes-certificate-expired",
+        ),
+    ),
+    StartCheck("certificate-names", "the certificates cover the member's URLs", ("certificate-name-mismatch",)),
+    StartCheck("swap", "swap is off, if kubelet requires that", ("swap-enabled",)),
+    StartCheck("cgroup-driver", "kubelet and the runtime use one cgroup driver", ("cgroup-driver-mismatch",)),
+    StartCheck("supervisor", "kubelet and the container runtime can run", ("runtime-down", "kubelet-down")),
+    StartCheck("peer-connection", "each host can connect to the other members' peer URLs", ("peer-unreachable",)),
+)
+"""The checks, in the order in which their failures are reported as the cause of an outage."""
