@@ -6,7 +6,7 @@ import pytest
 
 from requorum.evidence.model import Certificate, OffHost
 from requorum.proof import advice, check, renewal
-from requorum.verdict.checks import members
+from requorum.verdict.checks import clocks
 from requorum.verdict.decide import decide
 
 from .clusters import cluster, damaged, host, serving, stopped, unreachable
@@ -42,7 +42,7 @@ def findings(survey):
     ],
 )
 def test_the_clock_warning_names_the_hosts_that_are_wrong(ahead, wrong):
-    assert {finding.subject for finding in members.clock_findings(with_clocks(*ahead))} == wrong
+    assert {finding.subject for finding in clocks.clock_findings(with_clocks(*ahead))} == wrong
 
 
 @pytest.mark.parametrize("ahead", [(0, -YEARS, 0), (0, YEARS, 0), (0, 360 * DAY, 0), (YEARS, YEARS, YEARS)])

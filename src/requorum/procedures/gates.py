@@ -14,8 +14,10 @@ from requorum.reasons import Reason
 from requorum.shellwords import join, operand, quote
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers, members, packing, refusals, settings
+from requorum.verdict.checks.certificates import certificate_findings
+from requorum.verdict.checks.clocks import suspected_clock_error
 from requorum.verdict.checks.live_cluster import may_be_serving
-from requorum.verdict.checks.members import certificate_findings, is_inaccessible, is_not_located
+from requorum.verdict.checks.members import is_inaccessible, is_not_located
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster.wal_checks import majority
 from requorum.verdict.explain import rolled_back
@@ -311,7 +313,7 @@ def _check_members(survey: Survey, without: Sequence[str]) -> None:
                 code="unresolved-name",
                 hint="fix name resolution on the hosts (/etc/hosts or DNS) first; doing so does not affect etcd's data",
             )
-        for finding in certificate_findings(member, members.suspected_clock_error(survey, member.host)):
+        for finding in certificate_findings(member, suspected_clock_error(survey, member.host)):
             if finding.level == "danger":
                 raise Refused(
                     f"{member.host}: {finding.text}; this would prevent etcd from serving after a recovery",

@@ -13,7 +13,7 @@ from requorum.procedures.model import Plan, PlanHost, PowerSettings
 from requorum.procedures.replace import is_serving_voter, restart_blocker
 from requorum.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.shellwords import operand, quote
-from requorum.verdict.checks.members import EXPIRES_SOON_DAYS
+from requorum.verdict.checks.certificates import EXPIRES_SOON_DAYS
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.identity import identify_members
 from requorum.verdict.cluster.wal_checks import is_running

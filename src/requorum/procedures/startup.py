@@ -12,7 +12,7 @@ from requorum.reasons import Reason, with_warnings
 from requorum.shellwords import operand
 from requorum.verdict import model
 from requorum.verdict.checks import settings, versions
-from requorum.verdict.checks.members import certificate_faults
+from requorum.verdict.checks.certificates import certificate_faults
 from requorum.verdict.checks.stopped_disk import describe_ignored_db, reason_to_keep_disk
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.identity import identify_members

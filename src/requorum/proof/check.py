@@ -14,7 +14,7 @@ from requorum.proof import advice, backup_age, health, renewal
 from requorum.proof.prove import EndpointStatus, Proof
 from requorum.reasons import reasons_of
 from requorum.suggestion import Suggestion
-from requorum.verdict.checks.members import certificate_findings
+from requorum.verdict.checks.certificates import certificate_findings
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding, Level, Verdict
 from requorum.warning_codes import WarningCode

@@ -10,7 +10,7 @@ from requorum.proof.access import Problem
 from requorum.survey.member.endpoint import CREDENTIALS_HINT
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers, refusals, settings, versions
-from requorum.verdict.checks.members import certificate_faults
+from requorum.verdict.checks.certificates import certificate_faults
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding, Level, Verdict
 

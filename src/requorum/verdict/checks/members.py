@@ -1,7 +1,5 @@
 """Report host and member problems that apply to any verdict, such as damaged files and expired certificates."""
 
-from dataclasses import replace
-
 from requorum.etcd.versions import fixed_in, serious_bugs
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.majority import could_not_compare, max_unconfirmed_writes
@@ -15,23 +13,21 @@ from requorum.evidence.model import (
     Unknown,
 )
 from requorum.evidence.revision_bumps import may_include_bump
-from requorum.grammar import format_count, format_duration
+from requorum.grammar import format_count
 from requorum.verdict.checks import failed_start, leftovers, settings, versions
+from requorum.verdict.checks.certificates import certificate_findings
+from requorum.verdict.checks.clocks import clock_findings, suspected_clock_error
 from requorum.verdict.checks.stopped_disk import describe_ignored_db
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import FindingCode
-from requorum.verdict.model import Finding, Level
+from requorum.verdict.model import Finding
 from requorum.verdict.recovery.start_as_is import disk_start_blocker
 
-MAX_SKEW_SECONDS = 2.0
-"""The largest difference between host clocks that is tolerated without a warning."""
-EXPIRES_SOON_DAYS = 14
 NOT_COMPARED_WARNING = (
     "this member's data could not be compared with that of the other members (the WALs no longer overlap); "
     "back up its data before you start or replace it"
 )
-_CHECK_CLOCK_HINT = "; check the host's clock"
 _NOT_READ: dict[str, FindingCode] = {"WAL": "wal-not-read", "db": "db-not-read"}
 _MISSING: dict[str, FindingCode] = {"WAL": "wal-missing", "db": "db-missing"}
 _DAMAGED: dict[str, FindingCode] = {"WAL": "wal-damaged", "db": "db-damaged"}
@@ -73,63 +69,6 @@ def describe_unusable(part: str, evidence: Unknown) -> str:
     if evidence.code in ("io-error", "denied", "failed"):
         return f"{part} unreadable"
     return f"no {part}" if evidence.code == "absent" else f"{part} not read"
-
-
-def certificate_faults(member: MemberEvidence) -> tuple[tuple[str, str], ...]:
-    """Check a member's certificates against its host's clock, and return the severity and message of each problem."""
-    return tuple((finding.level, finding.text) for finding in certificate_findings(member))
-
-
-def certificate_findings(member: MemberEvidence, clock_error: float = 0.0) -> list[Finding]:
-    """Check a member's TLS certificates against its host's clock, which may be ``clock_error`` seconds fast.
-
-    If correcting the clock would make the certificates valid, the findings name the clock as the cause.
-    """
-    findings = _check_certificates_at(member, member.clock)
-    at_actual_time = _check_certificates_at(member, member.clock - clock_error)
-    if any(finding.level == "danger" for finding in at_actual_time):
-        return findings
-    clock_hint = f"; correct {member.host}'s clock first: it appears to be {_format_skew(clock_error)} the actual time"
-    return [
-        finding
-        if finding.level != "danger" and at_actual_time
-        else replace(finding, text=finding.text.removesuffix(_CHECK_CLOCK_HINT) + clock_hint, name="clocks")
-        for finding in findings
-    ]
-
-
-def _check_certificates_at(member: MemberEvidence, clock: float) -> list[Finding]:
-    findings: list[tuple[FindingCode, Level, str]] = []
-    for certificate in member.certificates:
-        name = certificate.path.rsplit("/", 1)[-1]
-        days = (certificate.not_after - clock) / 86400
-        if certificate.fault:
-            findings.append(
-                ("certificate-unreadable", "danger", f"certificate {certificate.path}: {certificate.fault}")
-            )
-        elif days < 0:
-            findings.append(
-                (
-                    "certificate-expired",
-                    "danger",
-                    f"certificate {name} expired {-days:.1f} days ago, so peers and clients reject it",
-                )
-            )
-        elif certificate.not_before > clock:
-            hours = (certificate.not_before - clock) / 3600
-            findings.append(
-                (
-                    "certificate-not-yet-valid",
-                    "danger",
-                    (f"certificate {name} is not valid yet and becomes valid in {hours:.1f} hours{_CHECK_CLOCK_HINT}"),
-                )
-            )
-        elif days < EXPIRES_SOON_DAYS:
-            findings.append(("certificate-expiring", "warning", f"certificate {name} expires in {days:.0f} days"))
-    return [
-        Finding(code=code, level=level, subject=member.name, text=text, name="certificates")
-        for code, level, text in findings
-    ]
 
 
 def _host_findings(survey: Survey) -> list[Finding]:
@@ -326,52 +265,3 @@ def _file_findings(member: MemberEvidence, *, unseen: bool) -> list[Finding]:
         )
         findings.append(Finding(code="disk-io-errors", level="danger", subject=member.name, text=text))
     return findings
-
-
-def _clock_skews(survey: Survey) -> dict[str, float]:
-    """Return the skew in seconds of each host whose clock is wrong. The skew is positive if the clock is fast.
-
-    The time that most clocks agree on is assumed to be correct. This machine's clock is counted too, and breaks ties.
-    """
-    offsets = {host.name: host.clock_ahead for host in survey.hosts if not host.unreachable}
-    if not offsets or max(offsets.values()) - min(offsets.values()) <= MAX_SKEW_SECONDS:
-        return {}
-    clocks = [0.0, *offsets.values()]
-    reference = min(
-        clocks, key=lambda clock: (-sum(abs(clock - other) <= MAX_SKEW_SECONDS for other in clocks), abs(clock))
-    )
-    deviations = {name: clock - reference for name, clock in offsets.items()}
-    worst = max(deviations, key=lambda name: abs(deviations[name]))
-    return {name: skew for name, skew in deviations.items() if abs(skew) > MAX_SKEW_SECONDS or name == worst}
-
-
-def suspected_clock_error(survey: Survey, host: str) -> float:
-    """Return how many seconds a host's clock appears to be ahead of the correct time.
-
-    If the hosts' clocks disagree, the majority is assumed to be correct. Otherwise, this machine's clock is used.
-    """
-    if skewed := _clock_skews(survey):
-        return skewed.get(host, 0.0)
-    return next((other.clock_ahead for other in survey.hosts if other.name == host), 0.0)
-
-
-def _format_skew(skew: float) -> str:
-    """Format a skew in seconds as a phrase such as ``3 days behind`` or ``5 min ahead of``."""
-    return f"{format_duration(abs(skew))} {'ahead of' if skew > 0 else 'behind'}"
-
-
-def clock_findings(survey: Survey) -> list[Finding]:
-    """Return a warning for each host whose clock is wrong."""
-    skewed = _clock_skews(survey)
-    correct_hosts = [host.name for host in survey.hosts if not host.unreachable and host.name not in skewed]
-    return [
-        Finding(
-            code="clock-skew",
-            level="warning",
-            subject=name,
-            text=f"the clock is {_format_skew(skew)} {', '.join(correct_hosts) or 'this machine'}, which affects leases and "
-            "certificates",
-            name="clocks",
-        )
-        for name, skew in skewed.items()
-    ]
