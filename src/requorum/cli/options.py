@@ -18,6 +18,7 @@ from click.core import ParameterSource
 
 from requorum import typed
 from requorum.cli import auth_options, completion
+from requorum.verdict.start_checks import START_CHECKS
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
@@ -180,12 +181,14 @@ def source_args(
     without: Sequence[str] = (),
     seen_revision: int = 0,
     stores: Sequence[str] = (),
+    ignored_checks: Sequence[str] = (),
 ) -> list[str]:
     """Return the arguments that pass the given recovery options to another command."""
     from requorum.procedures.choices import Choices
 
     choices = Choices(snapshots=(*snapshots,), source=source, without=(*without,), seen_revision=seen_revision)
-    return [*choices.args, *_nonempty_args(*(("--store", url) for url in stores))]
+    repeated = [*(("--store", url) for url in stores), *(("--ignore-check", name) for name in ignored_checks)]
+    return [*choices.args, *_nonempty_args(*repeated)]
 
 
 def _nonempty_args(*pairs: tuple[str, str]) -> list[str]:
@@ -213,7 +216,7 @@ def _selection(func: F, *, with_credentials: bool) -> F:
         if with_credentials:
             where = replace(where, etcd_auth=auth_options.pop_credentials(kwargs))
         evidence: dict[str, Any] = {
-            key: kwargs[key] for key in kwargs.keys() & {"snapshots", "stores", "seen_revision"}
+            key: kwargs[key] for key in kwargs.keys() & {"snapshots", "stores", "seen_revision", "ignored_checks"}
         }
         current_call.remember([*selection_args(where), *source_args(**evidence)])
         return func(*args, where=where, **kwargs)
@@ -394,6 +397,26 @@ def snapshots(func: F) -> F:
         help="A backup, data dir or WAL directory to consider as a recovery source: a path or a quoted glob on this "
         "machine, HOST:/PATH for a host in the inventory, `latest`, or a stored backup's ID. Can be repeated.",
     )(func)
+
+
+def ignored_checks(func: F) -> F:
+    """Add ``--ignore-check`` below :func:`cluster_selection`. The command receives the names in ``where``."""
+
+    @functools.wraps(func)
+    def wrapped(*args: Any, where: HostSelection, ignored_checks: tuple[str, ...], **kwargs: Any) -> Any:
+        return func(*args, where=replace(where, ignored_checks=ignored_checks), **kwargs)
+
+    command: Any = wrapped
+    names = [check.name for check in START_CHECKS]
+    result: F = click.option(
+        "--ignore-check",
+        "ignored_checks",
+        metavar="NAME",
+        type=click.Choice(names),
+        multiple=True,
+        help=f"Treat a failure of this start check as a warning. Can be repeated. The checks: {', '.join(names)}.",
+    )(command)
+    return result
 
 
 def stores(func: F) -> F:

@@ -45,7 +45,9 @@ class _Answers:
 
     @property
     def recovery_args(self) -> list[str]:
-        return [*self.host_args, *options.source_args(snapshots=self.snapshots, stores=self.where.stores)]
+        where = self.where
+        more = options.source_args(snapshots=self.snapshots, stores=where.stores, ignored_checks=where.ignored_checks)
+        return [*self.host_args, *more]
 
 
 def run_wizard(where: HostSelection) -> int:

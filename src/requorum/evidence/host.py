@@ -87,6 +87,7 @@ class HostEvidence:
     - ``why_bare``: why the installed Python is unusable.
     - ``pods``: the control plane's static pods, in the order in which they are stopped.
     - ``unmanaged``: why the host may have an API server that is in neither ``services`` nor ``pods``.
+    - ``certificates``: those of kubelet and the control plane. They are read only if a member is not serving.
     """
 
     name: str
@@ -100,6 +101,7 @@ class HostEvidence:
     services: tuple[Service, ...] = ()
     pods: tuple[ControlPod, ...] = ()
     unmanaged: str = ""
+    certificates: tuple[Certificate, ...] = ()
 
     @property
     def has_api_server(self) -> bool:

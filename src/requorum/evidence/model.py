@@ -39,6 +39,7 @@ from requorum.evidence.leftovers import SearchedPlace
 from requorum.evidence.packing import Packing
 from requorum.evidence.salvage import SalvageSummary
 from requorum.evidence.shutdown_record import ShutdownRecord
+from requorum.evidence.start import StartFacts
 from requorum.evidence.stores import StoreEvidence
 from requorum.hosts.ssh.address import HERE as HERE
 from requorum.hosts.ssh.address import Address as Address
@@ -483,6 +484,7 @@ class MemberEvidence:
     A field is :class:`Unknown` if it could not be collected. The corresponding property returns None in that case.
 
     - ``hindrance``: what prevents the member from running, other than its own files.
+    - ``start``: the state of its host, as far as a start of etcd depends on it.
     - ``absent``: true if etcd is not installed on the host.
     - ``disk``: the machine, device and inode of each of its files, to detect members that share the same files.
     - ``unresolved``: the host names in its configuration that do not resolve on its host.
@@ -510,6 +512,7 @@ class MemberEvidence:
     clock: float = 0.0
     hindrance: str = ""
     absent: bool = False
+    start: StartFacts = field(default_factory=StartFacts)
     disk: tuple[str, ...] = ()
     unresolved: tuple[str, ...] = ()
     still_at: tuple[str, ...] = ()
@@ -663,6 +666,7 @@ class Survey:
     - ``other_backups``: the number of backups that were seen but not chosen for ``snapshots``.
     - ``assumed_restores``: the most plausible first.
     - ``searched``: the places that were searched for backups without being named.
+    - ``ignored_checks``: the start checks that the operator has overridden.
     """
 
     schema: Literal["requorum/Survey/v1"] = "requorum/Survey/v1"
@@ -690,6 +694,7 @@ class Survey:
     salvaged: tuple[SalvagedDb, ...] = ()
     assumed_restores: tuple[AssumedRestore, ...] = ()
     searched: tuple[SearchedPlace, ...] = ()
+    ignored_checks: tuple[str, ...] = ()
 
     @property
     def has_workloads(self) -> bool:

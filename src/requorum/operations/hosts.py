@@ -73,6 +73,7 @@ class HostSelection:
     - ``etcd_auth``: the credentials to use if etcd has authentication enabled
     - ``identities``: the age identity files that decrypt backups
     - ``stores``: the URLs of backup stores to read, besides those in the inventory
+    - ``ignored_checks``: the names of the start checks whose failure must not refuse a run
     - ``for_backups``: whether to accept an inventory that is marked ``backups_only``
     - ``mention_others``: whether to suggest ``--cluster`` for the inventory's other clusters
     - ``workload``: a StatefulSet or containers to use instead of an inventory; ``hosts`` are then the engine's
@@ -92,6 +93,7 @@ class HostSelection:
     etcd_auth: EtcdAuth = field(default_factory=EtcdAuth)
     identities: tuple[Path, ...] = ()
     stores: tuple[str, ...] = ()
+    ignored_checks: tuple[str, ...] = ()
     for_backups: bool = False
     mention_others: bool = True
     workload: WorkloadSelection = field(default_factory=WorkloadSelection)

@@ -235,6 +235,7 @@ def survey_hosts(
             hint=hosts.unreachable_hint(world, unreachable[0].name, unreachable[0].unreachable),
         )
     _require_matches(survey, paths)
+    survey = replace(survey, ignored_checks=world.where.ignored_checks)
     survey = without_powered_off(world, recovery_stores.note_skipped(survey, world.inventory), powered_off)
     if salvage:
         survey = with_salvaged_dbs(survey, files, resolve_source(survey, source))

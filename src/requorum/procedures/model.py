@@ -291,6 +291,7 @@ class Plan:
     restore: Restore | None = None  # set if this rebuild goes back to a snapshot on purpose
     lost_writes: LostWrites | None = None  # what the lost writes changed, if they could be read
     key_files: tuple[KeyFile, ...] = ()  # the certificates and keys that the run puts back from stored backups
+    ignored_checks: tuple[str, ...] = ()  # the start checks that the operator has overridden
 
     @property
     def stops_live_cluster(self) -> bool:

@@ -73,6 +73,7 @@ def new_plan(
             (file.path, file.packing.url) for file in survey.snapshots if file.packing and file.packing.url
         ),
         seen_revision=survey.seen_revision,
+        ignored_checks=survey.ignored_checks,
         full=any(_is_at_quota(member) for member in survey.members),
         auth_enabled=authentication.user_store(survey).enabled,
         earlier_runs=_earlier_runs(survey),

@@ -23,6 +23,7 @@ PAGE_FORMATS = ("md", "html")
 
 @click.command()
 @options.cluster_selection
+@options.ignored_checks
 @options.stores
 @options.powered_off
 @options.seen_revision

@@ -24,6 +24,7 @@ def member() -> None:
 @member.command("replace")
 @click.argument("name", shell_complete=completion.members)
 @options.cluster_selection
+@options.ignored_checks
 @click.option(
     "--with",
     "on",

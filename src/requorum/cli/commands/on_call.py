@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 @click.command("on-call")
 @options.cluster_selection
+@options.ignored_checks
 @options.stores
 def on_call(where: HostSelection) -> int:
     """Walk through a recovery, one question at a time. Requires a terminal.

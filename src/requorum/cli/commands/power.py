@@ -183,6 +183,7 @@ def shutdown(
 
 @click.command()
 @options.cluster_selection
+@options.ignored_checks
 @options.powered_off
 @click.option(
     "--wake",

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 @click.command()
 @options.cluster_selection
+@options.ignored_checks
 @options.stores
 @options.snapshots
 @click.option(

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     "the named or newest stored backup's, as on freshly installed hosts. Missing files are put back without this option.",
 )
 @options.cluster_selection
+@options.ignored_checks
 @options.stores
 @options.powered_off
 @options.without()

@@ -24,6 +24,7 @@ _ON_THEIR_HOSTS = suggest(
 @click.command()
 @click.argument("dirs", nargs=-1, type=click.Path(path_type=Path))
 @options.cluster_selection
+@options.ignored_checks
 @options.stores
 @options.snapshots
 @options.powered_off

@@ -34,6 +34,7 @@ SENT = (
     "evidence/packing.py",
     "evidence/salvage.py",
     "evidence/shutdown_record.py",
+    "evidence/start.py",
     "evidence/stores.py",
     "hosts/__init__.py",
     "hosts/credentials.py",

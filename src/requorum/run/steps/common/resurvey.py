@@ -294,7 +294,7 @@ def survey_again(
     members = tuple(_without_own_files(member, plan.run) for member in survey.members)
     # A store that has become unreachable must not make the disks look complete.
     stores = replace(survey.stores, missed=survey.stores.missed or plan.missed_backup)
-    survey = replace(survey, members=members, stores=stores)
+    survey = replace(survey, members=members, stores=stores, ignored_checks=plan.ignored_checks)
     if not (plan.restore or plan.switches or (plan.named and plan.source and not plan.source.salvage)):
         survey = with_salvaged_dbs(survey, files, plan.source.id if plan.source else "")
     survey = key_files.without_repaired(replace(survey, seen_revision=plan.seen_revision), plan.key_files)

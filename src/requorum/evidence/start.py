@@ -1,0 +1,65 @@
+"""What a member's host offers to a start of etcd, as measured during a survey."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+Firewall = Literal["", "firewalld", "ufw", "nftables", "iptables"]
+Outcome = Literal["connected", "refused", "unreachable", "no-route", "timeout"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TakenPort:
+    """An address and port that etcd cannot bind. ``pid`` is 0 if the owner is unknown. ``unit`` is its systemd service."""
+
+    address: str
+    port: int
+    pid: int = 0
+    program: str = ""
+    unit: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FileSystem:
+    """The file system that holds ``path``. ``free_inodes`` is None if it has no fixed number of inodes."""
+
+    path: str
+    mount_point: str
+    free: int
+    free_inodes: int | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PeerProbe:
+    """An attempt to connect to the peer URL ``url`` of ``member``. ``source`` is the address that it came from."""
+
+    member: str
+    url: str
+    outcome: Outcome
+    source: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StartFacts:
+    """The state of a member's host. The defaults mean that no obstacle was found, or that nothing was measured.
+
+    - ``missing_addresses``: the addresses that etcd listens on, but that cannot be bound on the host.
+    - ``host_addresses``: the host's own addresses without the loopback ones, those of the default routes first.
+    - ``file_systems``: those of the data dir and the WAL, followed by those that the supervisor writes to.
+    - ``bad_keys``: the private keys that are empty, or do not belong to their certificates.
+    - ``peers``: the connections that this host tried to make to the other members.
+    - ``kubeadm``: whether the host has kubeadm, and its layout of certificates.
+    - ``kubelet_can_bootstrap``: whether kubelet has a bootstrap kubeconfig, and so starts with an expired certificate.
+    """
+
+    hostname: str = ""
+    missing_addresses: tuple[str, ...] = ()
+    host_addresses: tuple[str, ...] = ()
+    taken_ports: tuple[TakenPort, ...] = ()
+    file_systems: tuple[FileSystem, ...] = ()
+    bad_keys: tuple[str, ...] = ()
+    peers: tuple[PeerProbe, ...] = ()
+    firewall: Firewall = ""
+    kubeadm: bool = False
+    kubelet_can_bootstrap: bool = False
