@@ -71,6 +71,8 @@ class MemberConfig:
     - ``client``: the files that replace those three if they cannot work
     - ``certificates``: all certificate files that the member itself uses
     - ``private_keys``: the paths of the key files of those certificates
+    - ``listen_urls``: every URL that etcd binds; empty if it does so in a network namespace of its own
+    - ``server_certificate``, ``server_key``: the TLS files with which it serves clients
     - ``peer``: the TLS files for peer connections
     - ``corrupt_check``: whether the member compares its data with its peers' before it starts serving
     - ``settings``: all explicitly configured settings
@@ -97,6 +99,9 @@ class MemberConfig:
     hazards: tuple[Hazard, ...] = ()
     unsafe_no_fsync: bool = False
     listen_peer_urls: tuple[str, ...] = field(default=(), compare=False)  # older plans lack them
+    listen_urls: tuple[str, ...] = field(default=(), compare=False)
+    server_certificate: str = field(default="", compare=False)
+    server_key: str = field(default="", compare=False)
     private_keys: tuple[str, ...] = field(default=(), compare=False)
     client: ClientTls | None = field(default=None, compare=False)
 

@@ -16,6 +16,13 @@ from requorum.hosts.system.peer_transfer import PeerTls
 DEFAULT_QUOTA = 2 << 30
 DEFAULT_PEER_URL = "http://localhost:2380"
 CERTIFICATES = ("trusted-ca-file", "cert-file", "peer-trusted-ca-file", "peer-cert-file")
+_LISTENERS = {
+    "listen-peer-urls": DEFAULT_PEER_URL,
+    "listen-client-urls": "http://localhost:2379",
+    "listen-client-http-urls": "",
+    "listen-metrics-urls": "",
+}
+"""The settings with URLs that etcd binds at its start, and their defaults."""
 
 
 def variable_name(flag: str) -> str:
@@ -188,6 +195,11 @@ def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] 
         key=files["key"],
         peer=_peer_tls(data),
         listen_peer_urls=tuple(_split_list(data.get("listen-peer-urls"))),
+        listen_urls=tuple(
+            url for flag, default in _LISTENERS.items() for url in _split_list(data.get(flag) or default)
+        ),
+        server_certificate=str(data.get("cert-file") or ""),
+        server_key=str(data.get("key-file") or ""),
         corrupt_check=_is_true(data.get("experimental-initial-corrupt-check"))
         or _gates_enable_corrupt_check(data.get("feature-gates")),
         certificates=tuple(str(data[flag]) for flag in CERTIFICATES if data.get(flag)),

@@ -33,6 +33,8 @@ STARTS_WHEN_UNFENCED = False
 def read_config(host: Connection, deployment: ContainerDeployment) -> MemberConfig:
     """Read the member's configuration and translate its paths to host paths."""
     config = discovery.read_config(host, deployment)
+    if deployment.run.last("network") != "host":
+        config = replace(config, listen_urls=())
     return replace(config, hazards=config.hazards + old_drop_in.hazards(host, deployment.service, read_written))
 
 

@@ -45,6 +45,7 @@ def read(host: Connection, container: Container, start: Start) -> MemberConfig:
         config,
         peer_urls=name_resolution.peer_urls(config),
         listen_peer_urls=config.listen_peer_urls if container.host_network else (),
+        listen_urls=config.listen_urls if container.host_network else (),
         ca=config.ca or (_kolla_authority(host, start) if config.cert else ""),
         hazards=tuple(
             replace(hazard, remedy=hazard.remedy + recreate) if hazard.refuses and hazard.where == title else hazard

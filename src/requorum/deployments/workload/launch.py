@@ -135,6 +135,7 @@ def member_config(host: HelperConnection, launch: Launch) -> MemberConfig:
         config,
         endpoint=_own_endpoint(config, description),
         listen_peer_urls=(),  # they may name the helper's address
+        listen_urls=(),
         hazards=(*config.hazards, *found),
     )
 
