@@ -10,7 +10,6 @@ from requorum.etcdfiles import datadir
 from requorum.evidence.model import DiskLayout
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.shell.connection import Shell
-from requorum.hosts.system import mounts
 from requorum.survey.member import shell_fallback
 from requorum.survey.readers import disk_layout
 from tests.contract.test_hosts import open_local_session
@@ -157,29 +156,3 @@ def test_immutable_flag_is_an_obstacle_only_on_etcd_files(root: Path) -> None:
             assert ("chattr" in _read_layout(LocalConnection(), root).remedy) is reported
         finally:
             subprocess.run(["chattr", "-i", path], check=True, timeout=10)
-
-
-FSTAB = """# /etc/fstab
-UUID=1  /                   ext4  defaults  0 1
-UUID=2  /var/lib/etcd       xfs   noatime   0 2
-UUID=3  /srv/my\\040wal      xfs   nofail    0 2
-UUID=4  /mnt/usb            vfat  noauto,ro 0 0
-UUID=5  none                swap  sw        0 0
-"""
-
-
-@pytest.mark.parametrize(
-    ("path", "mounted", "wanted"),
-    [
-        ("/var/lib/etcd/member/snap", "/", "/var/lib/etcd"),
-        ("/srv/my wal", "/", "'/srv/my wal'"),
-        ("/var/lib/etcd/member/snap", "/var/lib/etcd", ""),
-        ("/var/lib/etcd-events/member/snap", "/", ""),
-        ("/mnt/usb/wal", "/", ""),
-    ],
-)
-def test_unmounted_fstab_entry_is_an_obstacle(path: str, mounted: str, wanted: str) -> None:
-    """An empty mount point does not mean that the data is lost."""
-    directory = disk_layout.Directory(path=path, volume=f"64769 {mounted}", root=False, linked=False)
-    obstacle = disk_layout.missing_mount([directory], mounts.parse_fstab(FSTAB))
-    assert (obstacle.remedy.startswith(f"run `mount {wanted}`, then") if obstacle else wanted == "") is True

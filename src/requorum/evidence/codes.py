@@ -17,6 +17,7 @@ UNKNOWN: Mapping[str, str] = {
     "io-error": "The disk or the operating system returned a read error.",
     "changed": "The file changed while it was being read.",
     "unreachable": "The host is unreachable.",
+    "not-mounted": "The file belongs on a volume that is not mounted.",
     "not-installed": "etcd is not installed on the host.",
     "no-python": "Reading this value requires Python, which the host does not have.",
     "not-running": "The member's etcd is not running.",

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from requorum.deployments.controlplane.values import Service as Service
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.hosts.ssh.address import HERE, Address
+from requorum.hosts.system.hidden_data import MissingMount
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +42,7 @@ class DiskLayout:
     - ``obstacle``: why the files cannot be moved, or empty if they can be.
     - ``remedy``: how to remove that obstacle.
     - ``read_only``: whether the location is read-only, even for etcd.
+    - ``unmounted``: the volumes that the directories belong on, but that are not mounted.
     """
 
     data_dir: str
@@ -58,6 +60,7 @@ class DiskLayout:
     remedy: str = ""
     read_only: bool = False
     wal_fixed: bool = False
+    unmounted: tuple[MissingMount, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

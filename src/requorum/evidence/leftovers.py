@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from requorum.hosts.system.hidden_data import HidingMount
+
 CUT_OFF_LOG = "cut-off log"
 RECEIVED_DB = "received db"
 DB = "db"
@@ -166,6 +168,7 @@ class Leftovers:
     """Everything found in and near one member's data dir, other than its db and WAL.
 
     - ``held``: files that were moved or deleted while etcd has them open.
+    - ``hidden_by``: a mount that covers the files that etcd has open. Those files are not in ``held``.
     - ``v2_keys``: the number of v2 API keys, which are not stored in any db. ``v2_some`` lists a few examples.
     - ``written``: the highest commit index and revision in the server log.
     - ``created``: the Unix time at which the ``member`` directory last changed, or 0 if it is unknown. etcd changes
@@ -184,3 +187,4 @@ class Leftovers:
     v2_requests: int = 0
     """The number of clients' v2 API requests that etcd would replay at its next start."""
     backup_jobs: tuple[BackupJob, ...] = ()
+    hidden_by: HidingMount | None = None

@@ -9,7 +9,7 @@ from requorum.grammar import format_count
 from requorum.proof.access import Problem
 from requorum.survey.member.endpoint import CREDENTIALS_HINT
 from requorum.verdict import model
-from requorum.verdict.checks import leftovers, refusals, settings, versions
+from requorum.verdict.checks import hidden_data, leftovers, refusals, settings, versions
 from requorum.verdict.checks.certificates import certificate_faults
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding, Level, Verdict
@@ -88,6 +88,9 @@ def check_host(survey: Survey, host: HostEvidence, *, local_binaries: bool) -> I
         yield "settings", "danger", setup_problem(member) or _join(settings.refusal(survey, [member]))
         if member.layout:
             yield "data", "danger", _join((member.layout.obstacle, member.layout.remedy))
+        for finding in hidden_data.findings(survey):
+            if finding.subject == member.name:
+                yield "data", "danger", _join((finding.text, finding.fix))
         for part in (member.db, member.log):
             if isinstance(part, Unknown) and not setup_problem(member):
                 yield "data", "warning", f"cannot read the member's data: {part.unknown}"

@@ -40,6 +40,7 @@ TimelineState = Literal[
     "other incarnation",
     "altered db",
     "moved",
+    "unmounted",
     "restored over",
     "snapshots diverge",
     "unconfirmed replay",
@@ -299,6 +300,11 @@ RULES = (
         histories="moved",
     ),
     _which_timeline(
+        code="volume-not-mounted",
+        why="a volume that is not mounted may have writes that every other source lacks",
+        histories="unmounted",
+    ),
+    _which_timeline(
         code="restore-dropped-writes",
         why="a manual restore replaced a WAL that has later writes, and the restored members have none of their own",
         histories="restored over",
@@ -444,6 +450,7 @@ _FACT_DESCRIPTIONS = {
         "other incarnation": "a db and the WALs have different histories",
         "altered db": "a db has newer writes, but it contradicts the WAL",
         "moved": "the data was moved out of the data dirs",
+        "unmounted": "a member's volume is not mounted",
         "restored over": "a manual restore replaced a WAL that has later writes",
         "snapshots diverge": "the snapshots may be from different timelines",
         "unconfirmed replay": "it is unclear whether the WAL continues a snapshot",

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 from pathlib import Path
 
 from requorum.hosts.system.files import fsync_dir, xattr_names
+from requorum.hosts.system.mount_table import unescape
 from requorum.hosts.timeouts import time_limit
 
 _LABEL = "security.selinux"
-_OCTAL = re.compile(rb"\\([0-7]{3})")
 
 
 def copy_ownership(path: Path, reference: Path) -> None:
@@ -46,26 +45,4 @@ def list_mounts() -> list[Path]:
         lines = Path("/proc/self/mounts").read_bytes().splitlines()
     except FileNotFoundError:
         return []
-    return [Path(os.fsdecode(_OCTAL.sub(_unescape_octal, line.split()[1]))) for line in lines]
-
-
-def list_fstab_mounts() -> list[str]:
-    """Return the mount points that /etc/fstab mounts at boot."""
-    try:
-        return parse_fstab(Path("/etc/fstab").read_text(errors="surrogateescape"))
-    except FileNotFoundError:
-        return []
-
-
-def parse_fstab(fstab: str) -> list[str]:
-    """Return the mount points in the text of an fstab file, except those marked ``noauto``."""
-    lines = [line.split() for line in fstab.splitlines() if not line.lstrip().startswith("#")]
-    return [
-        os.fsdecode(_OCTAL.sub(_unescape_octal, os.fsencode(fields[1])))
-        for fields in lines
-        if len(fields) > 2 and fields[1].startswith("/") and "noauto" not in (*fields[3:4], "")[0].split(",")
-    ]
-
-
-def _unescape_octal(escaped: re.Match[bytes]) -> bytes:
-    return bytes([int(escaped[1], 8)])
+    return [Path(unescape(os.fsdecode(line.split()[1]))) for line in lines]

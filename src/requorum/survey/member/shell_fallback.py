@@ -42,7 +42,7 @@ from requorum.evidence.model import (
 )
 from requorum.hosts.shell import connection
 from requorum.hosts.shell.connection import Shell
-from requorum.hosts.system import commands, files, mounts
+from requorum.hosts.system import commands, files, hidden_data
 from requorum.survey.readers import causes, disk_layout
 from requorum.survey.readers import data_dir as data_dir_reader
 from requorum.survey.readers import wal as wal_reader
@@ -335,9 +335,10 @@ def read_layout(host: Shell, layout: Layout) -> DiskLayout | Unknown:
         )
         free, wal_free = (host.call(files.measure_free_space, Path(directory.path)) for directory in (snap, wal))
         used, links = int(lines[20]) * 512, lines[21:]
+        unmounted = host.call(hidden_data.find_missing_mounts, [snap.path, wal.path])
     except (OSError, ValueError, IndexError) as err:
         return Unknown(code=causes.code_of(err), unknown=f"{layout.data_dir}: {err}")
-    obstacle = next(filter(None, (_missing_mount(host, directory) for directory in (snap, wal))), Obstacle())
+    obstacle = Obstacle()
     for path, (real, _, _, _, problem) in zip(paths, rows, strict=True):
         if problem and not obstacle.why:
             obstacle = (
@@ -347,13 +348,9 @@ def read_layout(host: Shell, layout: Layout) -> DiskLayout | Unknown:
             )
     if links and not obstacle.why:
         obstacle = disk_layout.symlinked_file(links[0], host.check_output('readlink -m -- "$1"', links[0]).strip())
-    return disk_layout.build_layout(data, member, snap, wal, used=used, free=free, wal_free=wal_free, obstacle=obstacle)
-
-
-def _missing_mount(host: Shell, directory: Directory) -> Obstacle | None:
-    """Return an :class:`Obstacle` if the directory is empty and its file system in /etc/fstab is not mounted."""
-    fstab = host.check_output(shell_scripts.load("survey/member/scripts/read_fstab_if_empty.sh"), directory.path)
-    return disk_layout.missing_mount([directory], mounts.parse_fstab(fstab))
+    return disk_layout.build_layout(
+        data, member, snap, wal, used=used, free=free, wal_free=wal_free, obstacle=obstacle, unmounted=unmounted
+    )
 
 
 def read_snapshot(host: Shell, path: str, name: str, *, in_full: bool) -> SnapshotEvidence:

@@ -7,13 +7,12 @@ uses only the resolved paths.
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from requorum.etcdfiles.datadir import Layout
 from requorum.evidence.model import DiskLayout, Unknown
-from requorum.hosts.system import files, member_files, mounts
+from requorum.hosts.system import files, hidden_data, member_files, mounts
 from requorum.shellwords import quote
 from requorum.survey.readers import causes
 
@@ -51,11 +50,6 @@ def read_layout(layout: Layout) -> DiskLayout | Unknown:
         member = os.path.dirname(layout.snap_dir)
         data, inner, snap, wal = (_resolve(name) for name in (layout.data_dir, member, layout.snap_dir, layout.wal_dir))
         etcd_files = [*_etcd_files(snap.path, log=False), *_etcd_files(wal.path, log=True)]
-        empty = [
-            directory
-            for directory in (snap, wal)
-            if not any(os.path.dirname(path) == directory.path for path in etcd_files)
-        ]
         return build_layout(
             data,
             inner,
@@ -64,8 +58,8 @@ def read_layout(layout: Layout) -> DiskLayout | Unknown:
             used=sum(os.lstat(name).st_blocks * 512 for name in etcd_files),
             free=files.measure_free_space(Path(snap.path)),
             wal_free=files.measure_free_space(Path(wal.path)),
-            obstacle=missing_mount(empty, mounts.list_fstab_mounts())
-            or _find_obstacle([layout.data_dir, member, layout.snap_dir, layout.wal_dir], etcd_files),
+            obstacle=_find_obstacle([layout.data_dir, member, layout.snap_dir, layout.wal_dir], etcd_files),
+            unmounted=hidden_data.find_missing_mounts([snap.path, wal.path]),
         )
     except OSError as err:
         return Unknown(code=causes.code_of(err), unknown=f"{err.filename or layout.data_dir}: {err.strerror}")
@@ -81,6 +75,7 @@ def build_layout(
     free: int,
     wal_free: int,
     obstacle: Obstacle,
+    unmounted: tuple[hidden_data.MissingMount, ...],
 ) -> DiskLayout:
     """Build the disk layout from resolved directories.
 
@@ -108,6 +103,7 @@ def build_layout(
         remedy=obstacle.remedy,
         read_only=obstacle.read_only,
         wal_fixed=wal.root or wal.linked,
+        unmounted=unmounted,
     )
 
 
@@ -155,29 +151,6 @@ def _find_obstacle(directories: list[str], etcd_files: list[str]) -> Obstacle:
             remedy=f"run `chattr -i -a {quote(path)}`, then rerun requorum",
         )
     return Obstacle()
-
-
-def missing_mount(empty: Sequence[Directory], wanted: Sequence[str]) -> Obstacle | None:
-    """Return an :class:`Obstacle` if one of the ``empty`` directories belongs on a file system that is not mounted.
-
-    ``wanted`` lists the mount points in /etc/fstab. The data may be intact on the unmounted disk, and mounting it later
-    would hide anything that is written to the directory now.
-    """
-    for directory in empty:
-        mount_point = directory.volume.partition(" ")[2]
-        missing = [
-            path
-            for path in wanted
-            if len(path) > len(mount_point) and f"{directory.path}/".startswith(f"{path.rstrip('/')}/")
-        ]
-        if missing:
-            path = max(missing, key=len)
-            return Obstacle(
-                why=f"{path} is listed in /etc/fstab but is not mounted; the member's data may be on that disk",
-                remedy=f"run `mount {quote(path)}`, then rerun requorum; if the disk is lost, remove its "
-                "/etc/fstab entry instead of mounting it",
-            )
-    return None
 
 
 def broken_directory_link(path: str, target: str) -> Obstacle:

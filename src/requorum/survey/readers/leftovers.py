@@ -32,7 +32,7 @@ from requorum.evidence.leftovers import (
     Leftovers,
 )
 from requorum.evidence.model import LogEvidence
-from requorum.hosts.system import open_files, processes
+from requorum.hosts.system import hidden_data, open_files, processes
 from requorum.hosts.timeouts import time_limit
 from requorum.survey.readers import backup_jobs, leftover_runs, server_log
 from requorum.survey.readers import wal as wal_reader
@@ -102,11 +102,16 @@ def scan(
     keys = v2keys.read(layout.snap_dir, layout.wal_dir)
     if keys.read_error:
         scanner.skip(layout.wal_dir, f"the search for v2 keys is incomplete: {keys.read_error}")
+    held = find_displaced_files(layout, pids)
+    hidden_by = (
+        hidden_data.find_hiding_mount([layout.data_dir, layout.snap_dir, layout.wal_dir], pids) if held else None
+    )
     return Leftovers(
         files=tuple(_describe_files(scanner)),
         folders=tuple(_describe_directories(scanner, member_id, _urls_of(layout.db, member_id))),
         runs=tuple(leftover_runs.find(scanner)),
-        held=find_displaced_files(layout, pids),
+        held=tuple(file for file in held if file.deleted or not hidden_by),
+        hidden_by=hidden_by,
         backup_jobs=backup_jobs.find(data_dir) if units else (),
         v2_keys=keys.count,
         v2_some=keys.examples,

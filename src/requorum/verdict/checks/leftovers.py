@@ -23,6 +23,7 @@ from requorum.evidence.model import (
     is_power_run,
 )
 from requorum.shellwords import quote
+from requorum.verdict.checks import hidden_data
 from requorum.verdict.codes import FindingCode, Reason
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.model import Finding, Level
@@ -85,7 +86,8 @@ def _is_serving(member: MemberEvidence) -> bool:
 def _check_member(
     member: MemberEvidence, leftovers: Leftovers, survey: Survey
 ) -> Iterator[tuple[FindingCode, Level, str]]:
-    if leftovers.held:
+    # If a volume was unmounted while a container used it, nothing was moved, and mounting it brings the files back.
+    if any(file.deleted or not hidden_data.missing_mounts(member) for file in leftovers.held):
         yield "open-files-displaced", "danger", _describe_displaced_files(member, leftovers)
     for directory in leftovers.folders:
         if any(not file.deleted and file.path.startswith(f"{directory.path}/") for file in leftovers.held):

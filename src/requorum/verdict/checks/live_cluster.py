@@ -13,6 +13,7 @@ from requorum.evidence.member_state import is_examined, may_have_quorum
 from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey, Unknown
 from requorum.grammar import join_names
 from requorum.shellwords import operand
+from requorum.verdict.checks import hidden_data
 from requorum.verdict.checks.members import is_inaccessible
 from requorum.verdict.checks.stopped_disk import MAX_IN_FLIGHT, ahead_of_live
 from requorum.verdict.cluster.db_checks import describe_separate_restore
@@ -60,6 +61,12 @@ class LiveState:
 
 def check_live_cluster(survey: Survey, cluster: ClusterView, snapshots: Sequence[Source]) -> LiveState:
     """Determine which members are serving, and check their data against the stopped members and ``snapshots``."""
+    live = _find_live_state(survey, cluster, snapshots)
+    # Every other remedy would replace or restore data that may be intact.
+    return replace(live, advice=hidden_data.advice(survey) or live.advice)
+
+
+def _find_live_state(survey: Survey, cluster: ClusterView, snapshots: Sequence[Source]) -> LiveState:
     disk_owners = cluster.identities.same_disk
     responding = {member.name for member in survey.members if _has_leader(member)}
     # If two members share a disk and both respond, they are one etcd listed twice. If only one responds, keep it.
@@ -149,6 +156,7 @@ def describe_down_members(live: LiveState, survey: Survey, cluster: ClusterView)
     clauses += [f"{name} was removed from the cluster" for name in removed]
     clauses += [f"replace {', '.join(broken)} (never restore a single member from a snapshot)"] if broken else []
     clauses += [f"{', '.join(inaccessible)} could not be inspected"] if inaccessible else []
+    clauses += filter(None, [hidden_data.advice(survey)])
     return "; ".join(clauses)
 
 
@@ -271,6 +279,8 @@ def _check_missing_writes(
     for ahead in sorted(disks_ahead, key=lambda ahead: ahead.db_untrusted):
         advice = f"{live.advice}; alternatively, to discard that member's data, move its data dir aside and replace the member"
         return replace(live, conflict=ahead.code, text=ahead.text, advice=advice, db_untrusted=ahead.db_untrusted)
+    if any(member in live.serving for member in hidden_data.affected(survey)):
+        return live  # a backup is ahead of the wrong data, which is no reason to restore it
     served = max(_status_of(member).revision for member in live.serving)
     names = ", ".join(member.name for member in live.serving)
     for snapshot in snapshots:

@@ -1,0 +1,199 @@
+"""Report members whose data is on a volume that is not mounted, or whose open files are hidden by a mount.
+
+Invariant: the files on a bare mount point are not the member's disk. That disk was not read, and may hold the newest
+data.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from requorum.deployments import restart_commands
+from requorum.deployments.restart_commands import Restart
+from requorum.evidence.model import MemberEvidence, Survey, Unknown
+from requorum.grammar import join_names
+from requorum.hosts.system.hidden_data import HidingMount, MissingMount
+from requorum.shellwords import Line, chain, line, operands
+from requorum.verdict.codes import Reason
+from requorum.verdict.model import Finding, Source
+from requorum.verdict.rules import TimelineState
+
+CHECK = "mount"
+"""The name of the start check, for ``--ignore-check``."""
+
+
+def missing_mounts(member: MemberEvidence) -> tuple[MissingMount, ...]:
+    """Return the volumes that a member lacks. A copy of a data dir, which has no configuration, lacks none."""
+    return member.layout.unmounted if member.layout and member.known_config else ()
+
+
+def hiding_mount(member: MemberEvidence) -> HidingMount | None:
+    """Return the mount that hides the files of a member's running etcd, if there is one."""
+    return member.leftovers.hidden_by if member.leftovers else None
+
+
+def is_unmounted(survey: Survey, member: MemberEvidence) -> bool:
+    """Return whether a member's disk was not read because it is not mounted, unless the operator ignores that."""
+    return CHECK not in survey.ignored_checks and bool(missing_mounts(member))
+
+
+def affected(survey: Survey) -> list[MemberEvidence]:
+    """Return the members with either problem, unless the operator ignores them."""
+    members = () if CHECK in survey.ignored_checks else survey.members
+    return [member for member in members if missing_mounts(member) or hiding_mount(member)]
+
+
+def without_bare_disks(survey: Survey) -> Survey:
+    """Return the survey without the files on bare mount points, and without everything that was derived from them."""
+    names = {member.name for member in survey.members if is_unmounted(survey, member)}
+    if not names:
+        return survey
+    forks = [
+        replace(fork, groups=tuple(filter(None, (tuple(n for n in group if n not in names) for group in fork.groups))))
+        for fork in survey.forks
+    ]
+    compared = [
+        replace(comparison, stands=tuple(value for value in comparison.stands if value.member not in names))
+        for comparison in survey.compared
+    ]
+    return replace(
+        survey,
+        members=tuple(_as_unread(member) if member.name in names else member for member in survey.members),
+        forks=tuple(fork for fork in forks if len(fork.groups) > 1),
+        compared=tuple(comparison for comparison in compared if len(comparison.stands) > 1),
+        untied=tuple(it for it in survey.untied if names.isdisjoint(value.member for value in it.stands)),
+        merged=tuple(
+            it for it in survey.merged if names.isdisjoint((it.base, it.follows, *(p.member for p in it.pieces)))
+        ),
+        fits=tuple(fit for fit in survey.fits if names.isdisjoint((fit.base, fit.follows))),
+        assumed_restores=tuple(it for it in survey.assumed_restores if it.fit.follows not in names),
+        salvaged=tuple(it for it in survey.salvaged if names.isdisjoint((it.name, it.fit and it.fit.follows))),
+    )
+
+
+def _as_unread(member: MemberEvidence) -> MemberEvidence:
+    unread = Unknown(code="not-mounted", unknown=f"{missing_mounts(member)[0].point} is not mounted")
+    return replace(member, db=unread, log=unread, tail=unread)
+
+
+def question(survey: Survey, sources: Sequence[Source]) -> Reason[TimelineState] | None:
+    """Return why a cluster that cannot start must not be rebuilt yet, unless a source is proven to have every write."""
+    names = [member.name for member in survey.members if is_unmounted(survey, member)]
+    if not names or (sources and sources[0].loss.proven_none):
+        return None
+    return Reason("unmounted", f"the data of {join_names(names)} was not read; {advice(survey)}")
+
+
+def advice(survey: Survey) -> str:
+    """Return what must come before any other repair, or an empty string if no member is affected."""
+    hosts = join_names(dict.fromkeys(member.host for member in members)) if (members := affected(survey)) else ""
+    return hosts and f"fix the mount on {hosts} first, then run the survey again"
+
+
+def findings(survey: Survey) -> list[Finding]:
+    """Return a danger for each member with either problem. ``survey`` must include the files on bare mount points."""
+    members = [member for member in survey.members if missing_mounts(member) or hiding_mount(member)]
+    fix = _fix(survey, members)
+    return [_finding(member, fix) for member in members]
+
+
+def _finding(member: MemberEvidence, fix: str) -> Finding:
+    if not (missing := missing_mounts(member)):
+        hiding = hiding_mount(member)
+        assert hiding is not None
+        return _hidden_finding(member, hiding, fix)
+    first = missing[0]
+    problem = f"was mounted after the bind mount {first.bind_point}" if first.mounted else "is not mounted"
+    evidence = [f"{mount.file} mounts {mount.source} at {mount.point}" for mount in missing]
+    if member.readable_db or member.wal:
+        path = first.bind_source or (member.layout.data_dir if member.layout else member.data_dir)
+        path = path if path.startswith(first.point) else first.point
+        evidence.append(
+            f"etcd has written to the bare directory {path}{_revision(member)}; those writes are not on the "
+            "volume, and their files remain underneath the mount"
+        )
+    entry = f"disable {first.unit}" if first.unit else f"remove the entry from {first.file}"
+    return Finding(
+        code="volume-not-mounted",
+        level="danger",
+        subject=member.name,
+        text=f"etcd's data belongs on the volume {first.point}, which {problem}",
+        evidence="; ".join(evidence),
+        fix=f"{fix}. If the volume is lost, or you moved the data off it on purpose, {entry} instead",
+    )
+
+
+def _hidden_finding(member: MemberEvidence, hiding: HidingMount, fix: str) -> Finding:
+    served = f" and serves revision {member.status.revision}" if member.status else ""
+    evidence = f"etcd (pid {hiding.pid}) has {hiding.paths[0]} open underneath the mount of {hiding.source}{served}"
+    if _is_volume_empty(member):
+        evidence += "; the volume has no etcd data, so a restart with the mount in place would start empty"
+        fix += f". Move the data to the volume before {hiding.point} is mounted again, as it may be at the next boot"
+    else:
+        evidence += (
+            f"; the volume has other data{_revision(member)}, which lacks this etcd's writes; their files remain "
+            "underneath the mount"
+        )
+        fix += f". If the hidden files are the data to keep, unmount {hiding.point} before etcd starts"
+    return Finding(
+        code="files-hidden-by-mount",
+        level="danger",
+        subject=member.name,
+        text=f"{hiding.point} was mounted after etcd started, and hides the files that etcd is using",
+        evidence=evidence,
+        fix=fix,
+    )
+
+
+def _revision(member: MemberEvidence) -> str:
+    revision = member.replay.revision if member.replay else member.readable_db.revision if member.readable_db else 0
+    return f" (revision {revision})" if revision else ""
+
+
+def _is_volume_empty(member: MemberEvidence) -> bool:
+    return all(isinstance(part, Unknown) and part.code == "absent" for part in (member.db, member.log))
+
+
+def _fix(survey: Survey, members: Sequence[MemberEvidence]) -> str:
+    """Return the commands for all affected members.
+
+    All of them stop before any starts. A cluster that was bootstrapped again has the old IDs, so its leader could
+    overwrite the WAL of a member that returns with the real data.
+    """
+    restarts = [(member, _restart(survey, member)) for member in members]
+    if len(members) == 1:
+        steps = [(member.host, (*it.stop, *_mount_commands(member), *it.start)) for member, it in restarts]
+    else:
+        steps = [(member.host, it.stop) for member, it in restarts]
+        steps += [(member.host, (*_mount_commands(member), *it.start)) for member, it in restarts]
+    text = "; then ".join(f"on {host}, run `{chain(*commands)}`" for host, commands in steps if commands)
+    manual = [member.name for member, it in restarts if not it.start]
+    return f"{text}; then start etcd on {join_names(manual)}" if manual else text
+
+
+def _restart(survey: Survey, member: MemberEvidence) -> Restart:
+    # Kubernetes caches what it read from the wrong data, and its watches do not survive the jump in revisions.
+    may_have_served = member.readable_db or member.wal or hiding_mount(member)
+    hosts = [host for host in survey.hosts if host.name == member.host and may_have_served]
+    return restart_commands.of_member(
+        member.known_deployment,
+        member.known_process.pids if member.known_process else (),
+        [service for host in hosts for service in host.services],
+        [pod for host in hosts for pod in host.pods],
+    )
+
+
+def _mount_commands(member: MemberEvidence) -> list[Line]:
+    missing = missing_mounts(member)
+    if not missing:
+        hiding = hiding_mount(member)
+        return [line("umount", hiding.point)] if hiding and _is_volume_empty(member) else []
+    binds = {mount.bind_point: mount.bind_source for mount in missing if mount.bind_point}
+    return [
+        *(line("umount", point) for point in binds),
+        *(
+            line("systemctl", "start", *operands(mount.unit)) if mount.unit else line("mount", mount.point)
+            for mount in missing
+            if not mount.mounted
+        ),
+        *(line("mount", "--bind", source, point) for point, source in binds.items()),
+    ]
