@@ -90,6 +90,7 @@ ERRORS: Mapping[str, str] = {
     "target-is-member": "The host chosen for the new member is configured with an existing member's name or peer URL.",
     "target-unusable": "The chosen host cannot run the new member.",
     "start-blocked": "A member cannot start for a reason unrelated to its data.",
+    "repair-refused": "requorum cannot renew the certificates or change the address on a host.",
     "writes-since-recovery": "A rollback would revert writes accepted since the recovery.",
     "irreversible": "A membership change cannot be rolled back.",
     "run-superseded": "The run cannot be rolled back, because a later run has changed the cluster.",

@@ -52,6 +52,7 @@ WARNINGS: Mapping[str, str] = {
     "keys-differ": "A host has another CA, service account key or encryption key than the restored backup.",
     "keys-not-compared": "The backup's keys could not be opened, so they were not compared with the hosts'.",
     "kubeconfigs-outdated": "A restore replaces the CA that signed a host's kubeconfigs.",
+    "repair-incomplete": "A repair left something to do by hand, such as on the worker nodes.",
     "store-test-warned": "The test of the stores on a machine that gets a timer had warnings.",
     "credentials-not-saved": "A node's timer would not get the AWS credentials that this machine uses.",
     "host-files-missing": "A backup lacks some of a host's configuration files or keys.",
