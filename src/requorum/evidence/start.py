@@ -49,6 +49,8 @@ class StartFacts:
     - ``file_systems``: those of the data dir and the WAL, followed by those that the supervisor writes to.
     - ``bad_keys``: the private keys that are empty, or do not belong to their certificates.
     - ``peers``: the connections that this host tried to make to the other members.
+    - ``listening``: the ports on which the member's etcd listened both before and after those attempts.
+    - ``ca_keys``: each CA certificate of the member whose private key is next to it, and that key's path.
     - ``kubeadm``: whether the host has kubeadm, and its layout of certificates.
     - ``kubelet_can_bootstrap``: whether kubelet has a bootstrap kubeconfig, and so starts with an expired certificate.
     """
@@ -60,6 +62,8 @@ class StartFacts:
     file_systems: tuple[FileSystem, ...] = ()
     bad_keys: tuple[str, ...] = ()
     peers: tuple[PeerProbe, ...] = ()
+    listening: tuple[int, ...] = ()
+    ca_keys: tuple[tuple[str, str], ...] = ()
     firewall: Firewall = ""
     kubeadm: bool = False
     kubelet_can_bootstrap: bool = False

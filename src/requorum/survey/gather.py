@@ -48,6 +48,7 @@ from requorum.survey.member import (
     locating,
     shell_fallback,
     shutdown_record,
+    start_facts,
     status,
 )
 from requorum.survey.member.endpoint import Endpoint
@@ -108,7 +109,10 @@ def survey_hosts(
     etcd_optional = {host.name for host in host_evidence if host.name in assumed and host.has_api_server}
     members = [member for member in members if not (member.absent and member.host in etcd_optional)]
     members = leftovers.drop_member_dirs(members)
+    measured = Task(partial(start_facts.measure, members, host_evidence, connections), daemon=True)
     members = status.with_hashes(members, lambda member: connections[member.host])
+    facts, host_evidence = measured.result()
+    members = [*map(start_facts.with_facts, members, facts)]
     selection = Selection(members, given, backups, own_run, listing.result(), places.on_this_machine(inventory))
     results = compare_with_backups(members, selection, source, files, in_full=in_full, find_restores=find_restores)
     return _assemble_survey(
