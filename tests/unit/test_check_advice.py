@@ -5,9 +5,10 @@ from dataclasses import replace
 import pytest
 
 from requorum.evidence.model import Certificate, OffHost
-from requorum.proof import advice, check, renewal
+from requorum.proof import advice, check
 from requorum.verdict.checks import clocks
 from requorum.verdict.decide import decide
+from requorum.verdict.explain import renewal
 
 from .clusters import cluster, damaged, host, serving, stopped, unreachable
 from .evidence import peers
@@ -51,12 +52,14 @@ def test_a_wrong_clock_is_no_reason_to_renew_certificates(ahead):
         finding for finding in findings(with_clocks(*ahead)) if finding.code.startswith("certificate-")
     ]
     assert certificate_findings
-    assert all(finding.text.endswith(check.CLOCK_HINT) for finding in certificate_findings)
+    assert all(finding.fix.endswith(clocks.SET_CLOCK) for finding in certificate_findings)
 
 
 def test_a_certificate_that_has_expired_by_every_clock_is_renewed():
     results = findings(with_clocks(0, YEARS, 0, expires=NOW - DAY))
-    assert [renewal.ETCD in finding.text for finding in results if finding.code == "certificate-expired"] == [True] * 3
+    assert [
+        "the tool that issued it" in finding.fix for finding in results if finding.code == "certificate-expired"
+    ] == [True] * 3
 
 
 @pytest.mark.parametrize(

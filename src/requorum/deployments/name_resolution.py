@@ -59,19 +59,6 @@ def equivalent_peer_urls(host: Connection, config: MemberConfig, registered: Seq
     )
 
 
-def nonlocal_listen_addresses(host: Connection, config: MemberConfig) -> list[str]:
-    """Return the addresses in the member's ``listen-peer-urls`` that do not belong to its host."""
-    bound = sorted(
-        {
-            name
-            for url in config.listen_peer_urls
-            if url.startswith("http") and (name := _host_and_port(url)[0]).strip("0.:")
-        }
-    )
-    local_names = host.call(net.find_local_names, bound) if bound else ()
-    return [name for name in bound if name not in local_names]
-
-
 def _listens_at(config: MemberConfig, name: str) -> bool:
     """Return whether the member is configured to listen for peers on ``name``, a host name or IP address.
 

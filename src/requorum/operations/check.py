@@ -25,7 +25,7 @@ from requorum.operations.support import cron, ups
 from requorum.operations.support.blockers import Blockers
 from requorum.procedures import authentication, shutdown
 from requorum.procedures.replace import is_serving_voter
-from requorum.proof import access, renewal, trends
+from requorum.proof import access, trends
 from requorum.proof import check as checks
 from requorum.proof.check import Check
 from requorum.proof.prove import DataMismatch, Proof, compare
@@ -33,6 +33,7 @@ from requorum.reports.survey import SurveyAndVerdict
 from requorum.survey.member.endpoint import Denied, Endpoint
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.stored import StoredBackups
+from requorum.verdict.explain import renewal
 from requorum.verdict.model import Finding, Level
 
 __all__ = [

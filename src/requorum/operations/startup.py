@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from requorum.deployments import name_resolution
 from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, UsageError
 from requorum.evidence.model import STARTUP, Survey
 from requorum.hosts import machine
@@ -22,7 +21,7 @@ from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.operations.support import machines, run_hosts
 from requorum.polling import attempts
-from requorum.procedures import gates, shutdown
+from requorum.procedures import gates, obstacles, shutdown
 from requorum.procedures import startup as procedure
 from requorum.procedures.model import Plan, PowerSettings
 from requorum.proof import access
@@ -235,7 +234,7 @@ def _run_precheck(
     if decision.action == "refuse":
         raise NotStarted(decision.reason, assessment, cluster_access.inventory.cluster_option)
     if decision.action == "start":
-        _require_startable(cluster_access, survey, decision.start)
+        _require_startable(assessment, decision.start)
     return _Precheck(
         survey=survey,
         assessment=assessment,
@@ -451,31 +450,12 @@ def _check_clocks(
     ] if unsynchronized else []
 
 
-def _require_startable(cluster_access: ClusterAccess, survey: Survey, names: Sequence[str]) -> None:
-    if obstacles := [*procedure.start_blockers(survey, names), *_missing_addresses(cluster_access, survey, names)]:
-        raise Refused(
-            "; ".join(obstacles),
-            code="start-blocked",
-            changed=UNCHANGED,
-            hint="fix the problem, then rerun this command",
-        )
-
-
-def _missing_addresses(cluster_access: ClusterAccess, survey: Survey, names: Sequence[str]) -> Iterator[str]:
-    for member in survey.members:
-        deployment, config = member.known_deployment, member.known_config
-        if member.name not in names or deployment is None or config is None:
-            continue
-        on_host = not deployment.image or "kubelet.service" in deployment.units
-        for address in (
-            name_resolution.nonlocal_listen_addresses(cluster_access.connections[member.host], config)
-            if on_host
-            else ()
-        ):
-            yield (
-                f"{member.host} no longer has the address {address}, which {member.name} listens on (restore "
-                "the address, or update etcd's configuration and run `requorum recover`)"
-            )
+def _require_startable(assessment: SurveyAndVerdict, names: Sequence[str]) -> None:
+    blockers = "; ".join(procedure.start_blockers(assessment.survey, names))
+    other = Refused(blockers, code="start-blocked", changed=UNCHANGED, hint="fix the problem, then rerun this command")
+    obstacles.require_none(
+        assessment.survey, assessment.verdict, names, other=other if blockers else None, code="start-blocked"
+    )
 
 
 def _report(journal: Journal, notes: Sequence[str]) -> Startup:

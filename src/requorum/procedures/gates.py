@@ -9,20 +9,18 @@ from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.member_state import describe_not_examined, is_examined
 from requorum.evidence.model import DbEvidence, MemberEvidence, Survey, Unknown, known
 from requorum.evidence.stores import is_stored
-from requorum.procedures import names
+from requorum.procedures import names, obstacles
 from requorum.reasons import Reason
 from requorum.shellwords import join, operand, quote
 from requorum.verdict import model
-from requorum.verdict.checks import leftovers, members, packing, refusals, settings
-from requorum.verdict.checks.certificates import certificate_findings
-from requorum.verdict.checks.clocks import suspected_clock_error
+from requorum.verdict.checks import leftovers, members, packing, refusals
 from requorum.verdict.checks.live_cluster import may_be_serving
 from requorum.verdict.checks.members import is_inaccessible, is_not_located
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster.wal_checks import majority
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import describe_serving, loss_text
-from requorum.verdict.model import Finding, Source, Verdict
+from requorum.verdict.model import Source, Verdict
 from requorum.verdict.recovery import stores
 
 NOT_EXAMINED_HINT = (
@@ -53,12 +51,15 @@ def check_all(
     # A rebuild gives its files to etcd's user, and one from a snapshot does not depend on the members' version.
     avoided = {"files-denied": source_id, "version-mismatch": snapshot}.get(verdict.refusal_code)
     if verdict.refusal and not avoided:
-        raise Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.refusal_hint)
+        refused = Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.refusal_hint)
+        _require_startable(survey, verdict, without, refused)
     if source_id and verdict.rebuild_refusal and not snapshot:
         raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
     _refuse_live_cluster(survey, verdict)
     if may_be_serving(survey) and (verdict.sources or verdict.rule_code == "members-not-examined"):
-        _check_members(survey, without)  # an unread setting or an expired certificate has a more precise remedy
+        _check_members(
+            survey, verdict, without
+        )  # an unread setting or an expired certificate has a more precise remedy
         raise Refused(
             f"the cluster may be serving: {describe_not_examined(survey)}",
             code="members-not-examined",
@@ -67,7 +68,7 @@ def check_all(
         )
     require_backups_opened(survey, verdict, source_id)
     if verdict.rule_code == "disks-not-read" and not any(is_inaccessible(survey, member) for member in survey.members):
-        _check_members(replace(survey, members=tuple(filter(is_not_located, survey.members))), without)
+        _check_members(replace(survey, members=tuple(filter(is_not_located, survey.members))), verdict, without)
     require_stores_read(survey, verdict, source_id)
     if needs_choice(verdict) and not source_id:
         raise Refused(
@@ -88,7 +89,8 @@ def check_restore(
     if refusal := refusals.for_snapshot(survey, snapshot, without):
         raise Refused(refusal.text, code=refusal.code, changed="nothing was changed", hint=refusal.hint)
     if verdict.refusal and verdict.refusal_code not in ("version-mismatch", "files-denied"):
-        raise Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.refusal_hint)
+        refused = Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.refusal_hint)
+        _require_startable(survey, verdict, without, refused)
     _check_hosts(survey, verdict, powered_off, without)
 
 
@@ -104,7 +106,7 @@ def _check_hosts(survey: Survey, verdict: Verdict, powered_off: Sequence[str], w
     if not survey.members:
         raise UsageError("cannot recover a cluster with no members", hint="list the members in the inventory")
     _check_exclusions(survey, without)
-    _check_members(survey, without)
+    _check_members(survey, verdict, without)
     _require_voters_surveyed(survey, verdict, powered_off)
 
 
@@ -261,8 +263,22 @@ def _check_exclusions(survey: Survey, without: Sequence[str]) -> None:
             )
 
 
-def _check_members(survey: Survey, without: Sequence[str]) -> None:
+def _check_members(survey: Survey, verdict: Verdict, without: Sequence[str]) -> None:
     """Raise Refused unless every member, even one without data, can be fenced and started."""
+    try:
+        _check_access(survey, without)
+    except Refused as err:
+        _require_startable(survey, verdict, without, err)
+    _require_startable(survey, verdict, without)
+
+
+def _require_startable(survey: Survey, verdict: Verdict, without: Sequence[str], other: Refused | None = None) -> None:
+    started = [member.name for member in survey.members if member.name not in without]
+    obstacles.require_none(survey, verdict, started, other=other, without=without)
+
+
+def _check_access(survey: Survey, without: Sequence[str]) -> None:
+    """Raise Refused unless every member can be reached, its settings are known, and its files can be moved."""
     unreachable = {host.name: host.unreachable for host in survey.hosts if host.unreachable}
     for member in survey.members:
         if not member.reachable:
@@ -306,20 +322,6 @@ def _check_members(survey: Survey, without: Sequence[str]) -> None:
                 code="layout-obstacle",
                 hint=f"{member.place.remedy}{alternative if can_exclude else ''}",
             )
-        if unresolved := [name for name in member.unresolved if name in settings.member_host_names(survey)]:
-            raise Refused(
-                f"{member.host} cannot resolve {', '.join(unresolved)}, so the members would not be able to reach each "
-                "other",
-                code="unresolved-name",
-                hint="fix name resolution on the hosts (/etc/hosts or DNS) first; doing so does not affect etcd's data",
-            )
-        for finding in certificate_findings(member, suspected_clock_error(survey, member.host)):
-            if finding.level == "danger":
-                raise Refused(
-                    f"{member.host}: {finding.text}; this would prevent etcd from serving after a recovery",
-                    code="certificate-invalid",
-                    hint=_certificate_hint(survey, finding),
-                )
 
 
 def _data_dirs_hint(survey: Survey) -> str:
@@ -327,18 +329,6 @@ def _data_dirs_hint(survey: Survey) -> str:
     if not (data_dirs := members.data_dirs_to_survey(survey)):
         return ""
     return f"run `requorum survey --verify {join(data_dirs)}` to read the data dirs that were found; otherwise, "
-
-
-def _certificate_hint(survey: Survey, finding: Finding) -> str:
-    if finding.code != "certificate-unreadable":
-        return "renew the certificate or correct the clock first; doing so does not affect etcd's data"
-    if may_be_serving(survey):
-        return "put the file back first; if a stored backup has it, `requorum backup get latest DIRECTORY` unpacks it"
-    hints = ["put the file back first; requorum does that if a stored backup has it, and you pass `--identity FILE`"]
-    hints += [f"the store {store.subject} cannot be read: {store.text}" for store in survey.stores.failures]
-    if running := [member.name for member in survey.members if member.known_process and member.known_process.running]:
-        hints.append(f"etcd is still running on {', '.join(running)}, so run `requorum fence` first")
-    return "; ".join(hints)
 
 
 def _require_voters_surveyed(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> None:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from requorum.errors import Refused, UsageError
 from requorum.evidence.majority import could_not_compare
 from requorum.evidence.model import MemberEvidence, Peer, Survey, Unknown
-from requorum.procedures import gates, names
+from requorum.procedures import gates, names, obstacles
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.outlines import (
     HAND_BACK,
@@ -98,6 +98,7 @@ def replace_plan(
         raise Refused(displaced_refusal([target.name]), code="open-files-displaced", changed="nothing was changed")
     if refusal := settings.coded_refusal(survey, [target]):
         raise Refused(refusal.text, code=refusal.code, hint=refusal.hint)
+    obstacles.require_none(survey, verdict, [target.name])
     assert target.known_config
     remaining = [peer for peer in listed if peer is not old]
     urls = target.known_config.peer_urls

@@ -12,7 +12,6 @@ from requorum.reasons import Reason, with_warnings
 from requorum.shellwords import operand
 from requorum.verdict import model
 from requorum.verdict.checks import settings, versions
-from requorum.verdict.checks.certificates import certificate_faults
 from requorum.verdict.checks.stopped_disk import describe_ignored_db, reason_to_keep_disk
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.identity import identify_members
@@ -204,9 +203,6 @@ def start_blockers(survey: Survey, names: Collection[str]) -> Iterator[str]:
     for member in members:
         if not shutdown.is_manageable(member):
             yield f"cannot determine how {member.name} is deployed"
-        yield from (f"{member.host}: {text}" for level, text in certificate_faults(member) if level == "danger")
-        if unresolved := [name for name in member.unresolved if name in settings.member_host_names(survey)]:
-            yield f"{member.host} cannot resolve {', '.join(unresolved)}"
 
 
 def startup_plan(

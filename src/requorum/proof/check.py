@@ -1,7 +1,7 @@
 """Evaluate the survey of a live cluster for health and recoverability."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Literal
 
 from requorum.backups.freshness import BackupFreshness
@@ -10,11 +10,10 @@ from requorum.etcd import versions
 from requorum.evidence.model import MemberEvidence, Survey, Unknown
 from requorum.inventory.inventory import Accepted
 from requorum.procedures import shutdown
-from requorum.proof import advice, backup_age, health, renewal
+from requorum.proof import advice, backup_age, health
 from requorum.proof.prove import EndpointStatus, Proof
 from requorum.reasons import reasons_of
 from requorum.suggestion import Suggestion
-from requorum.verdict.checks.certificates import certificate_findings
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding, Level, Verdict
 from requorum.warning_codes import WarningCode
@@ -23,7 +22,6 @@ State = Literal["ok", "warning", "critical"]
 QUOTA_WARNING_RATIO = 0.8
 DB_COPIES = 3
 """The number of db copies that a recovery needs space for: a working copy, the snapshot and the restored db."""
-CLOCK_HINT = " (run `chronyc tracking` to diagnose the clock, or `chronyc makestep` to set it)"
 _FINDING_CODES: dict[WarningCode, FindingCode] = {
     "member-behind": "member-behind",
     "peer-url-changed": "peer-url-changed",
@@ -84,7 +82,7 @@ def evaluate(
     - ``extra_findings``: findings from outside the survey.
     """
     findings = [
-        replace(finding, text=finding.text + _remedy(finding, survey))
+        finding
         for finding in verdict.findings
         if finding.code not in ("process-holds-files", "store-not-read")  # a check has its own finding for a store
     ]
@@ -133,7 +131,9 @@ def evaluate(
     worst = next(
         (finding for finding in findings if finding.level == ("danger" if state == "critical" else "warning")), None
     )
-    summary = f"{worst.subject}: {worst.text}" if worst and state != "ok" else _healthy_summary(survey, proof)
+    summary = _healthy_summary(survey, proof)
+    if worst and state != "ok":
+        summary = f"{worst.subject}: {worst.text}" + (f" ({worst.fix})" if worst.fix else "")
     return Check(
         cluster=verdict.cluster,
         state=state,
@@ -145,18 +145,6 @@ def evaluate(
         accepted=silenced,
         backups=backups,
     )
-
-
-def _remedy(finding: Finding, survey: Survey) -> str:
-    if finding.name == "clocks" or finding.code == "certificate-not-yet-valid":
-        return CLOCK_HINT
-    if finding.code == "certificate-unreadable":
-        return f" ({renewal.MISSING})"
-    for member in survey.members if finding.name == "certificates" else ():
-        for certificate in member.certificates:
-            if finding in certificate_findings(replace(member, certificates=(certificate,))):
-                return f" ({renewal.etcd_advice(certificate.path, member)})"
-    return ""
 
 
 def _minor_bug_findings(survey: Survey) -> list[Finding]:

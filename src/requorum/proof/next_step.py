@@ -11,7 +11,7 @@ from requorum.deployments import kinds
 from requorum.error_codes import ErrorCode
 from requorum.errors import RequorumError
 from requorum.evidence.model import Survey
-from requorum.procedures import gates
+from requorum.procedures import gates, obstacles
 from requorum.procedures.choices import NO_CHOICES, Choices
 from requorum.proof import advice
 from requorum.suggestion import KEY_NEEDED, Need, Suggestion, on_host, suggest
@@ -61,7 +61,7 @@ def after_verdict(survey: Survey, verdict: Verdict, choices: Choices = NO_CHOICE
         return suggest("startup", *_powered_off(choices), purpose="start the cluster after its shutdown")
     if missing := _missing_input(survey, verdict, choices):
         return missing
-    if verdict.refusal or verdict.rule_code == "data-moved":
+    if verdict.refusal or verdict.rule_code == "data-moved" or _is_obstructed(survey, verdict, choices):
         return _survey(choices, "repair")
     if verdict.kind in (model.START_AS_IS, model.REBUILD):
         loss = verdict.sources[0].loss if verdict.kind == model.REBUILD else start_loss(verdict.basis)
@@ -78,6 +78,12 @@ def after_verdict(survey: Survey, verdict: Verdict, choices: Choices = NO_CHOICE
         purpose = "if that backup is this cluster's"
         return suggest("restore", stores.other_backup(survey), "--dry-run", purpose=purpose)
     return _survey(choices, "repair")
+
+
+def _is_obstructed(survey: Survey, verdict: Verdict, choices: Choices) -> bool:
+    started = [member.name for member in survey.members if member.name not in choices.without]
+    # A recovery with the backups' key may put a missing certificate back.
+    return any(finding.code != "certificate-unreadable" for finding in obstacles.of_members(verdict, started))
 
 
 def on_hosts(survey: Survey, verdict: Verdict, where: Sequence[str] = ()) -> str:

@@ -225,6 +225,9 @@ FINDINGS: Mapping[str, str] = {
 FindingCode = codes_of(FINDINGS, "")
 """The stable code that identifies the type of a finding."""
 
+CauseCode = codes_of(FINDINGS, "", "stopped", "unknown")
+"""Why members are down: a finding's code, "stopped" if nothing failed, or "unknown" if no check explains a failure."""
+
 
 REFUSALS: Mapping[str, str] = {
     "auth-enabled": "Authentication is enabled. This code appears only in reports saved by earlier versions.",

@@ -9,8 +9,10 @@ from requorum.evidence.model import (
     Survey,
     Unknown,
 )
-from requorum.verdict import model
+from requorum.verdict import model, start_checks
+from requorum.verdict.cause import find_cause
 from requorum.verdict.checks import backup_search, failed_start, leftovers, packing
+from requorum.verdict.checks import start as start_findings
 from requorum.verdict.checks.live_cluster import LiveState, check_live_cluster, describe_down_members, startable_members
 from requorum.verdict.checks.members import is_inaccessible, is_not_located, member_findings
 from requorum.verdict.checks.refusals import find_refusals
@@ -108,10 +110,12 @@ def decide(survey: Survey, *, keep_source: str = "", only_set_aside: Doubt | Non
         *case.findings,
         *observed.live.findings,
         *member_findings(survey, cluster),
+        *start_findings.findings(survey),
         *packing.findings(survey),
         *stores.findings(survey, case.findings),
         *_search_findings(survey, observed),
     )
+    findings = start_checks.with_overrides(findings, survey.ignored_checks)
     observed = replace(observed, hazards=model.hazards_among(findings))
     rule = rule_for(observed.facts)
     quorum_proof = _quorum_proof(survey, case)
@@ -154,6 +158,7 @@ def decide(survey: Survey, *, keep_source: str = "", only_set_aside: Doubt | Non
         rolled_back_writes=set_aside,
         since=find_origin(cluster),
         member_states=tuple(map(state_of, survey.members)),
+        cause=find_cause(survey, findings),
     )
 
 

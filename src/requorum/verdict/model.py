@@ -8,6 +8,7 @@ from requorum.evidence.member_state import MemberState
 from requorum.evidence.model import Comparison, IndexRange, WalSlice
 from requorum.evidence.salvage import SalvageSummary
 from requorum.verdict.codes import (
+    CauseCode,
     Doubt,
     DoubtCode,
     ExcludedCode,
@@ -49,6 +50,20 @@ class Finding:
     text: str
     name: str = ""
     code: FindingCode = ""
+    evidence: str = ""
+    fix: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Cause:
+    """Why members are down, or serve the wrong files.
+
+    ``subject`` names them. ``fix`` is empty if nothing must be repaired by hand, so that the next command is the fix.
+    """
+
+    code: CauseCode
+    subject: str
+    text: str
     evidence: str = ""
     fix: str = ""
 
@@ -307,6 +322,7 @@ class Verdict:
       them nor counts them as lost.
     - ``since``: how far back the loss is counted, or None if no WAL reaches back to the cluster's beginning.
     - ``member_states``: whether each member is serving, is down or was not examined. Older verdicts lack it.
+    - ``cause``: why members are down, or None if none was shown to be.
     """
 
     schema: Literal["requorum/Verdict/v1"] = "requorum/Verdict/v1"
@@ -336,6 +352,7 @@ class Verdict:
     rolled_back_writes: tuple[RolledBackWrites, ...] = ()
     since: Origin | None = None
     member_states: tuple[MemberState, ...] = ()
+    cause: Cause | None = None
 
     @property
     def all_serving(self) -> bool:

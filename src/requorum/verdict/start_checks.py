@@ -4,9 +4,15 @@ Each check reports findings. A danger is a fact that was measured during this su
 harms the data. Only such a finding refuses a run. Anything that is known only from an earlier start is a warning.
 """
 
-from dataclasses import dataclass
+from __future__ import annotations
 
-from requorum.verdict.codes import FindingCode
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:  # the command line imports this module for the names alone
+    from requorum.verdict.codes import FindingCode
+    from requorum.verdict.model import Finding
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,3 +49,24 @@ START_CHECKS = (
     StartCheck("peer-connection", "each host can connect to the other members' peer URLs", ("peer-unreachable",)),
 )
 """The checks, in the order in which their failures are reported as the cause of an outage."""
+
+
+def check_of(code: FindingCode) -> str:
+    """Return the name of the check that reports a finding, or an empty string."""
+    return next((check.name for check in START_CHECKS if code in check.codes), "")
+
+
+def obstacles_among(findings: Iterable[Finding]) -> list[Finding]:
+    """Return the findings that refuse a start, in the order of the checks."""
+    dangers = [finding for finding in findings if finding.level == "danger"]
+    return [finding for check in START_CHECKS for finding in dangers if finding.code in check.codes]
+
+
+def with_overrides(findings: Iterable[Finding], ignored: Collection[str]) -> tuple[Finding, ...]:
+    """Return the findings, with the dangers of the ``ignored`` checks lowered to warnings."""
+    return tuple(
+        replace(finding, level="warning")
+        if finding.level == "danger" and check_of(finding.code) in ignored
+        else finding
+        for finding in findings
+    )

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import replace
 
-from requorum.abridge import group_subjects
 from requorum.cli.terminal import console
 from requorum.evidence.model import Survey
 from requorum.verdict.codes import FINDINGS
@@ -33,8 +32,11 @@ def is_essential(finding: Finding) -> bool:
 
 def print_findings(screen: console.Screen, findings: Iterable[Finding]) -> None:
     """Print findings. Those with the same level and text share one line that names all of their subjects."""
-    for subjects, (level, text) in group_subjects((item.subject, (item.level, item.text)) for item in findings):
-        screen.print(console.styled((f"{level}: ", LEVEL_STYLES[level]), f"{subjects}: {text}"))
+    for group in _group_by(findings, lambda finding: (finding.level, finding.text)):
+        level, subjects = group[0].level, ", ".join(dict.fromkeys(finding.subject for finding in group))
+        screen.print(console.styled((f"{level}: ", LEVEL_STYLES[level]), f"{subjects}: {group[0].text}"))
+        for fix in dict.fromkeys(finding.fix for finding in group if finding.fix):
+            screen.print(f"  fix: {fix}")
 
 
 def generalize_paths(survey: Survey, findings: Sequence[Finding]) -> list[Finding]:

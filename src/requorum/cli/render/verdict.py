@@ -84,7 +84,13 @@ def print_verdict(
 
 
 def print_outcome(screen: console.Screen, verdict: Verdict, headline: Headline) -> None:
-    """Print the first lines of the verdict screen: the verdict, its summary, the loss and the confidence."""
+    """Print the first lines of the verdict screen: the cause, the verdict, the loss and the confidence."""
+    if cause := verdict.cause:
+        subject = "" if cause.subject == "cluster" else f"{cause.subject}: "
+        screen.print(console.styled("cause: ", (f"{subject}{cause.text}", "bold")))
+        for label, text in (("evidence", cause.evidence), ("fix", cause.fix)):
+            if text:
+                screen.print(f"  {label}: {text}")
     screen.print(console.styled("verdict: ", (verdict.kind, f"bold {_VERDICT_COLORS.get(verdict.kind, 'red')}")))
     screen.print(f"  summary: {headline.description}")
     if headline.loss:
@@ -189,7 +195,7 @@ class _VerdictPage:
         screen, verdict, headline = self.screen, self.verdict, self.headline
         reason, omitted = headline.reason, []
         if not _should_print(
-            "verdict", (verdict.kind, headline.description, headline.loss, headline.confidence, reason)
+            "verdict", (verdict.cause, verdict.kind, headline.description, headline.loss, headline.confidence, reason)
         ):
             screen.print("The verdict is unchanged.")
             return []
@@ -247,6 +253,7 @@ class _VerdictPage:
         reported = [self._finding_about(item) for item in self.unfinished]
         complete = [finding for finding in self.verdict.findings if finding not in reported and _should_print(finding)]
         if not self.explain:
+            complete = [finding for finding in complete if not self._is_the_cause(finding)]
             complete = finding_groups.generalize_paths(self.survey, complete)
         shown = complete
         if _Detail.INFO_FINDINGS in omit:
@@ -258,6 +265,10 @@ class _VerdictPage:
             levels = list(finding_groups.LEVEL_STYLES)
             finding_groups.print_findings(self.screen, sorted(shown, key=lambda finding: levels.index(finding.level)))
         return [] if set(shown) == set(complete) else ["full findings"]
+
+    def _is_the_cause(self, finding: Finding) -> bool:
+        cause = self.verdict.cause
+        return cause is not None and bool(cause.fix) and finding.text == cause.text.removeprefix("unknown; ")
 
     def _print_sources(self, omit: _Detail) -> list[str]:
         verdict = self.verdict

@@ -1,13 +1,18 @@
 """Check the dates of TLS certificates against their hosts' clocks."""
 
+import datetime
+from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import PurePosixPath
 
-from requorum.evidence.model import MemberEvidence
-from requorum.verdict.checks.clocks import format_skew
+from requorum.evidence.model import Certificate, HostEvidence, MemberEvidence, Survey
+from requorum.verdict.checks.clocks import SET_CLOCK, format_skew
 from requorum.verdict.codes import FindingCode
+from requorum.verdict.explain import renewal
 from requorum.verdict.model import Finding, Level
 
 EXPIRES_SOON_DAYS = 14
+_KUBELET_FILES = ("kubelet.conf", "kubelet-client-current.pem")
 _CHECK_CLOCK_HINT = "; check the host's clock"
 
 
@@ -26,43 +31,90 @@ def certificate_findings(member: MemberEvidence, clock_error: float = 0.0) -> li
     if any(finding.level == "danger" for finding in at_actual_time):
         return findings
     clock_hint = f"; correct {member.host}'s clock first: it appears to be {format_skew(clock_error)} the actual time"
+    fix = f"on {member.host}, {SET_CLOCK}"
     return [
         finding
         if finding.level != "danger" and at_actual_time
-        else replace(finding, text=finding.text.removesuffix(_CHECK_CLOCK_HINT) + clock_hint, name="clocks")
+        else replace(finding, text=finding.text.removesuffix(_CHECK_CLOCK_HINT) + clock_hint, name="clocks", fix=fix)
         for finding in findings
     ]
 
 
 def _check_certificates_at(member: MemberEvidence, clock: float) -> list[Finding]:
-    findings: list[tuple[FindingCode, Level, str]] = []
-    for certificate in member.certificates:
-        name = certificate.path.rsplit("/", 1)[-1]
-        days = (certificate.not_after - clock) / 86400
-        if certificate.fault:
-            findings.append(
-                ("certificate-unreadable", "danger", f"certificate {certificate.path}: {certificate.fault}")
+    return [finding for certificate in member.certificates if (finding := _check(certificate, member, clock))]
+
+
+def _check(certificate: Certificate, member: MemberEvidence, clock: float) -> Finding | None:
+    def finding(code: FindingCode, level: Level, text: str, fix: str) -> Finding:
+        dates = "" if certificate.fault else _describe_dates(certificate)
+        return Finding(
+            code=code, level=level, subject=member.name, text=text, name="certificates", evidence=dates, fix=fix
+        )
+
+    name, days = PurePosixPath(certificate.path).name, (certificate.not_after - clock) / 86400
+    if certificate.fault:
+        text = f"certificate {certificate.path}: {certificate.fault}"
+        return finding("certificate-unreadable", "danger", text, renewal.MISSING)
+    if days < 0:
+        text = f"certificate {name} expired {-days:.1f} days ago, so peers and clients reject it"
+        return finding("certificate-expired", "danger", text, renewal.etcd_advice(certificate, member))
+    if certificate.not_before > clock:
+        hours = (certificate.not_before - clock) / 3600
+        text = f"certificate {name} is not valid yet and becomes valid in {hours:.1f} hours{_CHECK_CLOCK_HINT}"
+        return finding("certificate-not-yet-valid", "danger", text, f"on {member.host}, {SET_CLOCK}")
+    if days < EXPIRES_SOON_DAYS:
+        text = f"certificate {name} expires in {days:.0f} days"
+        return finding("certificate-expiring", "warning", text, renewal.etcd_advice(certificate, member))
+    return None
+
+
+def _describe_dates(certificate: Certificate) -> str:
+    first, last = (
+        datetime.datetime.fromtimestamp(it, datetime.UTC) for it in (certificate.not_before, certificate.not_after)
+    )
+    return f"{certificate.path} is valid from {first:%Y-%m-%d %H:%M} to {last:%Y-%m-%d %H:%M} UTC"
+
+
+def kubernetes_findings(survey: Survey) -> Iterator[Finding]:
+    """Yield findings for the expired certificates of kubelet and the control plane."""
+    taken_at = datetime.datetime.fromisoformat(survey.at).timestamp() if survey.at else 0.0
+    for host in survey.hosts:
+        member = next((member for member in survey.members if member.host == host.name), None)
+        expired = [it for it in host.certificates if not it.fault and it.not_after < taken_at + host.clock_ahead]
+        kubelet = _kubelet_certificate(host)
+        if kubelet is not None and kubelet in expired:
+            yield _kubelet_finding(host, member, kubelet)
+        if others := [it for it in expired if PurePosixPath(it.path).name not in _KUBELET_FILES]:
+            names = ", ".join(PurePosixPath(it.path).name for it in others)
+            advice = [renewal.kubernetes_advice(it.path) for it in others]
+            can_repair = member is not None and member.start.kubeadm and renewal.AUTHORITY not in advice
+            yield Finding(
+                code="kubernetes-certificate-expired",
+                level="warning",  # etcd starts without them
+                subject=member.name if member else host.name,
+                text=f"Kubernetes will not work, because these certificates have expired: {names}",
+                name="certificates",
+                evidence=_describe_dates(others[0]),
+                fix=renewal.REPAIR if can_repair else f"on {host.name}, {'; '.join(dict.fromkeys(advice))}",
             )
-        elif days < 0:
-            findings.append(
-                (
-                    "certificate-expired",
-                    "danger",
-                    f"certificate {name} expired {-days:.1f} days ago, so peers and clients reject it",
-                )
-            )
-        elif certificate.not_before > clock:
-            hours = (certificate.not_before - clock) / 3600
-            findings.append(
-                (
-                    "certificate-not-yet-valid",
-                    "danger",
-                    (f"certificate {name} is not valid yet and becomes valid in {hours:.1f} hours{_CHECK_CLOCK_HINT}"),
-                )
-            )
-        elif days < EXPIRES_SOON_DAYS:
-            findings.append(("certificate-expiring", "warning", f"certificate {name} expires in {days:.0f} days"))
-    return [
-        Finding(code=code, level=level, subject=member.name, text=text, name="certificates")
-        for code, level, text in findings
-    ]
+
+
+def _kubelet_certificate(host: HostEvidence) -> Certificate | None:
+    """Return the certificate that kubelet checks when it starts: the one in its kubeconfig, or the one it links to."""
+    by_name = {PurePosixPath(certificate.path).name: certificate for certificate in host.certificates}
+    return next((by_name[name] for name in _KUBELET_FILES if name in by_name), None)
+
+
+def _kubelet_finding(host: HostEvidence, member: MemberEvidence | None, certificate: Certificate) -> Finding:
+    runs_etcd = bool(member and member.known_deployment and member.known_deployment.kind == "static-pod")
+    exits = member is not None and member.start.kubeadm and not member.start.kubelet_can_bootstrap
+    return Finding(
+        code="kubelet-certificate-expired",
+        level="danger" if runs_etcd and exits else "warning",
+        subject=member.name if member else host.name,
+        text="kubelet's client certificate has expired, so kubelet "
+        + ("exits, and starts no pod" if exits else "cannot reach the API server"),
+        name="certificates",
+        evidence=_describe_dates(certificate),
+        fix=renewal.REPAIR if member and member.start.kubeadm else f"on {host.name}, {renewal.KUBELET}",
+    )

@@ -6,6 +6,7 @@ from requorum.verdict.model import Finding
 
 MAX_SKEW_SECONDS = 2.0
 """The largest difference between host clocks that is tolerated without a warning."""
+SET_CLOCK = "run `chronyc makestep` to set the clock, or `chronyc tracking` to diagnose it"
 
 
 def _clock_skews(survey: Survey) -> dict[str, float]:
@@ -52,6 +53,7 @@ def clock_findings(survey: Survey) -> list[Finding]:
             text=f"the clock is {format_skew(skew)} {', '.join(correct_hosts) or 'this machine'}, which affects leases and "
             "certificates",
             name="clocks",
+            fix=f"on {name}, {SET_CLOCK}",
         )
         for name, skew in skewed.items()
     ]

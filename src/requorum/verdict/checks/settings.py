@@ -15,6 +15,7 @@ from requorum.evidence.model import (
     Setting,
     Survey,
 )
+from requorum.shellwords import Syntax, join
 from requorum.verdict.checks.versions import binary_version
 from requorum.verdict.codes import Refusal
 from requorum.verdict.model import Finding
@@ -49,9 +50,36 @@ def findings(survey: Survey) -> list[Finding]:
             )
             needed = set(member.unresolved) & member_host_names(survey)
             results.append(
-                Finding(code="unresolved-name", level="danger" if needed else "info", subject=member.name, text=text)
+                Finding(
+                    code="unresolved-name",
+                    level="danger" if needed else "info",
+                    subject=member.name,
+                    text=text,
+                    fix=_resolution_fix(survey, member, sorted(needed)) if needed else "",
+                )
             )
     return results
+
+
+def _resolution_fix(survey: Survey, member: MemberEvidence, names: Sequence[str]) -> str:
+    """Offer entries for /etc/hosts, if the address of each name's member is beyond doubt."""
+    addresses = {
+        urlsplit(url).hostname: address
+        for other in survey.members
+        if other.known_config and (address := _only_address(other.known_config, other.start.host_addresses))
+        for url in (*other.known_config.peer_urls, other.known_config.endpoint)
+    }
+    if not all(name in addresses for name in names):
+        return f"on {member.host}, repair DNS or add the names to /etc/hosts"
+    entries = [f"{addresses[name]} {name}" for name in names]
+    command = join(["printf", r"\n%s\n", *entries, Syntax(">>"), "/etc/hosts"])
+    return f"repair DNS, or on {member.host}, run `{command}`"
+
+
+def _only_address(config: MemberConfig, host_addresses: Sequence[str]) -> str:
+    bound = [urlsplit(url).hostname for url in config.listen_peer_urls]
+    candidates = [address for address in host_addresses if address in bound] or host_addresses
+    return candidates[0] if len(candidates) == 1 else ""
 
 
 def member_host_names(survey: Survey) -> set[str]:

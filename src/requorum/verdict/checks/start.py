@@ -1,0 +1,97 @@
+"""Report what a member's host lacks for a start: its addresses, free ports, space and inodes."""
+
+from collections.abc import Iterator
+
+from requorum.evidence.member_state import state_of
+from requorum.evidence.model import MemberEvidence, Survey
+from requorum.evidence.start import TakenPort
+from requorum.shellwords import join, quote
+from requorum.verdict.checks import certificates, peer_connections
+from requorum.verdict.model import Finding
+
+MIN_DATA_BYTES = 64_000_000
+"""The size of the WAL segment that etcd preallocates at every start."""
+MIN_STATE_BYTES = 1 << 20
+"""kubelet and the runtime write only small files, so they fail only on a file system that is full."""
+MIN_INODES = 16
+"""A start creates a few files and directories for etcd, and some more for its pod."""
+
+
+def findings(survey: Survey) -> list[Finding]:
+    """Return the findings of the start checks that are measured on the hosts."""
+    found = [*certificates.kubernetes_findings(survey), *peer_connections.findings(survey)]
+    for member in survey.members:
+        found += [*_missing_addresses(member), *(_taken_port(member, port) for port in member.start.taken_ports)]
+        found += _exhausted_file_systems(member)
+    return found
+
+
+def _missing_addresses(member: MemberEvidence) -> Iterator[Finding]:
+    config, facts = member.known_config, member.start
+    if config is None or not facts.missing_addresses:
+        return
+    missing, current = " and ".join(facts.missing_addresses), (*facts.host_addresses, "NEW_ADDRESS")[0]
+    if facts.kubeadm and member.known_deployment and member.known_deployment.kind == "static-pod":
+        change = f"run `{join(['requorum', 'recover', '--change-address', f'{member.host}={current}'])}`"
+    else:
+        places = dict.fromkeys(setting.where.partition(":")[0] for setting in config.settings if "urls" in setting.name)
+        change = f"replace it with {current} in {' and '.join(places) or 'the settings'} on every member's host"
+        change += ", and in the certificates" if config.peer or config.server_certificate else ""
+    yield Finding(
+        code="address-not-local",
+        level="danger",
+        subject=member.name,
+        text=f"etcd listens on {missing}, but its host no longer has that address",
+        evidence=f"the addresses of {member.host} are {', '.join(facts.host_addresses) or 'all on loopback'}",
+        fix=f"give {member.host} its old address back; if the change is permanent, {change}",
+    )
+
+
+def _taken_port(member: MemberEvidence, taken: TakenPort) -> Finding:
+    if taken.unit and taken.unit not in ("docker.service", "containerd.service", "ssh.service", "sshd.service"):
+        fix = f"run `{join(['systemctl', 'disable', '--now', taken.unit])}`, or move that service to another port"
+    elif taken.pid:  # the units above hold other programs' processes too
+        fix = f"run `kill {taken.pid}`, and keep {taken.program} from taking the port again"
+    else:
+        fix = f"run `ss -tanp sport = :{taken.port}` to find the process, and stop it"
+    owner = f"{taken.program} (pid {taken.pid}{f', {taken.unit}' if taken.unit else ''})" if taken.pid else ""
+    return Finding(
+        code="port-in-use",
+        level="danger",
+        subject=member.name,
+        text=f"etcd's port {taken.port} is in use by {taken.program or 'another process'}",
+        evidence=f"{taken.address} port {taken.port} cannot be bound{owner and f', because {owner} holds it'}",
+        fix=f"on {member.host}, {fix}",
+    )
+
+
+def _exhausted_file_systems(member: MemberEvidence) -> Iterator[Finding]:
+    seen: set[str] = set()
+    for disk in member.start.file_systems:
+        if disk.mount_point in seen:
+            continue
+        seen.add(disk.mount_point)
+        holds_data = disk.path in (member.data_dir, member.wal_dir)
+        where = f"the file system at {disk.mount_point}, which holds {disk.path},"
+        keep = f"; delete nothing in {member.data_dir}" if holds_data else ""
+        largest = f"-x --max-depth=3 {quote(disk.mount_point)} | sort -n | tail"
+        if disk.free_inodes is not None and disk.free_inodes < MIN_INODES:
+            yield Finding(
+                code="no-inodes",
+                level="danger",
+                subject=member.name,
+                text=f"{where} has run out of inodes",
+                evidence=f"{disk.free_inodes} inodes and {disk.free >> 20} MiB are free",
+                fix=f"on {member.host}, run `du --inodes {largest}` to find the files, and remove some{keep}",
+            )
+        # The layout counts only the space that any user can take, and etcd may not run as root.
+        free = min(disk.free, member.layout.wal_free) if disk.path == member.wal_dir and member.layout else disk.free
+        if free < (MIN_DATA_BYTES if holds_data else MIN_STATE_BYTES):
+            yield Finding(
+                code="disk-full",
+                level="warning" if state_of(member).state == "serving" else "danger",
+                subject=member.name,
+                text=f"{where} is full",
+                evidence=f"{free >> 20} MiB is free",
+                fix=f"on {member.host}, run `du -m {largest}` to find large files, and remove some{keep}",
+            )
