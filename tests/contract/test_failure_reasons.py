@@ -70,7 +70,7 @@ esac
 """
 SYSTEMD = """#!/bin/sh
 case "$1" in
-show) printf '%s\\n' LoadState=loaded ActiveState=failed SubState=failed MainPID=0 "InvocationID=$(cat DIRECTORY/invocation)";;
+show) printf '%s\\n' LoadState=loaded ActiveState=failed Result=exit-code "InvocationID=$(cat DIRECTORY/invocation)";;
 start) [ -e DIRECTORY/stuck ] || { echo b > DIRECTORY/invocation; echo 'b {"level":"fatal","msg":"now"}' >> DIRECTORY/journal; };;
 esac
 """

@@ -28,7 +28,7 @@ def host(tmp_path, monkeypatch):
 
 def pod_failure_reason(host, state, journal):
     """Return why a pod that was just started will not run, given that kubelet has exited with this journal line."""
-    host.report_unit(ActiveState=state, MainPID=0, InvocationID="0123abcd")
+    host.report_unit(ActiveState=state, MainPID=0, InvocationID="0123abcd", Result="exit-code", ExecMainCode=1)
     host.install("journalctl", f"echo {shlex.quote(journal)}")
     manifest = host.root / "etcd.yaml"
     manifest.touch()

@@ -3,8 +3,6 @@
 import contextlib
 import dataclasses
 import json
-import os
-import time
 from pathlib import Path
 
 import msgspec
@@ -21,7 +19,7 @@ from requorum.etcdfiles.protowire import bytes_field
 from requorum.evidence import codec
 from requorum.evidence.model import HostEvidence, MemberEvidence, Service, Unknown
 from requorum.hosts.connection import LocalConnection
-from requorum.hosts.system import cri, pod_logs
+from requorum.hosts.system import cri
 from requorum.hosts.system.systemd import Unit
 from requorum.inventory import find
 from requorum.kubernetes import aftercare
@@ -105,52 +103,6 @@ class TestKubelet:
 def test_image_reference_gives_the_version_and_canonical_name(image: str, version: str, reference: str) -> None:
     assert StaticPodDeployment(image=image).version == version
     assert cri.canonical_name(image) == reference
-
-
-class TestLogs:
-    """Reading container logs, of which there is one per start."""
-
-    def log(self, directory: Path, number: int, *lines: str, ago: float = 0.0) -> None:
-        """Write a container log in the CRI format."""
-        stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(time.time() - ago))
-        path = directory / f"kube-system_etcd-cp1_0123/etcd/{number}.log"
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text("".join(f"{stamp}.08Z stderr F {line}\n" for line in lines))
-
-    def test_recent_fatal_line_is_returned_without_the_runtime_prefix(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        monkeypatch.setattr(pod_logs, "LOGS", tmp_path)
-        assert pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 60) == ""
-        self.log(tmp_path, 0, '{"level":"info"}', '{"level":"fatal","msg":"crc"}', "goroutine 1")
-        assert pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 60).startswith("crc (")
-        assert pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 0) == ""
-
-    def test_old_fatal_line_in_a_recent_file_is_ignored(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(pod_logs, "LOGS", tmp_path)
-        self.log(tmp_path, 0, '{"level":"fatal","msg":"old"}', ago=3600)
-        assert pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 60) == ""
-        assert "old" in pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 7200)
-
-    def test_repeated_restarts_without_a_fatal_error_are_diagnosed(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        """A log that is a dangling symlink is skipped."""
-        monkeypatch.setattr(pod_logs, "LOGS", tmp_path)
-        words = ("kube-system", "etcd-cp1", "etcd", 60)
-        self.log(tmp_path, 1, '{"level":"info","signal":"terminated"}')
-        assert pod_logs.diagnose_restarts(*words) == "", "one restart is not enough"
-        self.log(tmp_path, 2, '{"level":"info","signal":"terminated"}')
-        self.log(tmp_path, 3, '{"level":"info"}')
-        assert "restarted etcd-cp1 3 times" in pod_logs.diagnose_restarts(*words)
-        (tmp_path / "kube-system_etcd-cp1_0123/etcd/9.log").symlink_to("gone")
-        assert "restarted etcd-cp1 3 times" in pod_logs.diagnose_restarts(*words)
-        self.log(tmp_path, 2, "panic: torn")
-        assert pod_logs.diagnose_restarts(*words) == "", "etcd logged a fatal error"
-        self.log(tmp_path, 2, '{"level":"info"}')
-        hour_ago = time.time() - 3600
-        os.utime(tmp_path / "kube-system_etcd-cp1_0123/etcd/2.log", (hour_ago, hour_ago))
-        assert pod_logs.diagnose_restarts(*words) == "", "the previous container stopped long ago"
 
 
 def webhook_configuration(*webhooks: bytes) -> bytes:

@@ -21,7 +21,8 @@ from requorum.deployments.process import manual_commands as _process_commands
 from requorum.deployments.process.values import ProcessDeployment
 from requorum.deployments.staticpod import driver as _staticpod
 from requorum.deployments.staticpod import manual_commands as _staticpod_commands
-from requorum.deployments.staticpod.values import StaticPodDeployment, StaticPodSpec
+from requorum.deployments.staticpod import supervision
+from requorum.deployments.staticpod.values import KubeletEvidence, StaticPodDeployment, StaticPodSpec
 from requorum.deployments.systemd import driver as _systemd
 from requorum.deployments.systemd import manual_commands as _systemd_commands
 from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
@@ -32,6 +33,7 @@ from requorum.deployments.workload.values import WorkloadDeployment, WorkloadSpe
 from requorum.errors import Refused, RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import ownership
+from requorum.hosts.system.ending import Ending
 from requorum.shellwords import Line
 
 D = TypeVar("D", bound=Deployment)
@@ -43,11 +45,12 @@ class Driver(Protocol[D_contra]):
 
     ``STARTS_WHEN_UNFENCED`` is true if the supervisor starts etcd as soon as its configuration is back in place.
 
-    Three functions return a description of a problem, or an empty string if they find none:
+    ``read_ending`` returns how etcd last ended. It reads logs only if the member is down or restarting.
+
+    Two functions return a description of a problem, or an empty string if they find none:
 
     - ``start_blocker``: why the member would fail to start; checked before any data is moved
-    - ``supervisor_problem``: why the supervisor is not running the member; checked during a survey
-    - ``failure_reason``: why the member is not running after requorum started it
+    - ``failure_reason``: why the member is not running after requorum started it, based on the same ending
     """
 
     STARTS_WHEN_UNFENCED: bool
@@ -76,7 +79,7 @@ class Driver(Protocol[D_contra]):
     def stop(self, host: Connection, deployment: D_contra, directories: Sequence[Path], /) -> tuple[int, ...]: ...
     def start(self, host: Connection, deployment: D_contra, etcd: Path, /) -> None: ...
     def start_blocker(self, host: Connection, deployment: D_contra, /) -> str: ...
-    def supervisor_problem(self, host: Connection, deployment: D_contra, /) -> str: ...
+    def read_ending(self, host: Connection, deployment: D_contra, running: bool, /) -> Ending: ...
     def read_server_logs(self, host: Connection, deployment: D_contra, lines: int, /) -> dict[str, str]: ...
     def extract_binaries(
         self, host: Connection, deployment: D_contra, names: Sequence[str], directory: Path, /
@@ -220,6 +223,13 @@ def start_hazard(host: Connection, deployment: Deployment) -> str:
     if not isinstance(deployment, WorkloadDeployment):
         return ""
     return _workload.start_hazard(host, deployment)
+
+
+def read_kubelet(host: Connection, deployment: Deployment, *, steady: bool) -> KubeletEvidence | None:
+    """Return what keeps kubelet from running a static pod, or None for another deployment."""
+    if not isinstance(deployment, StaticPodDeployment):
+        return None
+    return supervision.read_kubelet(host, deployment, steady=steady)
 
 
 def container_stop_command(deployment: Deployment) -> tuple[str, ...]:

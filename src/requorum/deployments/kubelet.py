@@ -42,7 +42,9 @@ _FIND_SECONDS = 20.0
 _KIND = "KubeletConfiguration"
 _PATHS = ("staticPodPath", "podLogsDir")
 _SHAPE = {
-    **dict.fromkeys((*_PATHS, "containerRuntimeEndpoint"), str),
+    **dict.fromkeys((*_PATHS, "containerRuntimeEndpoint", "cgroupDriver"), str),
+    "failSwapOn": bool,
+    "cgroupsPerQOS": bool,
     "evictionHard": {kubeobject.ANY_KEY: str},
     "evictionSoft": {kubeobject.ANY_KEY: str},
     "imageGCHighThresholdPercent": int,
@@ -148,6 +150,9 @@ class Kubelet:
     - ``root``: kubelet's root directory
     - ``logs``: the podLogsDir; empty for the default
     - ``error``: why the configuration could not be read; if set, the other settings are guesses
+    - ``certain``: whether the unit runs kubelet itself, so that no script can add settings, and all were read
+    - ``config_flag``: the file that ``--config`` names
+    - ``cgroup_driver_file``: that file, if the effective ``cgroup_driver`` is written in it
     """
 
     unit: Unit
@@ -159,6 +164,12 @@ class Kubelet:
     thresholds: tuple[Threshold, ...] = ()
     logs: str = ""
     error: str = ""
+    certain: bool = False
+    config_flag: str = ""
+    fail_swap_on: bool = True
+    cgroup_driver: str = "cgroupfs"
+    cgroup_driver_file: str = ""
+    cgroups_per_qos: bool = True
 
 
 def read(host: Connection) -> Kubelet:
@@ -187,6 +198,8 @@ def from_unit(host: Connection, unit: Unit) -> Kubelet:
         socket = next((path for path in SOCKETS if host.call(files.check_exists, Path(path))), SOCKETS[0])
     directory = flags.get("pod-manifest-path") or str(config.get("staticPodPath") or MANIFEST_DIR)
     node = flags.get("hostname-override") or _hostname(host)
+    config_flag = os.path.join(cwd, flags["config"]) if flags.get("config") else ""
+    is_in_file = "cgroupDriver" in config and not flags.keys() & {"cgroup-driver", "config-dir"}
     return Kubelet(
         unit=unit,
         manifest_dir=Path(unitfile.resolve_path(cwd, directory)),
@@ -197,7 +210,18 @@ def from_unit(host: Connection, unit: Unit) -> Kubelet:
         thresholds=thresholds_of(flags, config),
         logs=config.get("podLogsDir", ""),
         error=f"cannot read kubelet's configuration: {error}" if error and unit.installed else "",
+        certain=Path(unit.program).name == "kubelet" and not error and bool(config or not config_flag),
+        config_flag=config_flag,
+        fail_swap_on=_is_on(flags.get("fail-swap-on", config.get("failSwapOn", True))),
+        cgroup_driver=flags.get("cgroup-driver") or config.get("cgroupDriver") or "cgroupfs",
+        cgroup_driver_file=config_flag if is_in_file else "",
+        cgroups_per_qos=_is_on(flags.get("cgroups-per-qos", config.get("cgroupsPerQOS", True))),
     )
+
+
+def _is_on(value: object) -> bool:
+    """Return the value of a boolean field, or of a flag as Go's ParseBool reads it."""
+    return str(value).lower() not in ("0", "f", "false")
 
 
 def runtime_problem(host: Connection) -> str:

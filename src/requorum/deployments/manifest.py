@@ -7,7 +7,7 @@ preserve comments, order and quoting where possible.
 import os
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from requorum.deployments import command, hazards, hostfile, podvariables, settings
@@ -56,6 +56,7 @@ class EtcdPod:
     - ``settings``: values by flag name, with paths translated to host paths
     - ``user``: the numeric user ID; 0 if the manifest does not set one
     - ``entries``: the settings with their locations in the manifest
+    - ``spec``: the etcd container's part of the manifest
     """
 
     name: str
@@ -65,6 +66,7 @@ class EtcdPod:
     settings: Mapping[str, str]
     user: int = 0
     entries: tuple[SettingValue, ...] = ()
+    spec: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -178,6 +180,7 @@ def read(raw: bytes, path: str, node: Node | None = None) -> EtcdPod | None:
         },
         user=_user(pod, container, path),
         entries=tuple(entries),
+        spec=container,
     )
 
 

@@ -32,9 +32,28 @@ PAGES: Dict[str, str] = {
 }
 """Each known message, and the disaster that it points to. The index in docs/disasters is generated from this."""
 MAX_LENGTH = 400
-_PLAIN_FATAL = re.compile(r"^(?:panic|fatal error): |^(?:\S+ \S+ )?C \| ")
-"""A crash of the Go runtime, or a critical line in the text format of etcd 3.4. No frame of a stack trace matches."""
-_START = re.compile(r'"msg":"(?:Running: |loaded server configuration)|\| etcdmain: etcd Version')
+_PLAIN_FATAL = re.compile(r"^(?:panic|fatal error|SIG[A-Z]{3,4}): |^(?:\S+ \S+ )?C \| |^\S+\t(?:fatal|panic)\t")
+"""A crash of the Go runtime, or a fatal line in capnslog's or zap's text format. No frame of a stack trace matches."""
+_BAD_FLAG = r"^(?:flag provided but not defined|flag needs an argument|invalid (?:boolean )?value .* for )"
+_START = re.compile(
+    rf'"msg":"(?:Running: |loaded server configuration|failed to verify flags)|\| etcdmain: etcd Version|{_BAD_FLAG}',
+    re.MULTILINE,
+)
+"""The first line of a start. A start with bad flags logs nothing but its error."""
+_EXIT = re.compile(
+    rf"{_BAD_FLAG}|^(?:.* E \| etcdmain: error verifying flags|failed to verify flags)"
+    r"|^(?:.* E \| etcdserver: |server error: )the member has been permanently removed"
+)
+"""The errors on which etcd exits without logging them as fatal."""
+_LOGGED = re.compile(r"^(?:\{|(?:raft)?\d{4}[-/]\d\d|[A-Z] \| |(?:INFO|WARNING)[: ]|\[WARNING\]|.*\bINFO\b)")
+"""A line from one of etcd's loggers, or a start script's progress message."""
+_TOLD_TO_STOP = re.compile(r'"msg":"received signal; shutting down"|\| pkg/osutil: received \w+ signal')
+_RAFT_STATE = re.compile(
+    r'(?:"msg":"|INFO: )(?:raft\.node: )?[0-9a-f]{1,16} ((?:is starting a|lost|elected|changed|became) \w+)'
+)
+_LEADER_KNOWN = ("elected leader", "changed leader", "became leader")
+_LEADER_MISSING = ("is starting a new", "lost leader")
+_NOT_PUBLISHED = re.compile(r'"msg":"failed to publish local member|\| etcdserver: publish error')
 
 
 def fatal_error(log: str) -> str:
@@ -51,6 +70,38 @@ def cause_of_exit(log: str) -> str:
     lines = [line.strip() for line in _last_start(log).splitlines() if line.strip()]
     known = [_message(line) for line in lines[-50:] if _is_known(line)]
     return fatal_error(log) or (known or lines or [""])[-1][:MAX_LENGTH]
+
+
+def exit_error(log: str, *, failed: bool) -> str:
+    """Return the error that ended the last start in a server log, or an empty string. An ordinary line is never returned.
+
+    If the program is known to have ``failed``, a last line that no logger wrote counts too. It comes from a start
+    script, the engine or the loader.
+    """
+    lines = [line for line in _last_start(log).splitlines() if line.strip()]
+    error = fatal_error(log) or next((text for text in map(_message, lines) if _EXIT.search(text)), "")
+    in_stack_trace = any(line.startswith("goroutine ") for line in lines)
+    if not error and failed and lines and not in_stack_trace and not _LOGGED.match(lines[-1]):
+        error = lines[-1].strip()
+    return error[:MAX_LENGTH]
+
+
+def was_told_to_stop(log: str) -> bool:
+    """Return whether the last start in a server log ended with a request to shut down."""
+    return bool(_TOLD_TO_STOP.search(_last_start(log)))
+
+
+def lacks_leader(log: str) -> bool:
+    """Return whether the last start in a server log was looking for a leader at its end."""
+    log = _last_start(log)
+    states = [state for state in _RAFT_STATE.findall(log) if state in (*_LEADER_KNOWN, *_LEADER_MISSING)]
+    # A learner starts no election. A member with a leader can also fail to publish itself, if its disk is slow.
+    return states[-1] in _LEADER_MISSING if states else bool(_NOT_PUBLISHED.search(log))
+
+
+def is_start(line: str) -> bool:
+    """Return whether a line of a server log marks a start of etcd."""
+    return bool(_START.search(line))
 
 
 def _last_start(log: str) -> str:

@@ -16,7 +16,10 @@ from requorum.deployments.run_names import SHUTDOWN as SHUTDOWN
 from requorum.deployments.run_names import STARTUP as STARTUP
 from requorum.deployments.run_names import held_by as held_by
 from requorum.deployments.run_names import is_power_run as is_power_run
+from requorum.deployments.staticpod.values import CgroupMismatch as CgroupMismatch
 from requorum.deployments.staticpod.values import ControlPod as ControlPod
+from requorum.deployments.staticpod.values import Daemon as Daemon
+from requorum.deployments.staticpod.values import KubeletEvidence as KubeletEvidence
 from requorum.deployments.values import MANUAL_FENCE_PREFIX as MANUAL_FENCE_PREFIX
 from requorum.deployments.values import Deployment as Deployment
 from requorum.deployments.values import has_fixed_settings as has_fixed_settings
@@ -43,6 +46,7 @@ from requorum.evidence.start import StartFacts
 from requorum.evidence.stores import StoreEvidence
 from requorum.hosts.ssh.address import HERE as HERE
 from requorum.hosts.ssh.address import Address as Address
+from requorum.hosts.system.ending import Ending as Ending
 
 T = TypeVar("T")
 
@@ -484,6 +488,8 @@ class MemberEvidence:
     A field is :class:`Unknown` if it could not be collected. The corresponding property returns None in that case.
 
     - ``hindrance``: what prevents the member from running, other than its own files.
+    - ``ending``: how its etcd last ended, or None if that was not read.
+    - ``kubelet``: what keeps kubelet from running it, if it is a static pod.
     - ``start``: the state of its host, as far as a start of etcd depends on it.
     - ``absent``: true if etcd is not installed on the host.
     - ``disk``: the machine, device and inode of each of its files, to detect members that share the same files.
@@ -525,6 +531,8 @@ class MemberEvidence:
     """The first of the member's paths that etcd needs, but that its user cannot use."""
     found_data_dirs: tuple[str, ...] = ()
     """The directories on its host that look like a data dir, if its own is unknown. They were not read."""
+    ending: Ending | None = None
+    kubelet: KubeletEvidence | None = None
 
     @property
     def wal(self) -> LogEvidence | None:

@@ -43,6 +43,7 @@ from requorum.survey.member import binaries as member_binaries
 from requorum.survey.member import (
     client_tls,
     distribution,
+    ending,
     leftovers,
     liveness,
     locating,
@@ -306,10 +307,8 @@ def survey_member(
         member = _with_host_facts(host, connection, member, config)
         if deployment is None:
             return dataclasses.replace(member, deployment=Unknown(code="failed", unknown=located.problem))
-        running = member.known_process is not None and member.known_process.running
         return dataclasses.replace(
-            member,
-            hindrance="" if running else kinds.driver_for(deployment).supervisor_problem(connection, deployment),
+            ending.with_ending(connection, member, deployment),
             denied_paths=tuple(kinds.denied_paths(connection, deployment, config)),
         )
     except (RequorumError, OSError) as err:

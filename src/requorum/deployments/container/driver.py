@@ -15,7 +15,7 @@ from pathlib import Path
 
 from requorum.deployments import hostfile, name_resolution, settings
 from requorum.deployments.config import MemberConfig
-from requorum.deployments.container import discovery, options, restarts
+from requorum.deployments.container import discovery, engines, options, restarts
 from requorum.deployments.container.values import ContainerDeployment
 from requorum.deployments.systemd import driver as systemd
 from requorum.deployments.systemd import old_drop_in
@@ -23,8 +23,9 @@ from requorum.deployments.systemd.editing import Written
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import commands, cri, processes
+from requorum.hosts.system import commands, cri, net, processes, unit_endings
 from requorum.hosts.system import systemd as system_systemd
+from requorum.hosts.system.ending import Ending
 
 COPY_SECONDS = 300.0
 STARTS_WHEN_UNFENCED = False
@@ -139,16 +140,34 @@ def failure_reason(host: Connection, deployment: ContainerDeployment, directorie
 
     A detached container counts as running even if its unit has exited.
     """
-    return (
-        ""
-        if host.call(processes.find_holders, list(directories))
-        else systemd.failure_reason(host, deployment.service, directories)
-    )
+    if host.call(processes.find_holders, list(directories)):
+        return ""
+    (unit,) = host.call(system_systemd.show_units, [deployment.service.unit])
+    if unit.main_pid:
+        return ""
+    if (ending := read_ending(host, deployment, False)).result == "out-of-memory":
+        return ending.explain()
+    return host.call(unit_endings.explain, unit.name, "container", host.call(net.read_clock))
 
 
-def supervisor_problem(_: Connection, __: ContainerDeployment) -> str:
-    """Return an empty string. Containers need no separate supervisor check, because the unit's journal shows failures."""
-    return ""
+def read_ending(host: Connection, deployment: ContainerDeployment, running: bool) -> Ending:
+    """Return how etcd last ended.
+
+    The unit knows the restarts, and outlives a container that is removed. Only the engine knows of an OOM kill, or how
+    a detached container ended.
+    """
+    ending = host.call(unit_endings.read, deployment.service.unit, "container", host.call(net.read_clock))
+    name, engine = deployment.run.last("name"), deployment.run.engine
+    if (running and not ending.looping) or not name or len(engine) > 1:
+        return ending
+    try:
+        container = engines.find(host, engine[0], name)
+    except engines.EngineError:
+        return ending
+    own = engines.read_ending(host, container) if container else Ending()
+    if own.result == "out-of-memory" or (ending.result == "unknown" and own.result != "unknown"):
+        return replace(own, restarts=max(own.restarts, ending.restarts), looping=own.looping or ending.looping)
+    return replace(ending, memory_limit=own.memory_limit, memory_setting="--memory")
 
 
 def read_server_logs(host: Connection, deployment: ContainerDeployment, lines: int) -> dict[str, str]:

@@ -4,14 +4,16 @@ import json
 import os
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from requorum import shellwords
 from requorum.deployments.container import restarts
 from requorum.deployments.container.restarts import EngineError as EngineError
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import commands, files, systemd
+from requorum.hosts.system import commands, container_endings, ending_logs, files, net, systemd
+from requorum.hosts.system.ending import Ending
 
 ENGINES = ("podman", "docker")
 """Podman is first, because its ``docker`` shim lists the same containers."""
@@ -149,13 +151,30 @@ def parse(engine: str, details: Mapping[str, Any]) -> Container:
     )
 
 
-def read_log(host: Connection, engine: str, name: str, lines: int) -> str:
+def read_log(host: Connection, engine: str, name: str, lines: int, *options: str) -> str:
     """Return the last lines of a container's output, or the engine's error."""
-    argv = ["sh", "-c", '"$@" 2>&1', "sh", engine, "logs", f"--tail={lines}", name]
+    argv = ["sh", "-c", '"$@" 2>&1', "sh", engine, "logs", f"--tail={lines}", *options, name]
     try:
         return host.call(commands.run, argv, seconds=restarts.QUERY_SECONDS, tied=False).out
     except commands.ProgramError as err:
         return f"cannot read the log of container {name}: {commands.last_line(err.detail) or err.outcome}"
+
+
+def read_ending(host: Connection, container: Container) -> Ending:
+    """Return how the etcd in a container last ended."""
+    ending = container_endings.from_engine(
+        container.details,
+        lambda: read_log(host, container.engine, container.name, ending_logs.LINES, "--timestamps"),
+        host.call(net.read_clock),
+    )
+    if ending.at:
+        ending = host.call(ending_logs.with_kernel_log, ending)
+    error = container.details["State"].get("Error")
+    return replace(
+        ending,
+        hindrance=f"{container.title} did not start: {error}" if error else "",
+        log_command=shellwords.join([os.path.basename(container.engine), "logs", container.name]),
+    )
 
 
 def copy_command(container: Container, path: str, target: str) -> list[str]:

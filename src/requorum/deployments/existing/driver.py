@@ -11,6 +11,7 @@ file is written after the record and removed before it, so it is always reported
 import contextlib
 import posixpath
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from requorum.deployments import name_resolution
@@ -20,9 +21,9 @@ from requorum.deployments.container.engines import Container
 from requorum.deployments.existing import configuration, entrypoint
 from requorum.deployments.existing.values import FENCE_NOTE, ExistingDeployment
 from requorum.errors import Refused, RequorumError
-from requorum.etcdfiles import server_messages
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import files, processes, systemd
+from requorum.hosts.system import files, net, processes, systemd, unit_endings
+from requorum.hosts.system.ending import Ending
 from requorum.polling import wait_until
 
 STARTS_WHEN_UNFENCED = False
@@ -157,16 +158,24 @@ def failure_reason(host: Connection, deployment: ExistingDeployment, directories
     container = _inspect(host, deployment)
     if container.status == "running":
         return ""
-    log = engines.read_log(host, deployment.engine, deployment.name, 200)
-    reason = container.details["State"].get("Error") or server_messages.cause_of_exit(log)
-    return f"{container.title} is {container.status}: {reason}"
+    ending = engines.read_ending(host, container)
+    return ending.hindrance or f"{container.title} is {container.status}: {ending.explain()}"
 
 
-def supervisor_problem(host: Connection, deployment: ExistingDeployment) -> str:
-    """Return the engine's error if it could not start the container's process, or an empty string."""
-    container = _inspect(host, deployment)
-    error = container.details["State"].get("Error")
-    return f"{container.title} did not start: {error}" if error else ""
+def read_ending(host: Connection, deployment: ExistingDeployment, _: bool) -> Ending:
+    """Return how the container's etcd last ended. If a unit starts the container, that unit counts the restarts."""
+    ending = engines.read_ending(host, _inspect(host, deployment))
+    for unit in deployment.units[:1]:
+        outer = host.call(unit_endings.read, unit, "container", host.call(net.read_clock))
+        known = outer if ending.result == "unknown" and outer.looping else ending
+        ending = replace(
+            known,
+            restarts=max(ending.restarts, outer.restarts),
+            looping=ending.looping or outer.looping,
+            memory_limit=ending.memory_limit,
+            memory_setting=ending.memory_setting,
+        )
+    return ending
 
 
 def read_server_logs(host: Connection, deployment: ExistingDeployment, lines: int) -> dict[str, str]:

@@ -11,18 +11,19 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum import shellwords
 from requorum.deployments import configfile, hazards, hostfile, name_resolution, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.process.values import ProcessDeployment, ProcessSpec
 from requorum.errors import RequorumError
 from requorum.etcdfiles import server_messages
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import commands, files, processes
+from requorum.hosts.system import commands, ending_logs, files, processes
+from requorum.hosts.system.ending import Ending
 
 FENCE_MARK = "# fenced by requorum run "
 ORIGINAL_MARK = "# the member's own file: "
 FENCE_CHECK_SECONDS = 10.0
-FAILURE_LOG_BYTES = 65536
 SERVER_LOG_BYTES = 1 << 20
 STARTS_WHEN_UNFENCED = False
 
@@ -206,19 +207,29 @@ def _log_bytes_since_start(host: Connection, deployment: ProcessDeployment) -> i
     return size - offset if size >= offset else size
 
 
+def _read_log_since_start(host: Connection, deployment: ProcessDeployment) -> str:
+    """Return the end of what was written to the server log since the last start. Raises OSError."""
+    tail = host.call(files.read_tail, deployment.log_file, SERVER_LOG_BYTES)
+    new_bytes = _log_bytes_since_start(host, deployment)
+    return tail[-new_bytes:].decode(errors="replace") if new_bytes else ""
+
+
+def _ending_of(deployment: ProcessDeployment, log: str) -> Ending:
+    return ending_logs.with_etcd_log(Ending(log_command=shellwords.join(["tail", deployment.log])), log)
+
+
 def failure_reason(host: Connection, deployment: ProcessDeployment, directories: Sequence[Path]) -> str:
     """Return why the member stopped, based on its server log since the last start, or an empty string if it is running."""
     if host.call(processes.find_holders, list(directories)):
         return ""
     try:
-        tail = host.call(files.read_tail, deployment.log_file, FAILURE_LOG_BYTES)
+        output = _read_log_since_start(host, deployment)
     except OSError as err:
         return f"cannot read the server log {deployment.log}: {err.strerror}"
-    new_bytes = _log_bytes_since_start(host, deployment)
-    output = tail[-new_bytes:].decode(errors="replace") if new_bytes else ""
     if not output.strip():
         return f"etcd has written nothing to {deployment.log} since it was started"
-    return f"{server_messages.cause_of_exit(output)} ({deployment.log})"
+    line = server_messages.exit_error(output, failed=True)
+    return f"{line} ({deployment.log})" if line else _ending_of(deployment, output).explain()
 
 
 def remove_set_aside(host: Connection, deployment: ProcessDeployment, run: str) -> None:
@@ -227,9 +238,12 @@ def remove_set_aside(host: Connection, deployment: ProcessDeployment, run: str) 
     _remove_log_offset(host, deployment)
 
 
-def supervisor_problem(_: Connection, __: ProcessDeployment) -> str:
-    """Return an empty string, because a plain process has no known supervisor to check."""
-    return ""
+def read_ending(host: Connection, deployment: ProcessDeployment, running: bool) -> Ending:
+    """Return what the server log shows of the last end. No known supervisor records a status or counts restarts."""
+    try:
+        return Ending() if running else _ending_of(deployment, _read_log_since_start(host, deployment))
+    except OSError:
+        return Ending()
 
 
 def read_server_logs(host: Connection, deployment: ProcessDeployment, _: int) -> dict[str, str]:

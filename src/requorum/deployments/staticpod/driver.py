@@ -11,15 +11,18 @@ otherwise create an empty data dir.
 
 import codecs
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from requorum.deployments import hazards, hostfile, kubelet, manifest, name_resolution, parked_manifests, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.podvariables import Node
+from requorum.deployments.staticpod import supervision
 from requorum.deployments.staticpod.values import StaticPodDeployment, StaticPodSpec
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import cri, files, net, pod_logs, processes, systemd
+from requorum.hosts.system import cri, files, net, pod_logs, processes, systemd, unit_endings
+from requorum.hosts.system.ending import Ending
 from requorum.polling import attempts, wait_until
 
 DEFAULT_MANIFEST = "etcd.yaml"
@@ -27,13 +30,7 @@ KUBELET_MAX_BYTES = 10 << 20
 """The size above which kubelet ignores a manifest."""
 POD_STOP_SECONDS = 60.0
 """How long to wait for kubelet to terminate a pod whose manifest was removed, allowing for a 30 s grace period."""
-RUNTIME_UNITS = {"crio": "crio.service", "cri-dockerd": "cri-docker.service"}
-"""The systemd units of container runtimes other than containerd, keyed by a substring of the runtime's socket path."""
 RECENT_LOG_SECONDS = 600.0
-STEADY_SECONDS = 60.0
-"""The uptime after which etcd is assumed not to be in a restart loop."""
-PROBE_CHECK_DELAY_SECONDS = 15.0
-"""How long to wait after a start before checking whether kubelet killed the container for a failed probe."""
 POD_START_SECONDS = 90.0
 """How long to wait for a pod to start before reporting a problem.
 
@@ -73,7 +70,7 @@ def find(host: Connection, spec: StaticPodSpec) -> StaticPodDeployment | None:
         if node_kubelet.error:
             raise RequorumError(node_kubelet.error, hint="fix the file and rerun the command")
         return None
-    if not node_kubelet.unit.installed:
+    if not node_kubelet.unit.installed and node_kubelet.unit.load != "masked":  # the survey reports the mask
         raise RequorumError(f"{host.name}: found the manifest {min(pods)}, but {kubelet.UNIT} is not installed")
     preferred = Path(spec.manifest) if Path(spec.manifest) in pods else directory / DEFAULT_MANIFEST
     primary = preferred if preferred in pods else min(pods)
@@ -96,6 +93,7 @@ def find(host: Connection, spec: StaticPodSpec) -> StaticPodDeployment | None:
         node=node_kubelet.node,
         node_ip=node_kubelet.node_ip,
         logs=node_kubelet.logs,
+        kubelet_root=node_kubelet.root,
     )
 
 
@@ -342,17 +340,21 @@ def ensure_runtime(host: Connection, socket: str) -> None:
     """Start the container runtime if it does not respond. Raises RequorumError if it still does not respond."""
     if not host.call(cri.diagnose_runtime, socket):
         return
-    unit = next((unit for part, unit in RUNTIME_UNITS.items() if part in socket), "containerd.service")
+    unit = supervision.runtime_unit(socket)
     (state,) = host.call(systemd.show_units, [unit])
     if state.installed and not state.main_pid:
         host.call(systemd.start, [unit], wait=True)
     problem = host.call(cri.diagnose_runtime, socket)
     if problem:
-        reason = host.call(systemd.read_failure_reason, unit) if state.installed else "not installed"
+        reason = _explain_daemon(host, unit) if state.installed else f"{unit} is {state.load}"
         raise RequorumError(
-            f"{host.name}: {problem}; {unit}: {reason}",
+            f"{host.name}: {problem}; {reason}",
             hint=f"fix {unit} first, because kubelet cannot start pods without it",
         )
+
+
+def _explain_daemon(host: Connection, unit: str) -> str:
+    return host.call(unit_endings.explain, unit, "daemon", host.call(net.read_clock))
 
 
 def start_blocker(host: Connection, deployment: StaticPodDeployment) -> str:
@@ -379,41 +381,37 @@ def failure_reason(host: Connection, deployment: StaticPodDeployment, directorie
     age = min(
         host.call(pod_logs.read_file_age, deployment.manifest), host.call(processes.read_process_age, unit.main_pid)
     )
-    names = (deployment.namespace, deployment.pod, deployment.container)
-    running = host.call(processes.find_holders, list(directories))
-    steady = any(host.call(processes.read_process_age, holder.pid) > STEADY_SECONDS for holder in running)
-    if (
-        age > PROBE_CHECK_DELAY_SECONDS
-        and not steady
-        and (reason := host.call(pod_logs.diagnose_restarts, *names, age, deployment.logs))
-    ):
-        return reason
-    if running:
-        return ""
-    if not unit.main_pid:
-        last_message = host.call(systemd.read_failure_reason, kubelet.UNIT)
-        restarting = unit.active == "activating" and RUNTIME_DOWN_MESSAGE in last_message
+    running = bool(host.call(processes.find_holders, list(directories)))
+    if not (running or unit.main_pid):
+        reason = _explain_daemon(host, kubelet.UNIT)
+        restarting = unit.active == "activating" and RUNTIME_DOWN_MESSAGE in reason
         if restarting and min(age, host.call(processes.read_process_age, 1)) < POD_START_SECONDS:
             return ""
-        return f"{kubelet.UNIT} is {unit.active} ({unit.sub}): {last_message}"
-    reason = host.call(pod_logs.read_fatal_error, *names, age, deployment.logs)
-    if reason or age < POD_START_SECONDS:
         return reason
+    ending = supervision.read_ending(host, deployment, running)
+    if ending.at >= host.call(net.read_clock) - age:  # otherwise it belongs to an earlier start
+        if ending.looping:
+            faults = "".join(f"; its {probe.name} {probe.fault}" for probe in ending.probes if probe.fault)
+            return f"kubelet keeps restarting {deployment.pod}: {ending.explain()}{faults}"
+        if not running and ending.result in ("failed", "killed", "out-of-memory"):
+            return ending.explain()
+    if running or age < POD_START_SECONDS:
+        return ""
     return host.call(pod_logs.read_kubelet_error, kubelet.UNIT, deployment.pod, age)
 
 
-def supervisor_problem(host: Connection, deployment: StaticPodDeployment) -> str:
-    """Return why kubelet is not running the pod, or an empty string if the pod is fenced or no cause is known."""
-    if not host.has_python or deployment.fenced_by:
-        return ""
+def read_ending(host: Connection, deployment: StaticPodDeployment, running: bool) -> Ending:
+    """Return how the pod's etcd last ended and, if it is down, the error that keeps kubelet from starting it."""
+    ending = supervision.read_ending(host, deployment, running)
+    if running or deployment.fenced_by or not host.has_python:
+        return ending
     (unit,) = host.call(systemd.show_units, [kubelet.UNIT])
     if not unit.main_pid:
-        problem = kubelet.from_unit(host, unit).error
-        return f"the pod needs {kubelet.UNIT}, which is {unit.active} ({unit.sub})" + (
-            f"; {problem}" if problem else ""
-        )
-    age = host.call(processes.read_process_age, unit.main_pid)
-    return host.call(pod_logs.read_kubelet_error, kubelet.UNIT, deployment.pod, min(age, RECENT_LOG_SECONDS))
+        return ending
+    # kubelet repeats an error that persists. One from before the last container ended did not prevent that container.
+    age = min(host.call(processes.read_process_age, unit.main_pid), host.call(net.read_clock) - ending.at)
+    seconds = max(min(age, RECENT_LOG_SECONDS), 1.0)
+    return replace(ending, hindrance=host.call(pod_logs.read_kubelet_error, kubelet.UNIT, deployment.pod, seconds))
 
 
 def remove_set_aside(host: Connection, deployment: StaticPodDeployment, run: str) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import ClassVar, Literal
 
 from requorum.etcd.versions import from_image
+from requorum.hosts.system.ending import Ending
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,6 +48,7 @@ class StaticPodDeployment:
     - ``node``: kubelet's node name
     - ``node_ip``: the node's configured address, if any
     - ``logs``: kubelet's podLogsDir; empty for the default
+    - ``kubelet_root``: kubelet's root directory
     """
 
     manifests: tuple[str, ...] = ()
@@ -61,6 +63,7 @@ class StaticPodDeployment:
     node: str = ""
     node_ip: str = ""
     logs: str = field(default="", compare=False)  # older plans lack it
+    kubelet_root: str = field(default="", compare=False)
     kind: Literal["static-pod"] = "static-pod"
 
     in_helper: ClassVar[bool] = False
@@ -120,3 +123,58 @@ class ControlPod:
     fenced_by: str = ""
     fences: tuple[str, ...] = ()
     images: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Daemon:
+    """kubelet or a container runtime that is down, or keeps restarting.
+
+    - ``state``: the unit's state, such as "failed (failed)"
+    - ``obstacle``: why no start can succeed, as measured now; ``path`` is the file in question
+    - ``error``: what is wrong with its configuration, if that is known
+    """
+
+    unit: str
+    state: str
+    ending: Ending
+    obstacle: Literal["", "masked", "no-program", "no-config", "bad-config"] = ""
+    path: str = ""
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CgroupMismatch:
+    """The cgroup drivers of kubelet and the runtime, which differ.
+
+    - ``kubelet_config``: the file that sets kubelet's driver; empty for a flag, a drop-in or the default
+    - ``runtime_line``: whether ``runtime_config`` has the line ``SystemdCgroup = false``
+    - ``unified``: whether the host uses cgroup v2
+    - ``per_pod``: whether kubelet creates a cgroup for each pod
+    """
+
+    kubelet: str
+    runtime: str
+    runtime_unit: str
+    runtime_config: str
+    runtime_line: bool = False
+    kubelet_config: str = ""
+    unified: bool = False
+    per_pod: bool = True
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KubeletEvidence:
+    """What keeps kubelet from running a static pod. The defaults mean that nothing was found.
+
+    - ``fenced``: whether requorum has fenced kubelet
+    - ``swaps``: the active swap devices, unless kubelet is configured to tolerate them
+    - ``certain``: whether all of kubelet's settings are known
+    """
+
+    kubelet: Daemon | None = None
+    runtime: Daemon | None = None
+    fenced: bool = False
+    swaps: tuple[str, ...] = ()
+    swap_in_fstab: bool = False
+    certain: bool = False
+    cgroups: CgroupMismatch | None = None

@@ -15,7 +15,8 @@ from requorum.deployments.systemd.editing import Draft, Reader
 from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import commands, files, processes, systemd
+from requorum.hosts.system import commands, files, net, processes, systemd, unit_endings
+from requorum.hosts.system.ending import Ending
 
 FLAGS_SECONDS = 20.0
 STARTS_WHEN_UNFENCED = False
@@ -262,7 +263,7 @@ def failure_reason(host: Connection, deployment: SystemdDeployment, _: Sequence[
     (unit,) = host.call(systemd.show_units, [deployment.unit])
     if unit.main_pid:
         return ""
-    return f"{deployment.unit} is {unit.active} ({unit.sub}): {host.call(systemd.read_failure_reason, deployment.unit)}"
+    return host.call(unit_endings.explain, deployment.unit, "etcd", host.call(net.read_clock))
 
 
 def remove_set_aside(host: Connection, deployment: SystemdDeployment, run: str) -> None:
@@ -271,9 +272,9 @@ def remove_set_aside(host: Connection, deployment: SystemdDeployment, run: str) 
         host.call(files.remove_created, files.aside_path(path, run))
 
 
-def supervisor_problem(_: Connection, __: SystemdDeployment) -> str:
-    """Return an empty string. systemd itself needs no check, because a unit's failures appear in the systemd journal."""
-    return ""
+def read_ending(host: Connection, deployment: SystemdDeployment, _: bool) -> Ending:
+    """Return how the unit's etcd last ended."""
+    return host.call(unit_endings.read, deployment.unit, "etcd", host.call(net.read_clock))
 
 
 def read_server_logs(host: Connection, deployment: SystemdDeployment, lines: int) -> dict[str, str]:

@@ -28,7 +28,8 @@ from requorum.deployments.workload.values import FENCE_NOTE, WorkloadDeployment
 from requorum.errors import Refused, RequorumError
 from requorum.etcdfiles import server_messages
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import commands, files, helper, processes
+from requorum.hosts.system import commands, ending_logs, files, helper, net, processes
+from requorum.hosts.system.ending import Ending
 from requorum.hosts.workloads.connection import HelperConnection
 from requorum.polling import wait_until
 
@@ -264,21 +265,26 @@ def start_blocker(_: Connection, __: WorkloadDeployment) -> str:
     return ""
 
 
-def supervisor_problem(host: Connection, _: WorkloadDeployment) -> str:
-    """Return why the member's pod or container is not running."""
-    return _helper(host).describe().problem
+def read_ending(host: Connection, _: WorkloadDeployment, running: bool) -> Ending:
+    """Return how etcd last ended in the member's own pod or container."""
+    connection = _helper(host)
+    problem = "" if running else connection.describe().problem
+    return replace(connection.workload.read_ending(host.call(net.read_clock)), hindrance=problem)
 
 
 def failure_reason(host: Connection, deployment: WorkloadDeployment, directories: Sequence[Path]) -> str:
     """Return why a started member is not running, or an empty string if it is running or still starting."""
     if _is_handed_back(host, deployment):
         description = _helper(host).describe()
-        return description.problem and f"{description.problem} ({description.label})"
+        if not description.problem:
+            return ""
+        ending = read_ending(host, deployment, False)
+        return f"{description.problem} ({description.label})" + (f"; {ending.explain()}" if ending.describe() else "")
     if host.call(processes.find_holders, list(directories)):
         return ""
     if not (output := _helper_log(host)):
         return "its recovery pod or container was replaced"
-    return server_messages.cause_of_exit(output)
+    return ending_logs.with_etcd_log(Ending(result="failed"), output).explain()
 
 
 def _helper_log(host: Connection) -> str:

@@ -10,10 +10,11 @@ import contextlib
 import json
 import socket as _sockets
 from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 from requorum.errors import RequorumError
-from requorum.hosts.system import commands, files
+from requorum.hosts.system import commands, ending_logs, files
 from requorum.hosts.timeouts import composite, primitive, time_limit
 
 SEARCH_DIRS = (*commands.PATH.split(":"), "/opt/bin", "/var/lib/rancher/rke2/bin")
@@ -21,6 +22,7 @@ COMMAND_SECONDS = 20.0
 IMAGE_BIN_DIRS = ("/usr/local/bin", "/usr/bin", "/bin")
 """The directories in which etcd images keep their binaries."""
 _SUPPLY_HINT = "supply etcd binaries of this version with `--etcd-dir DIR`"
+_CONTAINERD_STATE = Path("/var/lib/containerd/io.containerd.grpc.v1.cri/containers")
 _POD = "io.kubernetes.pod.name"
 _NAMESPACE = "io.kubernetes.pod.namespace"
 _KIND = "io.cri-containerd.kind"
@@ -121,6 +123,41 @@ def _parse_crictl_ids(output: str, key: str, namespace: str, pod: str) -> list[s
         ]
     except (ValueError, KeyError, AttributeError, TypeError) as err:
         raise RequorumError(f"cannot parse the container runtime's response: {err!r}") from err
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Exit:
+    """The runtime's record of a container that has ended. The times are Unix times."""
+
+    status: int
+    reason: str
+    message: str
+    began: float
+    ended: float
+
+
+@composite
+def read_exit(socket: str, container: str) -> Exit | None:
+    """Return how a container ended, or None if it has not or that is unknown. Raises RequorumError if crictl fails.
+
+    containerd's own file is tried first. It needs no client, and can be read while containerd is down.
+    """
+    with contextlib.suppress(OSError, ValueError, LookupError, TypeError):
+        saved = json.loads(files.read_file(_CONTAINERD_STATE / container / "status"))
+        began, ended = saved["StartedAt"] / 1e9, saved["FinishedAt"] / 1e9
+        return _exit(saved["ExitCode"], saved["Reason"], saved["Message"], began, ended)
+    name, argv = _find_client(socket)
+    if name == "crictl":
+        with contextlib.suppress(ValueError, LookupError, TypeError):
+            status = json.loads(query(socket, [*argv, "inspect", "--output=json", "--", container]))["status"]
+            began, ended = (ending_logs.parse_time(status[key]) for key in ("startedAt", "finishedAt"))
+            return _exit(status["exitCode"], status["reason"], status["message"], began, ended)
+    return None
+
+
+def _exit(status: int, reason: str, message: str, began: float, ended: float) -> Exit | None:
+    text = commands.last_line(str(message))
+    return Exit(status=int(status), reason=str(reason), message=text, began=began, ended=ended) if ended else None
 
 
 @composite

@@ -77,6 +77,7 @@ def read_range(path: Path, offset: int, size: int) -> bytes:
         return file.read(size)
 
 
+@primitive
 def read_tail(path: Path, size: int) -> bytes:
     """Return at most ``size`` bytes from the end of a file, starting at a line boundary."""
     with open(path, "rb", opener=open_regular) as file:

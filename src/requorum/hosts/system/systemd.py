@@ -21,7 +21,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from requorum.errors import RequorumError
-from requorum.etcdfiles import server_messages
 from requorum.hosts.system import commands, files
 from requorum.hosts.timeouts import composite, time_limit
 from requorum.shellwords import quote
@@ -42,8 +41,11 @@ _CONTROLS = dict(zip("abfnrtv", "\a\b\f\n\r\t\v"))
 _PROPERTIES = (
     "Id,LoadState,ActiveState,SubState,UnitFileState,FragmentPath,DropInPaths,ExecStart,Environment,EnvironmentFiles,"
     "User,MainPID,ConditionResult,Result,WorkingDirectory,RootDirectory,RootImage,UnsetEnvironment,PassEnvironment,"
-    "InvocationID,ExecStartEx"
+    "InvocationID,ExecStartEx,NRestarts,ExecMainCode,ExecMainStatus,ExecMainStartTimestamp,ExecMainExitTimestamp,"
+    "ExecMainStartTimestampMonotonic,ActiveEnterTimestampMonotonic,MemoryMax,MemoryLimit,TimeoutStartUSec"
 )
+_EXIT_CODES = {"1": "exited", "2": "killed", "3": "dumped"}
+"""The values of ExecMainCode, which are those of ``si_code`` in waitid(2)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,6 +62,11 @@ class Unit:
     - ``root``: the directory or image that the unit uses as ``/``.
     - ``invocation``: the id of the unit's most recent start.
     - ``expands``: whether systemd expands variables in the command line.
+    - ``restarts``: the automatic restarts since the last manual start.
+    - ``started``, ``exited``: when the last main process started and exited, as systemd prints it in UTC.
+    - ``exit_code``: ``exited``, ``killed``, ``dumped`` or empty. ``exit_status`` is the status or the signal.
+    - ``was_ready``: whether the last main process completed its start.
+    - ``memory_limit``: the value of ``memory_setting`` in bytes, or 0.
     """
 
     name: str
@@ -86,6 +93,15 @@ class Unit:
     passed: tuple[str, ...] = ()
     invocation: str = ""
     expands: bool = True
+    restarts: int = 0
+    started: str = ""
+    exited: str = ""
+    exit_code: str = ""
+    exit_status: int = 0
+    was_ready: bool = False
+    memory_limit: int = 0
+    memory_setting: str = ""
+    start_timeout: str = ""
 
     @property
     def fenced_by(self) -> str:
@@ -129,7 +145,7 @@ def choose_fence_dir(unit: str) -> Path:
 def _systemctl(*words: str, seconds: float = 30.0) -> str:
     """Run systemctl and return its output."""
     # Let systemctl outlive this process, because killing it would not cancel systemd's job anyway.
-    return commands.run(["systemctl", *words], seconds=seconds, env={"LC_ALL": "C"}, tied=False).out
+    return commands.run(["systemctl", *words], seconds=seconds, env={"LC_ALL": "C", "TZ": "UTC"}, tied=False).out
 
 
 @composite
@@ -165,6 +181,9 @@ def _parse_unit(name: str, block: str) -> Unit:
         if not is_temporary_env_file(Path(path)) or files.check_exists(Path(path))
     ]
     fences = _read_fences(name)
+    # systemd prints "no limit" as "infinity" or, before version 231, as a number of 20 digits.
+    numbers = {key: int(value) for key, value in properties.items() if value.isdecimal() and len(value) < 20}
+    memory_setting = "MemoryLimit" if "MemoryLimit" in numbers and "MemoryMax" not in numbers else "MemoryMax"
     return Unit(
         name=name,
         load=properties.get("LoadState", ""),
@@ -192,6 +211,17 @@ def _parse_unit(name: str, block: str) -> Unit:
         passed=tuple(_split(properties.get("PassEnvironment", ""))),
         invocation=properties.get("InvocationID", ""),
         expands="no-env-expand" not in properties.get("ExecStartEx", "").partition(" ; flags=")[2].partition(" ; ")[0],
+        restarts=numbers.get("NRestarts", 0),
+        started=properties.get("ExecMainStartTimestamp", "").partition(" ")[2],
+        exited=properties.get("ExecMainExitTimestamp", "").partition(" ")[2],
+        exit_code=_EXIT_CODES.get(properties.get("ExecMainCode", ""), ""),
+        exit_status=numbers.get("ExecMainStatus", 0),
+        was_ready=numbers.get("ActiveEnterTimestampMonotonic", 0)
+        >= numbers.get("ExecMainStartTimestampMonotonic", 0)
+        > 0,
+        memory_limit=numbers.get(memory_setting, 0),
+        memory_setting=memory_setting,
+        start_timeout=properties.get("TimeoutStartUSec", ""),
     )
 
 
@@ -497,7 +527,8 @@ def _invocation_path(name: str) -> Path:
     return Path("/run") / f"requorum-{name}.before"
 
 
-def _recorded_invocation(name: str) -> str:
+def read_recorded_invocation(name: str) -> str:
+    """Return the id that :func:`record_invocation` saved, or an empty string."""
     try:
         return files.read_file(_invocation_path(name)).decode(errors="replace").strip()
     except OSError:
@@ -512,21 +543,3 @@ def record_invocation(name: str) -> None:
     """
     (unit,) = show_units([name])
     files.write_durably(_invocation_path(name), f"{unit.invocation}\n".encode(), 0o644)
-
-
-@composite
-def read_failure_reason(name: str) -> str:
-    """Return the last fatal error from a unit's latest start or, if there is none, its last journal line.
-
-    Messages from earlier starts are never returned.
-    """
-    (unit,) = show_units([name])
-    if not unit.invocation:
-        return (
-            f"the unit has not been started since the host booted (run `journalctl -u {quote(name)}` for older "
-            "messages)"
-        )
-    if unit.invocation == _recorded_invocation(name):
-        return f"systemd has not tried to start the unit yet (run `systemctl status {quote(name)}` to see why)"
-    text = read_log_or_error(name, 200, invocation=unit.invocation)
-    return server_messages.cause_of_exit(text)

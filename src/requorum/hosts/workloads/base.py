@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from requorum.hosts.ssh.client import Session
+from requorum.hosts.system.ending import Ending
 
 BINARY_DIRECTORIES = ("/opt/bitnami/etcd/bin", "/usr/local/bin")
 _ETCD_COMMAND = re.compile(r"(?:^|[\s;/])etcd(?:\s(?!\s*(?:gateway|grpc-proxy))|$)")
@@ -97,6 +98,9 @@ class Workload(Protocol):
 
     def logs(self, lines: int) -> str:
         """Return the end of the member's output."""
+
+    def read_ending(self, now: float) -> Ending:
+        """Return how the member's etcd last ended. ``now`` is the clock of its host."""
 
     def close(self) -> None:
         """Remove the helper, unless it has the member's network name."""

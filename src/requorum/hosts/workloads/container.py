@@ -7,13 +7,15 @@ import os
 import secrets
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 from requorum import shell_scripts, shellwords
 from requorum.errors import RequorumError, Unreachable, UsageError
 from requorum.hosts.remote import RemoteConnection
 from requorum.hosts.ssh import client
-from requorum.hosts.system import commands, helper
+from requorum.hosts.system import commands, container_endings, ending_logs, helper
+from requorum.hosts.system.ending import Ending
 from requorum.hosts.workload_target import Target
 from requorum.hosts.workloads.base import BINARY_DIRECTORIES, Description, Obstacle, runs_etcd
 
@@ -294,9 +296,20 @@ class ContainerWorkload:
             self._engine.run("network", "connect", *options, name, self._helper)
         self._state = None
 
-    def logs(self, lines: int) -> str:
+    def logs(self, lines: int, *options: str) -> str:
         return self._engine.execute(
-            ["sh", "-c", '"$@" 2>&1', "sh", self._engine.program, "logs", f"--tail={lines}", self._name]
+            ["sh", "-c", '"$@" 2>&1', "sh", self._engine.program, "logs", f"--tail={lines}", *options, self._name]
+        )
+
+    def read_ending(self, now: float) -> Ending:
+        def read_log() -> str:
+            with contextlib.suppress(RequorumError):  # some logging drivers cannot be read
+                return self.logs(ending_logs.LINES, "--timestamps")
+            return ""
+
+        ending = container_endings.from_engine(self._read(fresh=False)[0], read_log, now)
+        return replace(
+            ending, log_command=shellwords.join([os.path.basename(self._engine.program), "logs", self._name])
         )
 
     def close(self) -> None:

@@ -4,9 +4,13 @@ import contextlib
 import secrets
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 
+from requorum import shellwords
 from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.ssh import client
+from requorum.hosts.system import container_endings, ending_logs
+from requorum.hosts.system.ending import Ending
 from requorum.hosts.workload_target import Target
 from requorum.hosts.workloads import pod_specs, statefulset
 from requorum.hosts.workloads.base import Description, Obstacle
@@ -191,11 +195,27 @@ class PodWorkload:
         self._kubectl.patch(f"pod/{self._helper}", {"metadata": {"labels": labels}})
         self._is_recovery_pod = recovery
 
-    def logs(self, lines: int) -> str:
+    def logs(self, lines: int, *options: str) -> str:
         found, pod = self._read(fresh=False)
         container = pod_specs.etcd_container(found)
         assert container
-        return self._kubectl.run("logs", self._name, "-c", container["name"], f"--tail={lines}") if pod else ""
+        return (
+            self._kubectl.run("logs", self._name, "-c", container["name"], f"--tail={lines}", *options) if pod else ""
+        )
+
+    def read_ending(self, now: float) -> Ending:
+        def read_log(previous: bool) -> str:
+            with contextlib.suppress(RequorumError):  # the permission is optional
+                return self.logs(ending_logs.LINES, *(["--previous"] if previous else []))
+            return ""
+
+        found, pod = self._read(fresh=False)
+        container = pod_specs.etcd_container(found)
+        assert container
+        status: Object = next((it for it in _container_statuses(pod or {}) if it["name"] == container["name"]), {})
+        command = ["kubectl", "-n", self._kubectl.namespace, "logs", self._name, "-c", container["name"], "--previous"]
+        ending = container_endings.from_pod(container, status, read_log, now)
+        return replace(ending, log_command=shellwords.join(command))
 
     @property
     def stands_in(self) -> bool:

@@ -1,0 +1,26 @@
+"""Add to a member's evidence how its etcd last ended, and what keeps kubelet from running it."""
+
+from dataclasses import replace
+
+from requorum.deployments import kinds
+from requorum.deployments.values import Deployment
+from requorum.errors import RequorumError, Unreachable
+from requorum.evidence.model import Ending, MemberEvidence
+from requorum.hosts.connection import Connection
+
+
+def with_ending(connection: Connection, member: MemberEvidence, deployment: Deployment) -> MemberEvidence:
+    """Return the member with its ``ending``, ``hindrance`` and ``kubelet``. Raises Unreachable."""
+    running = member.known_process is not None and member.known_process.running
+    try:
+        ending = kinds.driver_for(deployment).read_ending(connection, deployment, running)
+        if member.status and not ending.looping:  # a successful start has followed
+            ending = Ending(restarts=ending.restarts, probes=ending.probes, log_command=ending.log_command)
+        member = replace(member, ending=ending, hindrance="" if running else ending.hindrance)
+        return replace(
+            member, kubelet=kinds.read_kubelet(connection, deployment, steady=running and not ending.looping)
+        )
+    except Unreachable:
+        raise
+    except (RequorumError, OSError):  # the member's disk was read, and a missing diagnosis must not discard that
+        return member

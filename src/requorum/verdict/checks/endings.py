@@ -1,0 +1,135 @@
+"""Report how each member's etcd last ended. All of this is known only from a past start, so none of it is a danger."""
+
+from requorum import shellwords
+from requorum.evidence.model import Ending, MemberEvidence, Survey
+from requorum.grammar import format_count, format_duration
+from requorum.shellwords import AND, INTO
+from requorum.verdict.checks import kubelet
+from requorum.verdict.codes import FindingCode
+from requorum.verdict.model import Finding
+
+
+def findings(survey: Survey) -> list[Finding]:
+    """Return the findings about the endings of all members, and about their kubelets."""
+    return [finding for member in survey.members for finding in (*kubelet.findings(member), *of_member(member))]
+
+
+def of_member(member: MemberEvidence) -> list[Finding]:
+    """Return the cause of a member's last end, and whether it keeps restarting. A power cut or a stop gives nothing."""
+    ending, deployment = member.ending, member.known_deployment
+    if ending is None or deployment is None:
+        return []
+    results = _probe_faults(member, ending)
+    # A fence ends etcd on purpose. Without a quorum, etcd never becomes ready, so its supervisor gives up on it.
+    if deployment.fenced_by or (ending.no_quorum and ending.result in ("start-timeout", "stopped")):
+        return results
+    results = results or _cause(member, ending)
+    if ending.looping:
+        fix = results[0].fix if results else _read_log(member, ending)
+        text = f"etcd keeps restarting ({format_count(ending.restarts, 'restart')} so far)"
+        text += f"; the last time, it {how}" if (how := ending.describe()) else ""
+        results.append(_warning("restart-loop", member, text, _evidence(member, ending), fix))
+    return results
+
+
+def _warning(code: FindingCode, member: MemberEvidence, text: str, evidence: str, fix: str) -> Finding:
+    return Finding(code=code, level="warning", subject=member.name, text=text, evidence=evidence, fix=fix)
+
+
+def _evidence(member: MemberEvidence, ending: Ending) -> str:
+    """Return the last fatal line or, if there is none, what the supervisor recorded."""
+    facts = (
+        f"result {ending.supervisor_result}" if ending.supervisor_result else "",
+        f"signal {ending.signal}" if ending.signal else "",
+        f"exit status {ending.exit_status}" if ending.exit_status is not None else "",
+        f"after {format_duration(ending.lifetime)}" if ending.lifetime else "",
+        f"{format_duration(member.clock - ending.at)} ago" if 0 < ending.at <= member.clock else "",
+        format_count(ending.restarts, "restart") if ending.restarts else "",
+    )
+    return ending.last_fatal_line or ", ".join(filter(None, facts))
+
+
+def _read_log(member: MemberEvidence, ending: Ending) -> str:
+    where = "" if member.known_deployment and member.known_deployment.in_helper else f"on {member.host}, "
+    return f"{where}run `{ending.log_command}` to read etcd's log" if ending.log_command else ""
+
+
+def _cause(member: MemberEvidence, ending: Ending) -> list[Finding]:
+    code: FindingCode
+    text = f"etcd {ending.describe()}"
+    if ending.result == "out-of-memory" or ending.probably_out_of_memory:
+        code, fix = "oom-killed", _more_memory(member, ending)
+        text += "" if ending.memory_limit or ending.memory_scope else ", and has no memory limit of its own now"
+    elif ending.result == "start-timeout":
+        if ending.start_timeout == "infinity":  # the operator has lifted it since
+            return []
+        code, fix = "start-timed-out", _drop_in(member, "timeout", "TimeoutStartSec=infinity", "lift the timeout")
+    elif ending.suspected_probes and not kubelet.restarts_pods(member):
+        code, fix = "probe-killed", _more_patience(member, ending)
+    elif ending.result in ("failed", "killed"):
+        code, fix = "etcd-failed", _read_log(member, ending)
+        text += f": {ending.last_fatal_line}" if ending.last_fatal_line else ""
+    else:
+        return []
+    return [_warning(code, member, text, _evidence(member, ending), fix)]
+
+
+def _drop_in(member: MemberEvidence, topic: str, setting: str, purpose: str) -> str:
+    """Return the command that overrides a setting of the member's unit.
+
+    The last drop-in by name wins. ``systemctl set-property`` writes one that sorts before ``override.conf``.
+    """
+    units = member.known_deployment.units if member.known_deployment else ()
+    if not units:
+        return ""
+    directory = f"/etc/systemd/system/{units[0]}.d"
+    write = ("printf", f"[Service]\\n{setting}\\n", INTO, f"{directory}/zz-{topic}.conf")
+    command = shellwords.join(["mkdir", "-p", directory, AND, *write, AND, "systemctl", "daemon-reload"])
+    return f"on {member.host}, run `{command}` to {purpose}"
+
+
+def _more_memory(member: MemberEvidence, ending: Ending) -> str:
+    deployment = member.known_deployment
+    assert deployment
+    if ending.memory_scope == "host" or not ending.memory_limit:
+        return f"on {member.host}, run `ps -eo rss,pid,comm --sort=-rss | head` to find what to stop, or add memory"
+    if ending.memory_setting in ("MemoryMax", "MemoryLimit"):
+        return _drop_in(member, "memory", f"{ending.memory_setting}=infinity", "lift the limit")
+    # etcd maps its whole db, and needs about as much again for its index and for a snapshot.
+    db_size = member.readable_db.file_size if member.readable_db else 0
+    size = max(4 * ending.memory_limit, 2 * db_size, 1 << 30) >> 20
+    if deployment.kind == "existing-container":
+        words = [deployment.engine, "update", f"--memory={size}m", f"--memory-swap={2 * size}m", deployment.name]
+        return f"on {member.host}, run `{shellwords.join(words)}`, and raise the limit in the tool that created it"
+    return f"raise {ending.memory_setting} to {size} MiB or more in {_definition(member)}"
+
+
+def _definition(member: MemberEvidence) -> str:
+    """Return where the member's container is defined."""
+    deployment = member.known_deployment
+    if deployment and deployment.kind == "static-pod":
+        return f"{deployment.manifest} on {member.host}"
+    if deployment and deployment.kind == "container":
+        return f"{deployment.run_at} on {member.host}"
+    return "the chart or Compose file"
+
+
+def _more_patience(member: MemberEvidence, ending: Ending) -> str:
+    names = " and ".join(probe.name for probe in ending.suspected_probes)
+    return f"raise the failureThreshold of {names} in {_definition(member)}; {_read_log(member, ending)}"
+
+
+def _probe_faults(member: MemberEvidence, ending: Ending) -> list[Finding]:
+    """Report the probes that cannot succeed. They do not prevent a start, but kubelet stops etcd soon after it."""
+    deployment, faulty = member.known_deployment, [probe for probe in ending.probes if probe.fault]
+    if not faulty or deployment is None or deployment.kind != "static-pod":
+        return []
+    names = " and ".join(probe.name for probe in faulty)
+    fix = f"correct {names} in {_definition(member)}"
+    if all(probe.wrong for probe in faulty) and not deployment.fenced_by:  # a fenced manifest is elsewhere
+        edits = dict.fromkeys(f"s|{probe.wrong}$|{probe.right}|" for probe in faulty)
+        fix = f"on {member.host}, run `{shellwords.join(['sed', '-i', '; '.join(edits), deployment.manifest])}`"
+    verb = "keeps stopping" if ending.looping and ending.result == "stopped" else "will stop"
+    text = f"kubelet {verb} etcd, because its {faulty[0].name} {faulty[0].fault}"
+    evidence = f"{deployment.manifest}: " + "; ".join(f"{probe.name} {probe.fault}" for probe in faulty)
+    return [_warning("probe-killed", member, text, evidence, fix)]
