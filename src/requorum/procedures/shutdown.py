@@ -13,6 +13,7 @@ from requorum.procedures.model import Plan, PlanHost, PowerSettings
 from requorum.procedures.replace import is_serving_voter, restart_blocker
 from requorum.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.shellwords import operand, quote
+from requorum.verdict.checks import hidden_data
 from requorum.verdict.checks.certificates import EXPIRES_SOON_DAYS
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.identity import identify_members
@@ -285,6 +286,7 @@ def shutdown_plan(
         )
     last = shutdown_record.latest_record(survey.members)
     snapshot = any(map(is_serving_voter, survey.members)) and all(map(has_snapshot_space, survey.members))
+    snapshot = snapshot and not hidden_data.affected(survey)  # it would displace older ones, and go to the stores
     unmanageable = {
         member.host for member in survey.members if member.reachable and not (is_manageable(member) or member.absent)
     }

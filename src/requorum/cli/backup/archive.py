@@ -29,6 +29,7 @@ def _interval(_ctx: click.Context, _param: click.Parameter, value: str | None) -
 
 @click.command()
 @options.cluster_selection
+@options.ignored_checks
 @backup_options.stores
 @backup_options.recipients
 @click.option("--follow", is_flag=True, help="Keep running, and ship at every interval. Ctrl-C stops it.")

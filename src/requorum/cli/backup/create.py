@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 @click.command()
 @options.cluster_selection
+@options.ignored_checks
 @backup_options.stores
 @backup_options.choices
 @options.output()

@@ -65,6 +65,7 @@ def _period(_ctx: click.Context, _param: click.Parameter, value: str | None) -> 
 )
 @backup_options.stores
 @options.cluster_selection
+@options.ignored_checks
 @options.output()
 def prune(
     where: HostSelection,

@@ -39,6 +39,7 @@ _take_over = click.option(
 
 @click.command()
 @options.cluster_selection
+@options.ignored_checks
 @options.powered_off
 @click.option(
     "--back-by",

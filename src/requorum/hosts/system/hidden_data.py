@@ -9,10 +9,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.hosts.system import commands, declared_mounts, files, mount_table, open_files, processes
+from requorum.hosts.system import capabilities, commands, declared_mounts, files, mount_table, open_files, processes
 from requorum.hosts.system.declared_mounts import DeclaredMount
 from requorum.hosts.system.mount_table import Mount, is_within
-from requorum.hosts.timeouts import composite
+from requorum.hosts.timeouts import composite, is_forwarding
 
 _MAY_HANG = ("nfs", "cifs", "smb", "ceph", "fuse", "autofs")
 """Prefixes of the file system types on which a lookup can wait for a server or a device."""
@@ -36,6 +36,12 @@ class MissingMount:
     bind_source: str = ""
     mounted: bool = False
 
+    @property
+    def description(self) -> str:
+        """The problem, in one line."""
+        problem = f"was mounted after the bind mount {self.bind_point}" if self.mounted else "is not mounted"
+        return f"etcd's data belongs on the volume {self.point}, which {problem}"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HidingMount:
@@ -45,6 +51,25 @@ class HidingMount:
     source: str
     pid: int
     paths: tuple[str, ...]
+
+    @property
+    def description(self) -> str:
+        """The problem, in one line."""
+        return f"{self.point} was mounted after etcd started, and hides the files that etcd is using"
+
+
+@composite
+def examine(
+    data_dir: str, directories: Sequence[str], port: int
+) -> tuple[tuple[MissingMount, ...], HidingMount | None]:
+    """Look for both problems in one call, given a member's snap and WAL ``directories`` and its client port."""
+    missing = find_missing_mounts([str(files.resolve(Path(directory))) for directory in directories])
+    if missing or is_forwarding() or not capabilities.has_proc():
+        return missing, None
+    with contextlib.suppress(OSError):  # an account that only takes backups may be unable to look
+        holders = processes.find_listening_etcds(port)
+        return (), find_hiding_mount([data_dir, *directories], [holder.pid for holder in holders])
+    return (), None
 
 
 @composite
@@ -88,7 +113,11 @@ def _missing_for(path: str, table: Sequence[Mount], declared: Sequence[DeclaredM
                 other.point == entry.point and other.type != "autofs" for other in mount_table.crossed_by(table, alias)
             )
             if mounted and mount_table.location_of(table, alias) == location:
-                continue  # such as a bind mount of a directory onto itself
+                # The directory is mounted onto itself. Only a bind mount or a subvolume is declared that way. Otherwise
+                # this is the work of a sandbox, such as systemd's ReadWritePaths=.
+                if entry.bind or holder.type == "btrfs":
+                    continue
+                mounted = False
             if (alias != path and holder.root == "/") or not declared_mounts.is_wanted(entry):
                 continue  # the first is a whole volume, whose second mount point says nothing about the data
             if entry.bind and not mounted:

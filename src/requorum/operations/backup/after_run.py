@@ -81,7 +81,8 @@ def _create(plan: Plan, inventory: Inventory, at: HostSelection, failed: Collect
         # The heartbeat tells a monitor that the schedule works, which this backup does not show.
         inventory = replace(inventory, hosts=present, backups=replace(inventory.backups, stores=stores, heartbeat=()))
         binaries = hosts.binaries_for_plan(plan, at)
-        access = ClusterAccess(inventory=inventory, connections=connections, programs=binaries, where=at)
+        where = replace(at, ignored_checks=(*at.ignored_checks, *plan.ignored_checks))  # `resume` has only the plan's
+        access = ClusterAccess(inventory=inventory, connections=connections, programs=binaries, where=where)
         report = create(access, CreateOptions())
     warning = Reason(code="backup-not-stored", text=f"{problem}, so it has no copy of the new backup")
     return add_warnings(report, warning) if left_out else report

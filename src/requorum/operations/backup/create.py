@@ -61,14 +61,15 @@ def create(access: ClusterAccess, options: CreateOptions) -> BackupCreate:
     settings = targets.store_settings(inventory, options.stores)
     with open_stores(settings, access.connections) as stores:
         try:
-            report = _try_sources(access, options, stores)
+            found = members.find(access, options.member)
+            report = _try_sources(access, options, found, stores)
         except Denied as err:
             raise Refused(err.message, code=err.code, hint=err.hint) from err
         report = _check_continuity(report, stores, [store.url for store in (*settings, *inventory.backups.stores)])
         if report.manifest and not options.recipients:
             report = _warn_unencrypted(report, stores, default=not (options.stores or inventory.backups.stores))
         if options.prune and report.manifest and any(policies := [*map(inventory.backups.keep_in, settings)]):
-            report = _prune(report, stores, policies, inventory.backups.keep_archive)
+            report = _prune(report, stores, policies, inventory.backups.keep_archive, found.hidden)
     if report.manifest and inventory.backups.heartbeat:
         from requorum.operations.backup import heartbeat
 
@@ -94,8 +95,9 @@ def _with_settings(options: CreateOptions, settings: BackupSettings) -> CreateOp
     return replace(options, recipients=recipients, include_secrets=secrets, spool_dir=directory)
 
 
-def _try_sources(access: ClusterAccess, options: CreateOptions, stores: Sequence[Store]) -> BackupCreate:
-    found = members.find(access, options.member)
+def _try_sources(
+    access: ClusterAccess, options: CreateOptions, found: Members, stores: Sequence[Store]
+) -> BackupCreate:
     errors: dict[str, RequorumError] = {}
     for source in found.sources:
         try:
@@ -355,7 +357,11 @@ def _warn_unencrypted(report: BackupCreate, stores: Sequence[Store], *, default:
 
 
 def _prune(
-    report: BackupCreate, stores: Sequence[Store], policies: Sequence[Retention | None], keep_archive: float
+    report: BackupCreate,
+    stores: Sequence[Store],
+    policies: Sequence[Retention | None],
+    keep_archive: float,
+    hidden: Sequence[str],
 ) -> BackupCreate:
     from requorum.operations.backup.prune import prune_store
 
@@ -364,6 +370,7 @@ def _prune(
         (report.error, "the test restore failed"),
         (any(upload.error for upload in report.stores), "an upload failed"),
         (doubtful, "the members' data differs"),
+        (hidden, f"the mount of etcd's data needs fixing on {', '.join(hidden)}"),
     ):
         if blocked:
             return add_warnings(report, Reason(code="backups-not-pruned", text=f"nothing was pruned, because {cause}"))

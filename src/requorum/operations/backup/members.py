@@ -13,6 +13,7 @@ from requorum.etcd.binaries import Binaries
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, processes
 from requorum.inventory.inventory import Host
+from requorum.operations.backup import hidden_data
 from requorum.operations.hosts import ClusterAccess
 from requorum.reasons import Reason
 from requorum.survey.member import client_tls, locating, status
@@ -47,11 +48,15 @@ class Member:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Members:
-    """The members that responded, those to try as the source in order, and warnings about the rest."""
+    """The members that responded, those to try as the source in order, and warnings about the rest.
+
+    ``hidden`` names the hosts that were left out because of a mount.
+    """
 
     running: tuple[Member, ...]
     sources: tuple[Member, ...]
     problems: tuple[Reason, ...]
+    hidden: tuple[str, ...] = ()
 
 
 @contextlib.contextmanager
@@ -93,6 +98,10 @@ def find(access: ClusterAccess, wanted: str = "") -> Members:
     results = dict(zip(hosts, parallel_map(lambda host: _reach(access, host), hosts, abandon=True), strict=True))
     failed = {host: result for host, result in results.items() if isinstance(result, RequorumError)}
     running = list({result.id: result for result in results.values() if isinstance(result, Member)}.values())
+    hidden = {host.name: error for host, error in failed.items() if error.code == "data-hidden"}
+    # Members that started empty can outvote the others only if they are a majority.
+    if hidden and (not running or 2 * len(hidden) > len(hosts)):
+        raise next(iter(hidden.values()))
     if not running:
         raise _nothing_running(list(failed.values()))
     sources = [_named(wanted, running, failed)] if wanted else rank(running)
@@ -115,7 +124,7 @@ def find(access: ClusterAccess, wanted: str = "") -> Members:
         Reason(code="alarm-active", subject=kind, text=f"a {kind} alarm is active, and is part of the backup")
         for kind in sources[0].alarms
     ]
-    return Members(running=tuple(ours), sources=tuple(sources), problems=tuple(warnings))
+    return Members(running=tuple(ours), sources=tuple(sources), problems=tuple(warnings), hidden=tuple(hidden))
 
 
 def rank(members: Sequence[Member]) -> list[Member]:
@@ -151,6 +160,8 @@ def _reach(access: ClusterAccess, host: Host) -> Member | RequorumError | None:
     except (Denied, Unreachable) as err:
         return err
     except (RequorumError, commands.ProgramError, OSError) as err:
+        if isinstance(err, Refused) and err.code == "data-hidden":
+            return err
         return RequorumError(f"{host.name}: {str(err).removeprefix(f'{host.name}: ')}")
 
 
@@ -162,6 +173,7 @@ def _client(access: ClusterAccess, host: Host) -> Endpoint | None:
             return None
         raise RequorumError(kinds.not_found_message(host.etcd))
     deployment, config = located.deployment, client_tls.choose(connection, located.config)
+    hidden_data.require_visible(access, connection, config)
     ports: list[int] = []
     if not status.is_listening(connection, config.endpoint):
         holders = connection.call(processes.find_holders, [Path(config.data_dir)])

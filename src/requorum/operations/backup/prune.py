@@ -21,7 +21,7 @@ from requorum.evidence.model import known
 from requorum.grammar import format_count
 from requorum.hosts.parallel import parallel_map
 from requorum.inventory.backups import Retention, scheme_of
-from requorum.operations.backup import prune_plan
+from requorum.operations.backup import hidden_data, prune_plan
 from requorum.operations.backup.prune_plan import PrunePlan, Request
 from requorum.operations.backup.targets import Target, require_valid_settings
 from requorum.operations.hosts import ClusterAccess
@@ -57,7 +57,8 @@ def prune(
 
     ``cluster_of`` names a backup of the cluster to prune. Without it, the inventory's hosts identify the cluster.
     ``keep_archive`` replaces the inventory's ``archive.keep``, in seconds.
-    Before anything is deleted, raises UsageError if there is no policy, or Unreachable if the hosts cannot be read.
+    Before anything is deleted, raises UsageError if there is no policy, Unreachable if the hosts cannot be read, or
+    Refused if a member's data is hidden.
     """
     requests = [_requests(target, keep, cluster_of, ignore_failed_upload, keep_archive) for target in targets]
     for target, by_store in zip(targets, requests, strict=True):
@@ -152,13 +153,17 @@ def _identify(target: Target, cluster_of: str) -> Callable[[Manifest], bool]:
 
 
 def _read_identity(access: ClusterAccess) -> tuple[set[int], set[str]]:
-    """Return the cluster IDs and peer URLs on the hosts. etcd need not be running."""
+    """Return the cluster IDs and peer URLs on the hosts. etcd need not be running. Raises Refused if data is hidden."""
     from requorum.survey.gather import survey_member  # slow to import
+    from requorum.verdict.checks.hidden_data import CHECK, hiding_mount, missing_mounts
 
     members = parallel_map(
         lambda host: survey_member(host, access.connections[host.name], None, in_full=False),
         [host for host in access.inventory.hosts if "etcd" in host.roles],
     )
+    for member in members if CHECK not in access.where.ignored_checks else ():
+        if found := next(iter(missing_mounts(member)), hiding_mount(member)):  # the backups may be all that is left
+            raise hidden_data.refusal(member.name, found, changed="nothing was deleted")
     ids = {member.wal.cluster_id for member in members if member.wal} - {0}
     urls = {url for member in members if (config := known(member.config)) for url in config.peer_urls}
     if not ids and not urls:

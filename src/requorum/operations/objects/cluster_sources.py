@@ -1,5 +1,6 @@
 """Fetch the data of the running cluster, or of one member."""
 
+from dataclasses import replace
 from pathlib import Path
 
 from requorum.datafiles import copies
@@ -20,7 +21,9 @@ def live(cluster: ClusterAccess, fetcher: DataFiles, *, with_wal: bool) -> Files
     """Take a snapshot from the member that is furthest ahead, and copy that member's WAL."""
     work = fetcher.workspace()
     try:
-        chosen = max(members.find(cluster).sources, key=lambda member: member.applied)
+        # Whatever the cluster serves is the live data here, and nothing is stored.
+        unchecked = replace(cluster, where=replace(cluster.where, ignored_checks=("mount",)))
+        chosen = max(members.find(unchecked).sources, key=lambda member: member.applied)
         with (
             capture.capture(chosen, work.root, None, lambda _: None) as snapshot,
             activity.transferring("snapshot", chosen.size) as advance,

@@ -12,7 +12,7 @@ from requorum.deployments.restart_commands import Restart
 from requorum.evidence.model import MemberEvidence, Survey, Unknown
 from requorum.grammar import join_names
 from requorum.hosts.system.hidden_data import HidingMount, MissingMount
-from requorum.shellwords import Line, chain, line, operands
+from requorum.shellwords import Line, chain, line, operands, requorum
 from requorum.verdict.codes import Reason
 from requorum.verdict.model import Finding, Source
 from requorum.verdict.rules import TimelineState
@@ -102,7 +102,6 @@ def _finding(member: MemberEvidence, fix: str) -> Finding:
         assert hiding is not None
         return _hidden_finding(member, hiding, fix)
     first = missing[0]
-    problem = f"was mounted after the bind mount {first.bind_point}" if first.mounted else "is not mounted"
     evidence = [f"{mount.file} mounts {mount.source} at {mount.point}" for mount in missing]
     if member.readable_db or member.wal:
         path = first.bind_source or (member.layout.data_dir if member.layout else member.data_dir)
@@ -116,7 +115,7 @@ def _finding(member: MemberEvidence, fix: str) -> Finding:
         code="volume-not-mounted",
         level="danger",
         subject=member.name,
-        text=f"etcd's data belongs on the volume {first.point}, which {problem}",
+        text=first.description,
         evidence="; ".join(evidence),
         fix=f"{fix}. If the volume is lost, or you moved the data off it on purpose, {entry} instead",
     )
@@ -138,7 +137,7 @@ def _hidden_finding(member: MemberEvidence, hiding: HidingMount, fix: str) -> Fi
         code="files-hidden-by-mount",
         level="danger",
         subject=member.name,
-        text=f"{hiding.point} was mounted after etcd started, and hides the files that etcd is using",
+        text=hiding.description,
         evidence=evidence,
         fix=fix,
     )
@@ -159,15 +158,38 @@ def _fix(survey: Survey, members: Sequence[MemberEvidence]) -> str:
     All of them stop before any starts. A cluster that was bootstrapped again has the old IDs, so its leader could
     overwrite the WAL of a member that returns with the real data.
     """
-    restarts = [(member, _restart(survey, member)) for member in members]
-    if len(members) == 1:
-        steps = [(member.host, (*it.stop, *_mount_commands(member), *it.start)) for member, it in restarts]
-    else:
-        steps = [(member.host, it.stop) for member, it in restarts]
-        steps += [(member.host, (*_mount_commands(member), *it.start)) for member, it in restarts]
-    text = "; then ".join(f"on {host}, run `{chain(*commands)}`" for host, commands in steps if commands)
-    manual = [member.name for member, it in restarts if not it.start]
-    return f"{text}; then start etcd on {join_names(manual)}" if manual else text
+    stops, starts, last = [], [], []
+    for member in members:
+        restart = _restart(survey, member)
+        stops.append((member.host, restart.stop))
+        if _has_rejoined(survey, member):
+            starts.append((member.host, tuple(_mount_commands(member))))
+            last.append(
+                f"run `{requorum('member', 'replace', member.name)}`, because {member.name} has rejoined without the "
+                "volume, whose data is now outdated"
+            )
+        else:
+            starts.append((member.host, (*_mount_commands(member), *restart.start)))
+            last += [] if restart.start else [f"start etcd on {member.host}"]
+    steps = [(members[0].host, stops[0][1] + starts[0][1])] if len(members) == 1 else stops + starts
+    return "; then ".join([*(f"on {host}, run `{chain(*lines)}`" for host, lines in steps if lines), *last])
+
+
+def _has_rejoined(survey: Survey, member: MemberEvidence) -> bool:
+    """Return whether a member has acknowledged entries to a live cluster whose majority has its real data.
+
+    The leader remembers those entries. On the volume's older WAL, etcd would panic with "tocommit is out of range".
+    """
+    if hiding_mount(member) and _is_volume_empty(member):
+        return False
+    serving = member.status is not None and bool(member.status.leader)
+    # A bootstrap writes only entries of term 1. Later ones come from a leader.
+    if not (serving or (missing_mounts(member) and member.wal and member.wal.last_term > 1)):
+        return False
+    cluster_id = member.status.cluster_id if member.status else member.wal and member.wal.cluster_id
+    sound = [other.status for other in survey.members if not (missing_mounts(other) or hiding_mount(other))]
+    same = [status for status in sound if status and status.leader and status.cluster_id == cluster_id]
+    return 2 * len(same) > len(survey.members)
 
 
 def _restart(survey: Survey, member: MemberEvidence) -> Restart:
