@@ -31,6 +31,7 @@ ERRORS: Mapping[str, str] = {
     "not-portable": "The inventory needs something that a pod does not have, such as a local host or directory.",
     "auth-enabled": "Authentication is enabled, and no credentials were given.",
     "auth-failed": "The etcd credentials are wrong, or their user lacks the root role.",
+    "data-hidden": "A member's volume is not mounted, or a mount hides its files, so nothing is backed up or pruned.",
     "open-files-displaced": "A running etcd has open files that were moved or deleted, so stopping it could lose their data.",
     "distribution-managed": "k3s, RKE2 or k0s runs this etcd, so it must be restored with that distribution's own tools.",
     "hazardous-setting": "A setting in a member's etcd configuration makes it unsafe to start the member.",

@@ -413,6 +413,7 @@ RuleCode = Literal[
     "db-other-incarnation",
     "altered-db-ahead",
     "data-moved",
+    "volume-not-mounted",
     "restore-dropped-writes",
     "snapshots-diverge",
     "replay-unconfirmed",

@@ -11,7 +11,7 @@ from requorum.evidence.model import (
 )
 from requorum.verdict import model, start_checks
 from requorum.verdict.cause import find_cause
-from requorum.verdict.checks import backup_search, failed_start, leftovers, packing
+from requorum.verdict.checks import backup_search, failed_start, hidden_data, leftovers, packing
 from requorum.verdict.checks import start as start_findings
 from requorum.verdict.checks.live_cluster import LiveState, check_live_cluster, describe_down_members, startable_members
 from requorum.verdict.checks.members import is_inaccessible, is_not_located, member_findings
@@ -48,7 +48,7 @@ _ONLY_UNCOUNTED_DISKS = (
 _TIMELINES_DIVERGE = (
     "the WALs have diverged, and each timeline has writes that the others lack; you must choose which to keep"
 )
-_WITHOUT_PROOF = ("snapshot", "stored backup", "moved", "restored over", "no db", "salvage")
+_WITHOUT_PROOF = ("snapshot", "stored backup", "moved", "unmounted", "restored over", "no db", "salvage")
 """If ``Facts.histories`` has one of these values, the verdict omits the proof that the WALs contain every write."""
 
 
@@ -93,6 +93,8 @@ def decide(survey: Survey, *, keep_source: str = "", only_set_aside: Doubt | Non
     - ``keep_source``: the ID of an approved source. It stays listed even if a simpler source is now just as good.
     - ``only_set_aside``: why the cluster may have run after the surveyed data dirs were last used.
     """
+    mount_findings = hidden_data.findings(survey)
+    survey = hidden_data.without_bare_disks(survey)
     views = cluster_views(survey)
     torn_tails: tuple[Finding, ...] = ()
     if len(views) == 1:
@@ -105,6 +107,7 @@ def decide(survey: Survey, *, keep_source: str = "", only_set_aside: Doubt | Non
     if salvages.reach_served_revision(survey, cluster, observed.sources):
         case = replace(case, findings=tuple(finding for finding in case.findings if finding.code != "revision-ahead"))
     findings = (
+        *mount_findings,
         *cluster.findings,
         *torn_tails,
         *case.findings,
@@ -235,6 +238,8 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
         intact = ranking.most_complete_first(intact, replay.id)
     candidates = ranking.with_salvages(survey, cluster, None if unclear else case.baseline, intact)
     sources = ranking.to_sources(candidates)
+    if start is None:
+        question = hidden_data.question(survey, sources) or question
     if question is None and start is None and not disagreement:
         question = salvages.question(survey, sources, text_of(unread))
     return _Observed(

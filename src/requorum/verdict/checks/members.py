@@ -14,7 +14,7 @@ from requorum.evidence.model import (
 )
 from requorum.evidence.revision_bumps import may_include_bump
 from requorum.grammar import format_count
-from requorum.verdict.checks import endings, failed_start, leftovers, settings, versions
+from requorum.verdict.checks import endings, failed_start, hidden_data, leftovers, settings, versions
 from requorum.verdict.checks.certificates import certificate_findings
 from requorum.verdict.checks.clocks import clock_findings, suspected_clock_error
 from requorum.verdict.checks.stopped_disk import describe_ignored_db
@@ -59,6 +59,7 @@ def is_inaccessible(survey: Survey, member: MemberEvidence) -> bool:
     denied = isinstance(member.db, Unknown) and member.db.code == "denied"
     config_unknown = member.known_config is None and not member.data_dir and member.known_deployment is not None
     unread = bool(member.distribution) and not member.data_dir
+    unread = unread or hidden_data.is_unmounted(survey, member)
     return not member.reachable or member.host in unreachable_hosts or denied or config_unknown or unread
 
 
