@@ -305,3 +305,18 @@ def test_cgroup_driver_is_that_of_the_default_runtime(plugin):
     runtimes.b = {{runtime_type = "io.containerd.runc.v2", options.SystemdCgroup = true}}"""
     assert cgroups.containerd_driver(tomllib.loads(dump)) == "systemd"
     assert cgroups.containerd_driver(tomllib.loads(dump.replace('"b"', '"a"'))) == "cgroupfs"
+
+
+@pytest.mark.parametrize(
+    ("ending", "code"),
+    [
+        (Ending(probes=(Probe(name="livenessProbe", patience=80, fault="asks port 1"),)), "probe-killed"),
+        (Ending(result="out-of-memory", looping=True), "oom-killed"),
+        (Ending(result="stopped", looping=True), "restart-loop"),
+        (Ending(result="stopped", looping=True, no_quorum=True), None),
+        (Ending(result="failed", looping=True, last_fatal_line=TOCOMMIT), None),
+    ],
+)
+def test_run_warns_only_of_a_loop_that_it_does_not_end(ending, code):
+    cause = endings.lasting_cause(replace(sound(1), deployment=POD, ending=ending))
+    assert (cause and cause.code) == code

@@ -19,7 +19,7 @@ def of_member(member: MemberEvidence) -> list[Finding]:
     ending, deployment = member.ending, member.known_deployment
     if ending is None or deployment is None:
         return []
-    results = _probe_faults(member, ending)
+    results = _probe_faults(member, ending, in_place=not deployment.fenced_by)
     # A fence ends etcd on purpose. Without a quorum, etcd never becomes ready, so its supervisor gives up on it.
     if deployment.fenced_by or (ending.no_quorum and ending.result in ("start-timeout", "stopped")):
         return results
@@ -30,6 +30,24 @@ def of_member(member: MemberEvidence) -> list[Finding]:
         text += f"; the last time, it {how}" if (how := ending.describe()) else ""
         results.append(_warning("restart-loop", member, text, _evidence(member, ending), fix))
     return results
+
+
+def lasting_cause(member: MemberEvidence) -> Finding | None:
+    """Return why kubelet is likely to stop a member's pod again after a run, or None.
+
+    A run only sees etcd serve for a few seconds. It repairs the data, but not a probe, a limit or a cgroup driver.
+    """
+    deployment, ending = member.known_deployment, member.ending
+    if ending is None or deployment is None or deployment.kind != "static-pod":
+        return None
+    if faults := _probe_faults(member, ending, in_place=True):
+        return faults[0]
+    found = {finding.code: finding for finding in (*kubelet.findings(member), *of_member(member))}
+    if kubelet.restarts_pods(member):
+        return found["cgroup-driver-mismatch"]
+    if ending.result == "failed" or not ending.looping:  # etcd's own errors show during the run, if they remain
+        return None
+    return found.get("oom-killed") or found.get("probe-killed") or found.get("restart-loop")
 
 
 def _warning(code: FindingCode, member: MemberEvidence, text: str, evidence: str, fix: str) -> Finding:
@@ -119,14 +137,17 @@ def _more_patience(member: MemberEvidence, ending: Ending) -> str:
     return f"raise the failureThreshold of {names} in {_definition(member)}; {_read_log(member, ending)}"
 
 
-def _probe_faults(member: MemberEvidence, ending: Ending) -> list[Finding]:
-    """Report the probes that cannot succeed. They do not prevent a start, but kubelet stops etcd soon after it."""
+def _probe_faults(member: MemberEvidence, ending: Ending, *, in_place: bool) -> list[Finding]:
+    """Report the probes that cannot succeed. They do not prevent a start, but kubelet stops etcd soon after it.
+
+    A command is offered only if the manifest is ``in_place``, because a fence moves it.
+    """
     deployment, faulty = member.known_deployment, [probe for probe in ending.probes if probe.fault]
     if not faulty or deployment is None or deployment.kind != "static-pod":
         return []
     names = " and ".join(probe.name for probe in faulty)
     fix = f"correct {names} in {_definition(member)}"
-    if all(probe.wrong for probe in faulty) and not deployment.fenced_by:  # a fenced manifest is elsewhere
+    if all(probe.wrong for probe in faulty) and in_place:
         edits = dict.fromkeys(f"s|{probe.wrong}$|{probe.right}|" for probe in faulty)
         fix = f"on {member.host}, run `{shellwords.join(['sed', '-i', '; '.join(edits), deployment.manifest])}`"
     verb = "keeps stopping" if ending.looping and ending.result == "stopped" else "will stop"
