@@ -2,11 +2,12 @@
 
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 
 from requorum.deployments.container import discovery
 from requorum.deployments.container import driver as container
 from requorum.deployments.container.values import ContainerDeployment
-from requorum.deployments.systemd import driver, old_drop_in, unitsettings
+from requorum.deployments.systemd import driver, old_drop_in, unitfile, unitsettings
 from requorum.deployments.systemd.editing import Reader
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.deployments.values import Deployment
@@ -72,6 +73,34 @@ def _unit_of(deployment: Deployment) -> tuple[SystemdDeployment, Reader] | None:
     if isinstance(deployment, ContainerDeployment):
         return deployment.service, container.read_written
     return (deployment, unitsettings.read_written) if isinstance(deployment, SystemdDeployment) else None
+
+
+def service_of(deployment: Deployment) -> SystemdDeployment | None:
+    """Return the unit that defines a member's etcd, or None if it has none."""
+    return found[0] if (found := _unit_of(deployment)) else None
+
+
+def with_service(deployment: Deployment, service: SystemdDeployment) -> Deployment:
+    """Return a deployment with ``service`` in place of the unit that :func:`service_of` returns."""
+    return replace(deployment, service=service) if isinstance(deployment, ContainerDeployment) else service
+
+
+def as_edited(host: Connection, deployment: Deployment) -> Deployment:
+    """Return a deployment as its unit's files define it now, without asking systemd. Raises RequorumError."""
+    if (service := service_of(deployment)) is None:
+        return deployment
+    edited = unitfile.reloaded(host, service)
+    if isinstance(deployment, ContainerDeployment):
+        return discovery.find_container(host, replace(edited, starts_container=True))
+    return edited
+
+
+def definition_files(deployment: Deployment) -> tuple[str, ...]:
+    """Return a member's unit file and drop-ins, and the script that starts its container."""
+    if (service := service_of(deployment)) is None:
+        return ()
+    is_script = isinstance(deployment, ContainerDeployment) and deployment.run_at in service.argv[:1]
+    return (*service.unit_files, *(service.argv[:1] if is_script else ()))
 
 
 def uneditable(host: Connection, deployment: Deployment, changes: Mapping[str, str]) -> list[str]:

@@ -336,6 +336,7 @@ def _report(context: Context, first_revision: int, undone: int, skipped: dict[st
         ),
         restart_clients=served and context.plan.auth_enabled,
         restart_watchers=served and bool(context.plan.bump or count.writes),
+        edits=tuple(journal.edits),
         held=tuple(member.name for member in still_fenced),
         go_on=_recover_command(journal, skipped) if 2 * len(still_fenced) > len(context.plan.members) else "",
     )

@@ -16,6 +16,7 @@ from requorum.reports.status import IncompleteHost
 from requorum.run.engine.newer_data import NewerData
 from requorum.run.engine.rollback_preview import Action
 from requorum.run.history.data_extent import Location
+from requorum.run.state.journal import KeptEdit
 from requorum.suggestion import Suggestion, suggest
 from requorum.verdict.model import Loss, Origin, RolledBackWrites
 
@@ -137,6 +138,7 @@ class Rollback:
     - ``left_fenced``: the members that stay fenced because their start script could erase data
     - ``held``: the members that stay fenced because a member in ``left`` could start with newer data and join them
     - ``go_on``: the command that recovers the ``held`` members on their own; empty if they are too few to recover
+    - ``edits``: the configuration files that both the run and someone else changed
     """
 
     schema: str = "requorum/Rollback/v1"
@@ -159,6 +161,7 @@ class Rollback:
     """Whether etcd clients may have seen revisions that the rollback reverted, through a bump or through writes."""
     lost_writes: LostWrites | None = None
     left_fenced: tuple[LeftFenced, ...] = ()
+    edits: tuple[KeptEdit, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

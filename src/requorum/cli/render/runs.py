@@ -149,6 +149,12 @@ def print_rollback(report: Rollback, host_args: Sequence[str]) -> None:
             _print_still_fenced(report)
     else:
         console.print_lines(f"run {report.run} is rolled back; the previous data and configuration are restored")
+    for edit in report.edits:
+        fate = "the edit is still in place" if edit.in_place else "the rollback undid the edit, at least in part"
+        console.print_lines(
+            f"{edit.host}: {edit.path} was edited during the run, and {fate}; until the run is cleaned up, the edited "
+            f"file is kept as {edit.copy}"
+        )
     if report.running:
         console.print_lines(f"etcd is running on {', '.join(report.running)}; its health was not checked")
     if report.stopped:

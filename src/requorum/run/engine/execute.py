@@ -20,12 +20,12 @@ from requorum.hosts.system import commands, files, net
 from requorum.procedures import configuration
 from requorum.procedures.model import Phase, PlanMember, Step, host_of, target_of
 from requorum.proof.prove import Proof
+from requorum.run.engine import corrections, registry, runbook, staging
 from requorum.run.engine import hints as engine_hints
-from requorum.run.engine import registry, runbook, staging
 from requorum.run.state import journal as journals
 from requorum.run.state import lock
 from requorum.run.state.journal import Journal
-from requorum.run.steps.common import start, stop_services, verify
+from requorum.run.steps.common import fence, start, stop_services, verify
 from requorum.run.support.context import Context
 
 MAX_ATTEMPTS = 3
@@ -74,6 +74,8 @@ def execute(context: Context, progress: Progress, until: str = "") -> Proof | No
             journal.reserve()
             for host, reason in context.newly_left_out.items():
                 journal.write(journals.LEFT_OUT, host=host, why=reason)
+            if not (context.fresh or context.plan.switches):
+                _retry_on_disconnect(context, partial(corrections.adopt, context))
         if phase.steps[0].kind == until:
             return None
     journal.write(journals.FINISHED)
@@ -121,6 +123,7 @@ def _should_run(step: Step, context: Context) -> bool:
         return False
     return (
         step.id not in context.journal.done
+        or (step.kind == "fence" and fence.was_removed(context, context.plan.member(step.member)))
         or staging.is_stale(context.journal, step)
         or repeat == "always"
         or (repeat == "until data is moved" and not context.data_moved)

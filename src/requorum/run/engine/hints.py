@@ -73,9 +73,13 @@ def describe_changes(journal: Journal) -> str:
         begun_kinds = {step.kind for phase in journal.plan.phases for step in phase.steps if step.id in journal.begun}
         state = "may already have been removed" if "remove member" in begun_kinds else "is still a member"
         return f"no member's data was changed; {journal.plan.lost} {state}"
-    moved = registry.data_moved(journal)
-    data = "the old data was set aside and none of it is lost" if moved else "no member's data was changed"
     steps = [step for phase in journal.plan.phases for step in phase.steps if step.id in journal.begun]
+    if not registry.data_moved(journal):
+        data = "no member's data was changed"
+    elif journal.plan.kind == "start as is" and not any(step.kind == "join anew" for step in steps):
+        data = "the data is still in place, and was copied before etcd could start on it"
+    else:
+        data = "the old data was set aside and none of it is lost"
     if hosts := [step.host for step in steps if step.kind == "put back keys"]:
         data += f"; certificates and keys from the backup may be in place on {', '.join(hosts)}"
     return f"{data}; {_describe_fences(journal)}"

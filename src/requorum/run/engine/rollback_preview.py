@@ -10,9 +10,10 @@ from requorum.procedures.model import Plan, PlanHost, PlanMember, Step, dir_pair
 from requorum.run.engine import registry, rollback, strays
 from requorum.run.history import data_extent
 from requorum.run.steps.common.stop_services import fences_of, inherited_fences
+from requorum.run.support import edits
 from requorum.run.support.context import Context
 
-Verb = Literal["stop", "move", "restore", "start", "remove", "unpin", "unlock", "undo"]
+Verb = Literal["stop", "move", "restore", "start", "remove", "unpin", "unlock", "undo", "keep"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,11 +64,22 @@ def _step_actions(context: Context, step: Step) -> Iterator[Action]:
     elif step.kind == "add learner":
         yield Action(host="", action="remove", what=f"the new member {plan.replaced.name}")
     elif step.kind == "fence":
+        yield from _edit_actions(context, plan.member(step.member))
         yield from _unfence_actions(context, plan.member(step.member))
     elif step.kind in ("configure", "move in", "set aside", "copy aside", "join anew"):
         yield from _data_actions(context, step, plan.member(step.member))
     else:
         yield Action(host=host.name, action="undo", what=registry.type_of(step).undo_title)
+
+
+def _edit_actions(context: Context, member: PlanMember) -> Iterator[Action]:
+    found = [edit for edit in context.journal.edits if edit.host == member.host]
+    with contextlib.suppress(*data_extent.READ_ERRORS):
+        found += edits.find(context, member) if member.host not in context.journal.absent else []
+    for edit in {edit.copy: edit for edit in found}.values():
+        fate = "the edit stays in place" if edit.in_place else "the edit is undone, at least in part"
+        what = f"a copy of a file that was edited during the run ({fate})"
+        yield Action(host=member.host, action="keep", what=what, source=edit.path, target=edit.copy)
 
 
 def _service_actions(plan: Plan, host: PlanHost, *, start: bool) -> Iterator[Action]:

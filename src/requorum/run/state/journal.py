@@ -28,6 +28,7 @@ from requorum.evidence import codec
 from requorum.hosts.connection import Connection, Connections, LocalConnection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import append_only, files
+from requorum.procedures.correction import Correction, apply_corrections
 from requorum.procedures.effective_plan import Decision, ResurveyResult, apply_resurvey
 from requorum.procedures.model import Plan, PlanMember, StepKind, work_dir_of
 from requorum.procedures.skip_host import skip_hosts
@@ -39,7 +40,7 @@ _RUN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]*")
 BEGIN, DONE, FAILED, UNDONE = "begin", "done", "failed", "undone"
 FINISHED, ROLLING_BACK, ROLLED_BACK = "finished", "rolling back", "rolled back"
 LEFT_OUT, DISCARDING, SUPERSEDED = "left out", "discarding", "superseded"
-APPROVED = "approved"
+APPROVED, CORRECTED, EDIT_KEPT = "approved", "corrected", "edit kept"
 RESERVED_BYTES = 1 << 20
 """Bytes reserved so that a journal can grow even on a full disk. The longest lines are a few kilobytes."""
 R = TypeVar("R")
@@ -60,6 +61,20 @@ def current_operator() -> str:
     return f"{user}@{os.uname().nodename}"
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeptEdit:
+    """An edit that someone made to a configuration file after the run had rewritten that file.
+
+    - ``copy``: where the edited file is kept on ``host``, until the run is cleaned up
+    - ``in_place``: whether ``path`` still has the whole edit after a rollback
+    """
+
+    host: str
+    path: str
+    copy: str
+    in_place: bool
+
+
 @dataclass(slots=True)
 class Journal:
     """An open journal and the state that it has recorded so far.
@@ -73,6 +88,8 @@ class Journal:
     - ``reached``: the time of the first event of each kind.
     - ``absent``: the hosts that are currently unavailable, with the reasons.
     - ``left_out``: the hosts that are permanently excluded from the run, with the reasons.
+    - ``corrections``: for each member whose configuration a resumed run found changed, the time and the latest state.
+    - ``edits``: the edited configuration files that the run has kept.
     """
 
     directory: Path
@@ -90,6 +107,8 @@ class Journal:
     reached: dict[str, str] = field(default_factory=dict)
     absent: dict[str, str] = field(default_factory=dict)
     left_out: dict[str, str] = field(default_factory=dict)
+    corrections: dict[str, tuple[str, Correction]] = field(default_factory=dict)
+    edits: list[KeptEdit] = field(default_factory=list)
     agreed: Plan = field(init=False)
 
     def __post_init__(self) -> None:
@@ -196,20 +215,38 @@ class Journal:
         elif event == LEFT_OUT:
             self.left_out[str(line.get("host"))] = str(line.get("why"))
             self._update_plan()
+        elif event in (CORRECTED, EDIT_KEPT):
+            self._apply_config_line(line, step, timestamp)
         elif event == DISCARDING and isinstance(line.get("writes"), int):
             self.discarded = line["writes"]
         elif event in STATE_ORDER:
             self.state = max(self.state, str(event), key=STATE_ORDER.index)
             self.successor = str(line.get("successor", self.successor))
 
+    def _apply_config_line(self, line: Line, step: str, timestamp: str) -> None:
+        member = str(line.get("member"))
+        if line["event"] == EDIT_KEPT:
+            if (edit := _decode_result(line.get("edit"), KeptEdit, step)) not in self.edits:
+                self.edits.append(edit)
+            return
+        try:
+            found = decoding.build(line.get("found"), Correction, upgrade=True)
+        except decoding.ERRORS as err:
+            raise UsageError(f"cannot read the corrected configuration of {member} from the journal: {err}") from err
+        # The hosts' lines are read first, but another machine may have added later ones there.
+        if member not in self.corrections or timestamp >= self.corrections[member][0]:
+            self.corrections[member] = (timestamp, found)
+            self._update_plan()
+
     def _update_plan(self) -> None:
-        """Recompute the effective plan from the latest re-survey and the excluded hosts."""
+        """Recompute the effective plan from the latest re-survey, the corrections and the excluded hosts."""
         resurvey = self.done.get(self._resurvey_id)
         plan = (
             self.agreed
             if resurvey is None
             else apply_resurvey(self.agreed, _decode_result(resurvey, ResurveyResult, self._resurvey_id))
         )
+        plan = apply_corrections(plan, {member: found for member, (_, found) in self.corrections.items()})
         self.plan = skip_hosts(plan, self.left_out)
 
     def result(self, kind: StepKind, target: str, result_type: type[R]) -> R | None:

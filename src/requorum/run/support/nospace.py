@@ -18,6 +18,7 @@ from requorum.procedures.model import PlanMember
 from requorum.proof import alarms, prove
 from requorum.proof.prove import EndpointStatus, Proof
 from requorum.reasons import Reason
+from requorum.run.support import edits
 from requorum.run.support.context import Context, member_directories
 from requorum.survey.member.endpoint import Endpoint
 
@@ -128,10 +129,10 @@ def _raise_quota(context: Context, client: Endpoint, quota: int) -> None:
     member.
     """
     member = context.plan.member(client.name)
-    driver, host, run = kinds.driver_for(member.deployment), context.host(member), context.plan.run
+    driver, host = kinds.driver_for(member.deployment), context.host(member)
     old_pids = _pids(context, member)
     changes = {**configuration.permanent_settings(context.plan, member), "quota-backend-bytes": str(quota)}
-    driver.lift_fence(host, member.deployment, run, changes, {})
+    edits.lift_fence(context, member, changes, {})
     if driver.STARTS_WHEN_UNFENCED:
         _wait_for_restart(context, member, old_pids)
     else:

@@ -8,7 +8,7 @@ from requorum.errors import RequorumError
 from requorum.hosts.system import files
 from requorum.procedures import configuration
 from requorum.procedures.model import Plan, PlanMember
-from requorum.run.support import joining_etcd, joining_wal, leftover_fences, member_api
+from requorum.run.support import edits, joining_etcd, joining_wal, leftover_fences, member_api
 from requorum.run.support.context import Context, member_directories, require_stopped, set_aside_new_data
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment
@@ -75,7 +75,7 @@ def do(context: Context, member: PlanMember) -> Configured:
         is_finished = leftover_fences.finished_on(context.connections, layouts)
         leftover_fences.release(host, lambda run: run in context.plan.earlier_runs or is_finished(run))
     temporary = configuration.first_start_settings(context.plan, member)
-    driver.lift_fence(host, member.deployment, context.plan.run, changes, temporary)
+    edits.lift_fence(context, member, changes, temporary)
     return Configured(settings={name: value for name, value in changes.items() if name not in skipped})
 
 
@@ -86,6 +86,7 @@ def undo(context: Context, member: PlanMember) -> None:
     install step, but a replacement has no install step.
     """
     driver, host = kinds.driver_for(member.deployment), context.host(member)
+    edits.preserve(context, member)
     driver.fence(host, member.deployment, context.plan.run)
     driver.clear_temporary_settings(host, member.deployment)
     driver.stop(host, member.deployment, member_directories(member))

@@ -6,9 +6,11 @@ from pathlib import Path
 
 from requorum.deployments import kinds
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
+from requorum.errors import RequorumError
 from requorum.hosts.system import processes
 from requorum.procedures.model import Plan, PlanMember
 from requorum.run.steps.common import start
+from requorum.run.support import edits
 from requorum.run.support.context import Context, member_directories
 from requorum.run.support.live_guard import refuse_if_live
 from requorum.run.support.step_type import StepType
@@ -42,12 +44,28 @@ def do(context: Context, member: PlanMember) -> Fenced:
     )
     refuse_if_live(context, [member], changed)
     driver, host, deployment = kinds.driver_for(member.deployment), context.host(member), member.deployment
+    edits.preserve(context, member)  # a config file may have been written over an earlier attempt's fence
     driver.fence(host, deployment, context.plan.run)
     stopped = driver.stop(host, deployment, member_directories(member))
     start_outcome = driver.verify_fence(
         host, deployment, Path(context.binaries_of(member).etcd), member_directories(member)
     )
     return Fenced(stopped=stopped, refused=start_outcome[:300])
+
+
+def was_removed(context: Context, member: PlanMember) -> bool:
+    """Return whether someone removed the run's fence too early, as by replacing a config file, and it can be set again.
+
+    etcd may have accepted writes in the meantime. The re-survey finds those, but a snapshot that is built would lack them.
+    """
+    if context.data_moved or any(step.kind == "build source" for step in context.begun_steps()):
+        return False
+    try:
+        return (
+            kinds.driver_for(member.deployment).fenced_by(context.host(member), member.deployment) != context.plan.run
+        )
+    except (RequorumError, OSError):
+        return False  # the next step on this member reports the failure
 
 
 def undo(context: Context, member: PlanMember) -> None:
@@ -71,6 +89,7 @@ def restore_config(context: Context, member: PlanMember, fence: str) -> None:
     starts_itself = driver.STARTS_WHEN_UNFENCED or member.deployment.in_helper
     if not remaining_fence and removed and starts_itself:
         remaining_fence = f"{MANUAL_FENCE_PREFIX}{run}"
+    edits.preserve(context, member)
     driver.restore_config(host, member.deployment, fence, remaining_fence)
     if (
         member.was_running

@@ -1,9 +1,11 @@
 """Start a member's etcd, unless its supervisor has already started it."""
 
+import contextlib
+import hashlib
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.deployments import kinds, kubelet
+from requorum.deployments import hostfile, kinds, kubelet, rereading
 from requorum.deployments.systemd.manual_commands import fence_drop_in
 from requorum.hosts.system import processes
 from requorum.procedures.model import Plan, PlanMember
@@ -11,6 +13,7 @@ from requorum.run.steps.common import pin_images, stop_services
 from requorum.run.support.context import Context, member_directories
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, line
+from requorum.survey.member import health
 
 STAGGER_SECONDS = 0.7
 """Delay between member starts, in seconds.
@@ -22,9 +25,14 @@ for each other.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Started:
-    """The result of starting a member. ``already`` is true if its supervisor had already started it."""
+    """The result of starting a member.
+
+    - ``already``: whether its supervisor had already started it
+    - ``config``: a digest of its configuration at the time
+    """
 
     already: bool
+    config: str = ""
 
 
 def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
@@ -37,12 +45,37 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 
 def do(context: Context, member: PlanMember) -> Started:
     """Start the member's etcd without waiting for quorum, which needs the other members to start too."""
-    host = context.host(member)
+    host, driver = context.host(member), kinds.driver_for(member.deployment)
+    digest = _digest_config(context, member)
+    if _needs_restart(context, member, digest):
+        driver.stop(host, member.deployment, member_directories(member))
     if host.call(processes.find_holders, member_directories(member)):
-        return Started(already=True)
+        return Started(already=True, config=digest)
     pin_images.renew(context, context.plan.host(member.host))
-    kinds.driver_for(member.deployment).start(host, member.deployment, Path(context.binaries_of(member).etcd))
-    return Started(already=False)
+    driver.start(host, member.deployment, Path(context.binaries_of(member).etcd))
+    return Started(already=False, config=digest)
+
+
+def _digest_config(context: Context, member: PlanMember) -> str:
+    """Return a digest of the member's configuration files, and of the main settings for a member that has none."""
+    config = member.config
+    digest = hashlib.sha256(repr((config.endpoint, config.peer_urls, config.certificates, config.ca)).encode())
+    for path in rereading.files_of(member.deployment):
+        with contextlib.suppress(OSError, hostfile.OverLimit):
+            digest.update(hostfile.read(context.host(member), path))
+    return digest.hexdigest()[:16]
+
+
+def _needs_restart(context: Context, member: PlanMember, digest: str) -> bool:
+    """Return whether the member does not serve, and its configuration was edited after this run started it.
+
+    etcd reads its configuration only when it starts. Without an edit, a restart could only interrupt a slow start.
+    kubelet restarts an edited pod by itself.
+    """
+    earlier = STEP.result_in(context.journal, member.name)
+    if not earlier or earlier.config in ("", digest) or kinds.driver_for(member.deployment).STARTS_WHEN_UNFENCED:
+        return False
+    return not health.check(context.host(member), member.config, lambda: context.binaries_of(member)).serving
 
 
 STEP = StepType(

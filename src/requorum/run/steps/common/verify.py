@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from requorum.errors import RequorumError
+from requorum.procedures.correction import has_new_peer_urls
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import seen_revision_warning
 from requorum.proof import kubernetes, limited, prove
@@ -100,38 +101,34 @@ def do(context: Context, _: None) -> Proof:
 
 
 def _update_peer_urls(context: Context) -> list[Reason]:
-    """Update the peer URL of each member that fails to join the cluster because its address has changed.
+    """Update the peer URL of each member that cannot join with its old one, or that was given a new one during the run.
 
-    The update is automatic because the run cannot finish without it. Return a warning for each update. Repeated calls
-    change nothing.
+    The update is automatic because the run cannot finish without it, or because the operator's edit asks for it. Return
+    a warning for each update. Repeated calls change nothing.
     """
-    warnings = []
-    moved = {member.config.name: member for member in context.plan.started if member.moved}
-    for client in context.clients():
-        if client.config.name not in moved:
-            continue
+    warnings, plan = [], context.plan
+    first_members = [member for member in plan.started if member.name in plan.first] or plan.started
+    for member in (member for member in plan.started if member.moved):
         try:
-            prove.wait_healthy(client, context.down_reason, JOIN_SECONDS)
+            prove.wait_healthy(context.client_of(member), context.down_reason, JOIN_SECONDS)
+            if not has_new_peer_urls(context.journal.agreed.member(member.name).config, member.config):
+                continue
+            why = "was given a new peer URL during the run, in place of"
         except RequorumError:
-            first_members = [member for member in context.plan.started if member.name in context.plan.first]
-            peer = next(
-                (peer for peer in member_api.list_members(context, first_members) if peer.name == client.config.name),
-                None,
+            if context.down_reason(member.config):
+                continue  # the verification reports why it exited
+            why = "did not join while registered with its old peer URL"
+        peers, urls = member_api.list_members(context, first_members), member.config.peer_urls
+        peer = next((peer for peer in peers if peer.name == member.config.name), None)
+        if peer is not None and not set(urls) & set(peer.peer_urls):
+            member_api.run_etcdctl(
+                context, first_members, "member", "update", f"{peer.id:x}", f"--peer-urls={','.join(urls)}"
             )
-            urls = client.config.peer_urls
-            if peer is not None and not set(urls) & set(peer.peer_urls):
-                member_api.run_etcdctl(
-                    context, first_members, "member", "update", f"{peer.id:x}", f"--peer-urls={','.join(urls)}"
-                )
-                warnings.append(
-                    Reason(
-                        code="peer-url-updated",
-                        subject=client.name,
-                        text=f"{peer.name} did not join while registered with its old peer URL "
-                        f"{', '.join(peer.peer_urls)}, so requorum changed the URL to {', '.join(urls)} "
-                        "with `etcdctl member update`",
-                    )
-                )
+            text = (
+                f"{peer.name} {why} {', '.join(peer.peer_urls)}, so requorum changed the URL to {', '.join(urls)} "
+                "with `etcdctl member update`"
+            )
+            warnings.append(Reason(code="peer-url-updated", subject=member.name, text=text))
     return warnings
 
 
