@@ -100,6 +100,7 @@ WARNINGS: Mapping[str, str] = {
     "quota-not-kept": "A run raised the quota, but the member's chart or Compose file still has the old one.",
     "quota-nearly-full": "A db is still at or close to its quota.",
     "probe-kills-etcd": "The etcd pod's probe fails while an alarm is active, which makes kubelet kill etcd.",
+    "restart-loop": "kubelet is likely to stop etcd again, for a reason that the run does not fix.",
     "snapshot-not-saved": "No snapshot was saved.",
     "snapshot-not-verified": "The saved snapshot was not fully verified.",
     "control-plane-not-stopped": "The host's Kubernetes control plane could not be stopped. Restart it once etcd is back.",

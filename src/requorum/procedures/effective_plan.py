@@ -26,6 +26,7 @@ _CARRIED_OVER: tuple[WarningCode, ...] = (
     "keys-differ",
     "keys-not-compared",
     "kubeconfigs-outdated",
+    "restart-loop",
     "unspecified",
 )
 """The codes of warnings that are carried over from the original plan.

@@ -10,7 +10,7 @@ from requorum.evidence.model import Binaries, MemberEvidence, Survey, Unknown
 from requorum.procedures import authentication
 from requorum.procedures.model import Plan, PlanHost, PlanMember
 from requorum.reasons import Reason, with_warnings
-from requorum.verdict.checks import refusals, versions
+from requorum.verdict.checks import endings, refusals, versions
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.model import Verdict
@@ -83,9 +83,21 @@ def new_plan(
             if not host.unreachable
         ),
     )
-    return with_warnings(
-        plan, (*_control_plane_warnings(survey), *([Reason(code="nodes-cordoned", text=cordoned)] if cordoned else []))
-    )
+    warnings = (*_control_plane_warnings(survey), *_restart_warnings(survey, {member.name for member in serving}))
+    return with_warnings(plan, (*warnings, *([Reason(code="nodes-cordoned", text=cordoned)] if cordoned else [])))
+
+
+def _restart_warnings(survey: Survey, names: set[str]) -> list[Reason]:
+    """Warn of each named member that kubelet is likely to stop again after the run."""
+    return [
+        Reason(
+            code="restart-loop",
+            subject=member.name,
+            text=f"{member.name} may not stay up, because this run does not fix the following: {cause.text}; {cause.fix}",
+        )
+        for member in survey.members
+        if member.name in names and (cause := endings.lasting_cause(member))
+    ]
 
 
 def require_every_peer(member: PlanMember, serving: Sequence[PlanMember]) -> None:

@@ -23,6 +23,7 @@ _COMPARED_ELSEWHERE: tuple[WarningCode, ...] = (
     "backup-skipped",
     "wal-archive-gap",
     "backup-other-cluster",
+    "restart-loop",
 )
 """Warning codes to ignore when comparing two plans, because other comparisons already report the same problems."""
 
