@@ -126,6 +126,6 @@ def test_the_ca_of_etcd_gets_its_own_advice():
     leaf = first.certificates[0]
     first = replace(first, certificates=(leaf, replace(leaf, path="/etc/ssl/etcd/ssl/ca.pem")))
     results = findings(replace(survey, members=(first, *rest)))
-    texts = [finding.text for finding in results if finding.code == "certificate-expiring"]
-    assert renewal.ETCD in texts[0]
+    texts = [finding.fix for finding in results if finding.code == "certificate-expiring"]
+    assert "the tool that issued it" in texts[0]
     assert renewal.AUTHORITY in texts[1]

@@ -263,7 +263,7 @@ class TestVerdict:
         surveyed = survey(unresolved, sound(2), sound(3))
         with pytest.raises(Refused) as err:
             make_plan(surveyed, decide(surveyed), run="r1", bin_dir="/opt/etcd")
-        assert "host1 cannot resolve etcd-a.internal" in err.value.message
+        assert "do not resolve on host1: etcd-a.internal" in err.value.message
         gone = dataclasses.replace(sound(1), unresolved=("gone.internal",))
         surveyed = survey(gone, sound(2), sound(3))
         assert make_plan(surveyed, decide(surveyed), run="r1", bin_dir="/opt/etcd").kind == "start as is"

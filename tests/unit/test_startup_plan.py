@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.procedures import startup
+from requorum.procedures import obstacles, startup
 from requorum.procedures.model import PowerSettings
 from requorum.verdict.decide import decide
 
@@ -181,8 +181,6 @@ def test_clocks_that_are_far_off_or_before_the_shutdown_are_wrong():
         {"config": {"hazards": (HAZARD,)}},
         {"tools": {"version": "3.4.23"}},
         {"deployment": UNKNOWN},
-        {"certificates": (EXPIRED,)},
-        {"unresolved": ("10.0.0.1",)},
     ],
     ids=lambda parts: next(iter(parts)),
 )
@@ -190,6 +188,13 @@ def test_blocker_applies_only_to_members_that_will_start(parts):
     surveyed = cluster(*TWO, stopped(3, **parts))
     assert len(list(startup.start_blockers(surveyed, ALL))) == 1
     assert list(startup.start_blockers(surveyed, ALL[:2])) == []
+
+
+@pytest.mark.parametrize("parts", [{"certificates": (EXPIRED,)}, {"unresolved": ("10.0.0.1",)}], ids=lambda it: next(iter(it)))
+def test_failed_start_check_applies_only_to_members_that_will_start(parts):
+    verdict = decide(cluster(*TWO, stopped(3, **parts)))
+    assert len(obstacles.of_members(verdict, ALL)) == 1
+    assert obstacles.of_members(verdict, ALL[:2]) == []
 
 
 def test_startup_needs_one_member_with_a_known_deployment():

@@ -106,7 +106,7 @@ def _kubelet_certificate(host: HostEvidence) -> Certificate | None:
 
 
 def _kubelet_finding(host: HostEvidence, member: MemberEvidence | None, certificate: Certificate) -> Finding:
-    runs_etcd = bool(member and member.known_deployment and member.known_deployment.kind == "static-pod")
+    runs_etcd = bool(member and member.known_deployment and "kubelet.service" in member.known_deployment.units)
     exits = member is not None and member.start.kubeadm and not member.start.kubelet_can_bootstrap
     return Finding(
         code="kubelet-certificate-expired",

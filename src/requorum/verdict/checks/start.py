@@ -31,7 +31,7 @@ def _missing_addresses(member: MemberEvidence) -> Iterator[Finding]:
     if config is None or not facts.missing_addresses:
         return
     missing, current = " and ".join(facts.missing_addresses), (*facts.host_addresses, "NEW_ADDRESS")[0]
-    if facts.kubeadm and member.known_deployment and member.known_deployment.kind == "static-pod":
+    if facts.kubeadm and member.known_deployment and "kubelet.service" in member.known_deployment.units:
         change = f"run `{join(['requorum', 'recover', '--change-address', f'{member.host}={current}'])}`"
     else:
         places = dict.fromkeys(setting.where.partition(":")[0] for setting in config.settings if "urls" in setting.name)

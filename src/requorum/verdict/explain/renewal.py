@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from pathlib import PurePosixPath
 
 from requorum.evidence.model import Certificate, MemberEvidence
-from requorum.shellwords import join, quote
+from requorum.shellwords import AND, Syntax, join
 
 KUBEADM = "run `kubeadm certs renew all`, then restart the control-plane pods"
 KUBESPRAY = "run Kubespray's cluster.yml with `-e force_etcd_cert_refresh=true`"
@@ -75,12 +75,11 @@ def _signing_advice(certificate: Certificate, member: MemberEvidence, names: Seq
         return f"replace {path} on {member.host} with one for {', '.join(names) or certificate.subject}: {issuer}"
     alternatives = ",".join(f"{'IP' if re.fullmatch(r'[0-9.]+|.*:.*', name) else 'DNS'}:{name}" for name in names)
     extensions = ["extendedKeyUsage=serverAuth,clientAuth", *([f"subjectAltName={alternatives}"] if names else [])]
-    cert, request, new = (quote(path + suffix) for suffix in ("", ".csr", ".new"))
+    request, new = f"{path}.csr", f"{path}.new"
+    signer = ["-CA", ca, "-CAkey", ca_key, "-CAcreateserial", "-days", "365", "-extfile", "/dev/stdin"]
     commands = (
-        f"openssl x509 -x509toreq -in {cert} -signkey {quote(key)} -out {request}",
-        f"printf '%s\\n' {join(extensions)} | openssl x509 -req -in {request} -CA {quote(ca)} -CAkey {quote(ca_key)} "
-        f"-CAcreateserial -days 365 -extfile /dev/stdin -out {new}",
-        f"cp -p {cert} {quote(path + '.old')}",
-        f"cp {new} {cert}",
+        join(["openssl", "x509", "-x509toreq", "-in", path, "-signkey", key, "-out", request]),
+        join(["printf", r"%s\n", *extensions, Syntax("|"), "openssl", "x509", "-req", "-in", request, *signer, "-out", new]),
+        join(["cp", "-p", path, f"{path}.old", AND, "cp", new, path]),
     )
     return f"on {member.host}, run `{' && '.join(commands)}`"
