@@ -190,7 +190,9 @@ def test_blocker_applies_only_to_members_that_will_start(parts):
     assert list(startup.start_blockers(surveyed, ALL[:2])) == []
 
 
-@pytest.mark.parametrize("parts", [{"certificates": (EXPIRED,)}, {"unresolved": ("10.0.0.1",)}], ids=lambda it: next(iter(it)))
+@pytest.mark.parametrize(
+    "parts", [{"certificates": (EXPIRED,)}, {"unresolved": ("10.0.0.1",)}], ids=lambda it: next(iter(it))
+)
 def test_failed_start_check_applies_only_to_members_that_will_start(parts):
     verdict = decide(cluster(*TWO, stopped(3, **parts)))
     assert len(obstacles.of_members(verdict, ALL)) == 1

@@ -24,7 +24,7 @@ from requorum.operations.hosts import ClusterAccess
 from requorum.operations.support import unused_snapshots
 from requorum.operations.support.blockers import Blockers
 from requorum.output_files import exists_error, require_new_file
-from requorum.procedures import gates, key_files, names, recover, stored_backups
+from requorum.procedures import gates, key_files, names, obstacles, recover, stored_backups
 from requorum.procedures.choices import Choices
 from requorum.procedures.model import Plan
 from requorum.proof import access, next_step
@@ -216,6 +216,8 @@ def recovery_obstacle(world: ClusterAccess, judged: SurveyAndVerdict, powered_of
             world.programs.folder if world.programs else "",
         )
         planned = recover.make_plan(judged.survey, judged.verdict, run=new_run_id(), bin_dir=bin_dir, powered_off=off)
+    except obstacles.Obstructed as err:  # the verdict's screen already has each obstacle and its fix
+        return err.ways_past
     except RequorumError as err:
         return "; ".join(filter(None, [err.message, err.hint]))
     short_of_space = [member for member in planned.started if member.place.free < disk_probe.START_BYTES]

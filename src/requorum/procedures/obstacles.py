@@ -19,6 +19,12 @@ _RELEASED_CODES: dict[str, ErrorCode] = {
 """The checks that had an error code of their own before there was one table."""
 
 
+class Obstructed(Refused):
+    """A refusal whose reasons and fixes are all among the verdict's findings. ``ways_past`` is the rest of its hint."""
+
+    ways_past = ""
+
+
 def of_members(verdict: Verdict, names: Collection[str]) -> list[Finding]:
     """Return what keeps the named members from starting, in the order of the start checks."""
     return [finding for finding in obstacles_among(verdict.findings) if finding.subject in names]
@@ -49,12 +55,14 @@ def require_none(
     checks = [*dict.fromkeys(check_of(finding.code) for finding in found)]
     overrides = " ".join(f"--ignore-check {name}" for name in checks)
     ways_past = [_exclusion(survey, found, without), f"if a check is wrong about these hosts, add `{overrides}`"]
-    raise Refused(
-        "; ".join([other.message, *problems] if other else problems),
-        code=other.code if other else code or _RELEASED_CODES.get(checks[0], "start-blocked"),
-        changed="nothing was changed",
-        hint="; ".join(filter(None, [other.hint if other else "", *fixes, *ways_past])),
-    )
+    message = "; ".join([other.message, *problems] if other else problems)
+    hint = "; ".join(filter(None, [other.hint if other else "", *fixes, *ways_past]))
+    code = other.code if other else code or _RELEASED_CODES.get(checks[0], "start-blocked")
+    if other or any(finding.code == "certificate-unreadable" for finding in found):  # these add to the findings' fixes
+        raise Refused(message, code=code, changed="nothing was changed", hint=hint)
+    err = Obstructed(message, code=code, changed="nothing was changed", hint=hint)
+    err.ways_past = "; ".join(filter(None, ["apply each fix first", *ways_past]))
+    raise err
 
 
 def _fix(survey: Survey, finding: Finding) -> str:

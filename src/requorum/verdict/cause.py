@@ -5,10 +5,10 @@ ever evidence, and only the last fatal one.
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from requorum.evidence.member_state import state_of
-from requorum.evidence.model import MANUAL_FENCE_PREFIX, MemberEvidence, Survey, is_power_run
-from requorum.grammar import join_names
+from requorum.evidence.model import MANUAL_FENCE_PREFIX, MemberEvidence, Survey
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.wal_checks import is_running, majority
 from requorum.verdict.codes import FindingCode
@@ -16,6 +16,8 @@ from requorum.verdict.model import Cause, Finding
 from requorum.verdict.recovery.start_as_is import disk_start_blocker
 from requorum.verdict.start_checks import START_CHECKS, check_of
 
+UNKNOWN = "unknown; "
+"""The beginning of the text of an unknown cause."""
 _MEASURED: tuple[FindingCode, ...] = (
     *(code for check in START_CHECKS for code in check.codes),
     "layout-obstacle",
@@ -25,14 +27,17 @@ _MEASURED: tuple[FindingCode, ...] = (
     "v2-data-rejected",
 )
 """Facts about the host and the settings. They come first, because no recovery gets past them."""
+_FILE_DAMAGE: dict[FindingCode, str] = {
+    "db-damaged": "etcd's db is damaged",
+    "wal-damaged": "etcd's WAL is damaged",
+    "db-missing": "etcd's db is missing or unusable",
+    "wal-missing": "etcd's WAL is missing or unusable",
+}
 _DAMAGE: tuple[FindingCode, ...] = (
     "disk-io-errors",
     "member-dir-renamed",
     "data-moved",
-    "db-damaged",
-    "wal-damaged",
-    "db-missing",
-    "wal-missing",
+    *_FILE_DAMAGE,
     "member-removed",
     "must-not-start",
     "other-cluster",
@@ -48,38 +53,32 @@ _FATAL_SETTINGS = ("invalid-value", "shadowed")
 
 def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
     """Return why members are down or serve the wrong files. Return None if no member was shown to be down."""
-    members = [member for member in survey.members if member.known_deployment or not member.reachable]
-    down = [member for member in members if state_of(member).state != "serving"]
-    about_down = [finding for finding in findings if finding.subject in _names(down) and finding.level != "info"]
-    hidden = [finding for finding in findings if check_of(finding.code) == "mount"]
-    dangers = [finding for finding in about_down if _prevents_start(finding, survey)]
-    if cause := _first(_MEASURED, [*hidden, *dangers]) or _on_purpose(survey, down):
-        return cause
-    stopped = [member for member in down if member.reachable and not is_running(member)]
+    down = [member for member in survey.members if _is_down(member)]
+    names = {name for member in down for name in (member.name, member.host)}
+    about_down = [finding for finding in findings if finding.subject in names and finding.level != "info"]
+    hidden_data = [finding for finding in findings if check_of(finding.code) == "mount" and finding.level == "danger"]
+    obstacles = [finding for finding in about_down if _prevents_start(finding, survey)]
     damage = [finding for finding in about_down if _stops_its_member(finding, down)]
-    lost = [finding for finding in findings if finding.code == "host-unreachable" and finding.subject in _hosts(down)]
-    broken = {finding.subject for finding in damage if finding.code in _DAMAGE}
-    unreachable = [member for member in down if not member.reachable]
-    # Members that are lost or damaged explain an outage only if the others are too few, or are not down at all.
-    others_down = [member for member in down if member.reachable and member.name not in broken]
-    too_few = len(survey.members) - len(broken) - len(unreachable) < majority(
-        len(survey.members) + len(survey.powered_off)
+    broken = {finding.subject for finding in damage}
+    intact = [member for member in down if member.reachable and member.name not in broken]
+    # A lost or damaged minority does not explain why the other members are down too.
+    too_few_left = 2 * (len(down) - len(intact) + len(survey.powered_off)) >= len(survey.members) + len(
+        survey.powered_off
     )
-    if too_few or not others_down:
-        by_damage, by_loss = _first(_DAMAGE, damage), _first(("host-unreachable",), lost)
-        if cause := (by_loss or by_damage if len(unreachable) > len(broken) else by_damage or by_loss):
-            return _with_fatal_line(cause, down)
-    if cause := _first((*_SUPERVISOR, *_ENDINGS), about_down):
-        return cause
-    return _without_known_fault(survey, [it for it in others_down if state_of(it).state == "down"], stopped, about_down)
+    return (
+        _first(_MEASURED, [*hidden_data, *obstacles])
+        or _stopped_on_purpose(survey, down)
+        or (_lost_or_damaged(down, about_down, damage) if too_few_left or not intact else None)
+        or _first((*_SUPERVISOR, *_ENDINGS), about_down)
+        or _without_known_fault(survey, intact, about_down)
+    )
 
 
-def _names(members: Sequence[MemberEvidence]) -> set[str]:
-    return {member.name for member in members}
-
-
-def _hosts(members: Sequence[MemberEvidence]) -> set[str]:
-    return {member.host for member in members}
+def _is_down(member: MemberEvidence) -> bool:
+    """Return whether a member needs a cause. One that is caught between two restarts does, and a copied disk does not."""
+    if member.reachable and member.known_config is None and not member.absent:
+        return False
+    return state_of(member).state != "serving" or bool(member.ending and member.ending.looping)
 
 
 def _prevents_start(finding: Finding, survey: Survey) -> bool:
@@ -89,9 +88,9 @@ def _prevents_start(finding: Finding, survey: Survey) -> bool:
 
 
 def _stops_its_member(finding: Finding, down: Sequence[MemberEvidence]) -> bool:
-    """Return False for damage that etcd repairs by itself, such as a torn record at the end of the WAL."""
-    if finding.code not in ("db-damaged", "wal-damaged", "db-missing", "wal-missing"):
-        return True
+    """Return whether a finding is damage that etcd does not repair by itself, as it does a torn end of the WAL."""
+    if finding.code not in _FILE_DAMAGE:
+        return finding.code in _DAMAGE
     return any(member.name == finding.subject and member.reachable and disk_start_blocker(member) for member in down)
 
 
@@ -110,48 +109,58 @@ def _first(codes: Sequence[FindingCode], findings: Sequence[Finding]) -> Cause |
     return None
 
 
-def _on_purpose(survey: Survey, down: Sequence[MemberEvidence]) -> Cause | None:
-    fenced = {
-        it.name: it.known_deployment.fenced_by for it in down if it.known_deployment and it.known_deployment.fenced_by
-    }
-    run = next(iter(fenced.values()), "")
-    if (down and shutdown_record.active_record(survey.members)) or (run and is_power_run(run)):
+def _stopped_on_purpose(survey: Survey, down: Sequence[MemberEvidence]) -> Cause | None:
+    runs = {member.name: member.known_deployment.fenced_by for member in down if member.known_deployment}
+    fenced = [name for name, run in runs.items() if run]
+    if len(down) == len(survey.members) and shutdown_record.active_record(survey.members):
         return Cause(code="shut-down", subject="cluster", text="etcd was stopped by `requorum shutdown`")
     if not fenced:
         return None
+    run = runs[fenced[0]]
     by = "`requorum fence`" if run.startswith(MANUAL_FENCE_PREFIX) else f"run {run}"
-    return Cause(code="fenced", subject=", ".join(fenced), text=f"etcd was stopped and fenced by {by}")
+    return Cause(code="fenced", subject=", ".join(fenced), text=f"etcd is stopped and fenced by {by}")
 
 
-def _fatal_line(members: Sequence[MemberEvidence]) -> str:
-    return ""
-
-
-def _with_fatal_line(cause: Cause, down: Sequence[MemberEvidence]) -> Cause:
-    line = _fatal_line([member for member in down if member.name in cause.subject.split(", ")])
-    return Cause(
-        code=cause.code, subject=cause.subject, text=cause.text, evidence=cause.evidence or line, fix=cause.fix
-    )
-
-
-def _without_known_fault(
-    survey: Survey, down: Sequence[MemberEvidence], stopped: Sequence[MemberEvidence], findings: Sequence[Finding]
+def _lost_or_damaged(
+    down: Sequence[MemberEvidence], findings: Sequence[Finding], damage: Sequence[Finding]
 ) -> Cause | None:
-    """Return the cause for members that are down, although nothing that was checked keeps them from starting."""
-    if failed := _first(("etcd-failed", "restart-loop"), [it for it in findings if it.subject in _names(down)]):
+    """Return whichever affects more members: unreachable hosts, or damaged files."""
+    unreachable = [member.host for member in down if not member.reachable]
+    if len(unreachable) > len({finding.subject for finding in damage}):
+        reason = next((finding.text for finding in findings if finding.code == "host-unreachable"), "")
         return Cause(
-            code="unknown",
-            subject=failed.subject,
-            text=f"unknown; {failed.text}",
-            evidence=failed.evidence,
-            fix=failed.fix,
+            code="host-unreachable",
+            subject=", ".join(unreachable),
+            text="the host cannot be reached",
+            evidence=reason.removeprefix("unreachable: "),
         )
-    if idle := [member.name for member in down if member in stopped]:
-        return Cause(code="stopped", subject=", ".join(idle), text="etcd is not running, and no failure is recorded")
-    if not down:
+    if (cause := _first(_DAMAGE, damage)) is None:
         return None
-    absent = [host.name for host in survey.powered_off]
-    if absent:
-        text = f"etcd runs without a leader, and {join_names(absent)} {'is' if len(absent) == 1 else 'are'} powered off"
-        return Cause(code="quorum-lost", subject=", ".join(sorted(_names(down))), text=text)
-    return Cause(code="unknown", subject=", ".join(sorted(_names(down))), text="unknown; etcd runs, but has no leader")
+    affected = {finding.subject for finding in damage if finding.code == cause.code}
+    lines = [member.ending.last_fatal_line for member in down if member.name in affected and member.ending]
+    if cause.code in _FILE_DAMAGE:  # the findings give each file and offset
+        subject = ", ".join(member.name for member in down if member.name in affected)
+        cause = replace(cause, subject=subject, text=_FILE_DAMAGE[cause.code])
+    return replace(cause, evidence=cause.evidence or next(filter(None, lines), ""))
+
+
+def _without_known_fault(survey: Survey, intact: Sequence[MemberEvidence], findings: Sequence[Finding]) -> Cause | None:
+    """Return the cause for members that are down, although nothing that was checked keeps them from starting."""
+    about_intact = [finding for finding in findings if any(finding.subject == member.name for member in intact)]
+    if failed := _first(("etcd-failed", "restart-loop"), about_intact):
+        evidence = "" if failed.evidence in failed.text else failed.evidence
+        return replace(failed, code="unknown", text=f"{UNKNOWN}{failed.text}", evidence=evidence)
+    examined = [member for member in intact if state_of(member).state == "down"]
+    if stopped := [member.name for member in examined if not is_running(member)]:
+        return Cause(code="stopped", subject=", ".join(stopped), text="etcd is not running, and no failure is recorded")
+    if not examined:
+        return None
+    subject = ", ".join(member.name for member in examined)
+    voters = max(
+        (len(member.wal.voter_sets[-1].voters) for member in examined if member.wal and member.wal.voter_sets),
+        default=0,
+    )
+    if len(survey.members) < majority(voters):
+        text = f"etcd runs, but too few of the {voters} voters are among these hosts to elect a leader"
+        return Cause(code="quorum-lost", subject=subject, text=text)
+    return Cause(code="unknown", subject=subject, text=f"{UNKNOWN}etcd runs, but has no leader")

@@ -30,13 +30,17 @@ def is_essential(finding: Finding) -> bool:
     return finding.level == "danger" or truncated_wal or finding.code in (*_DATA_AT_RISK_CODES, *_SEARCH_CODES)
 
 
-def print_findings(screen: console.Screen, findings: Iterable[Finding]) -> None:
-    """Print findings. Those with the same level and text share one line that names all of their subjects."""
+def print_findings(screen: console.Screen, findings: Iterable[Finding], printed: str = "") -> None:
+    """Print findings. Those with the same level and text share one line that names all of their subjects.
+
+    Each fix is printed once, and not at all if it is in the text that was ``printed`` before.
+    """
     for group in _group_by(findings, lambda finding: (finding.level, finding.text)):
         level, subjects = group[0].level, ", ".join(dict.fromkeys(finding.subject for finding in group))
         screen.print(console.styled((f"{level}: ", LEVEL_STYLES[level]), f"{subjects}: {group[0].text}"))
-        for fix in dict.fromkeys(finding.fix for finding in group if finding.fix):
+        for fix in dict.fromkeys(finding.fix for finding in group if finding.fix not in printed):
             screen.print(f"  fix: {fix}")
+            printed += fix
 
 
 def generalize_paths(survey: Survey, findings: Sequence[Finding]) -> list[Finding]:

@@ -20,6 +20,7 @@ from requorum.grammar import format_count
 from requorum.reports.status import Item
 from requorum.shellwords import quote
 from requorum.verdict import model
+from requorum.verdict.cause import UNKNOWN
 from requorum.verdict.checks.leftovers import set_aside_paths, unfinished_run_findings
 from requorum.verdict.checks.members import describe_unusable, is_inaccessible, is_not_located
 from requorum.verdict.explain import rolled_back
@@ -263,12 +264,13 @@ class _VerdictPage:
         if shown:
             self._separate(omit)
             levels = list(finding_groups.LEVEL_STYLES)
-            finding_groups.print_findings(self.screen, sorted(shown, key=lambda finding: levels.index(finding.level)))
+            shown = sorted(shown, key=lambda finding: levels.index(finding.level))
+            finding_groups.print_findings(self.screen, shown, self.verdict.cause.fix if self.verdict.cause else "")
         return [] if set(shown) == set(complete) else ["full findings"]
 
     def _is_the_cause(self, finding: Finding) -> bool:
         cause = self.verdict.cause
-        return cause is not None and bool(cause.fix) and finding.text == cause.text.removeprefix("unknown; ")
+        return cause is not None and finding.text == cause.text.removeprefix(UNKNOWN) and finding.fix in cause.fix
 
     def _print_sources(self, omit: _Detail) -> list[str]:
         verdict = self.verdict

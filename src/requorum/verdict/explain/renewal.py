@@ -79,7 +79,22 @@ def _signing_advice(certificate: Certificate, member: MemberEvidence, names: Seq
     signer = ["-CA", ca, "-CAkey", ca_key, "-CAcreateserial", "-days", "365", "-extfile", "/dev/stdin"]
     commands = (
         join(["openssl", "x509", "-x509toreq", "-in", path, "-signkey", key, "-out", request]),
-        join(["printf", r"%s\n", *extensions, Syntax("|"), "openssl", "x509", "-req", "-in", request, *signer, "-out", new]),
+        join(
+            [
+                "printf",
+                r"%s\n",
+                *extensions,
+                Syntax("|"),
+                "openssl",
+                "x509",
+                "-req",
+                "-in",
+                request,
+                *signer,
+                "-out",
+                new,
+            ]
+        ),
         join(["cp", "-p", path, f"{path}.old", AND, "cp", new, path]),
     )
     return f"on {member.host}, run `{' && '.join(commands)}`"
