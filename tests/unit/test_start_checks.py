@@ -1,0 +1,224 @@
+"""The start checks refuse only on what is certain, and the verdict names the right cause."""
+
+from dataclasses import replace
+
+import pytest
+
+from requorum.errors import Refused
+from requorum.evidence.model import Certificate, Ending, OffHost, Unknown
+from requorum.evidence.start import FileSystem, PeerProbe, StartFacts, TakenPort
+from requorum.hosts.system.peer_transfer import PeerTls
+from requorum.procedures.recover import make_plan
+from requorum.procedures.replace import replace_plan
+from requorum.verdict.checks.peer_connections import covers
+from requorum.verdict.decide import decide
+from requorum.verdict.start_checks import START_CHECKS
+
+from .clusters import EXPIRED, POD, RUNNING, changed, cluster, damaged, host, serving, stopped, unreachable
+from .evidence import alive
+
+ALL = (1, 2, 3)
+FOREVER = 1e11
+PANIC = Ending(result="failed", exit_status=2, last_fatal_line="panic: something new")
+NO_ADDRESS = StartFacts(missing_addresses=("10.0.0.3",), host_addresses=("10.0.0.9",))
+PORT_TAKEN = StartFacts(taken_ports=(TakenPort(address="10.0.0.3", port=2380, pid=7, program="nginx"),))
+
+
+def disk(member, *, free=1 << 40, inodes=1000, path=""):
+    found = FileSystem(path=path or member.data_dir, mount_point="/", free=free, free_inodes=inodes)
+    return replace(member, start=StartFacts(file_systems=(found,)))
+
+
+def leaderless(number, **parts):
+    return stopped(number, process=RUNNING, live=replace(alive(number), leader=0), **parts)
+
+
+def network(build, outcome, blocked, *, listening=(), own_address=True):
+    """Return three members, of which each pair ``(source, target)`` in ``blocked`` fails to connect."""
+
+    def facts(source):
+        probes = (
+            PeerProbe(
+                member=f"m{target}",
+                url=f"http://10.0.0.{target}:2380",
+                outcome=outcome if (source, target) in blocked else "connected",
+            )
+            for target in ALL
+            if target != source
+        )
+        address = f"10.0.0.{source}" if own_address else "192.168.0.1"
+        return StartFacts(peers=tuple(probes), listening=listening, host_addresses=(address,))
+
+    return cluster(*(build(number, start=facts(number)) for number in ALL))
+
+
+def with_names(build, *names):
+    """Return three members with peer TLS, whose certificates are for ``names``."""
+    return cluster(
+        *(
+            build(
+                number,
+                config={
+                    "peer": PeerTls(ca="/ca", cert="/peer", key="/key"),
+                    "peer_urls": (f"https://10.0.0.{number}:2380",),
+                },
+                certificates=(Certificate(path="/peer", not_after=FOREVER, names=(name,)),),
+                start=StartFacts(hostname=f"host{number}", host_addresses=(f"10.0.0.{number}",)),
+            )
+            for number, name in enumerate(names, 1)
+        )
+    )
+
+
+def kubeadm(*certificates, **facts):
+    member = stopped(1, deployment=POD, start=StartFacts(kubeadm=True, **facts))
+    found = tuple(Certificate(path=path, not_after=not_after) for path, not_after in certificates)
+    return cluster(member, stopped(2), stopped(3), hosts=[host("host1", certificates=found)])
+
+
+def third(member):
+    return cluster(stopped(1), stopped(2), member)
+
+
+EVERY_PAIR = {(source, target) for source in ALL for target in ALL}
+INTO_THIRD = {(1, 3), (2, 3)}
+KUBELET_PEM = "/var/lib/kubelet/pki/kubelet-client-current.pem"
+CASES = {
+    "address gone": ("address-not-local", "danger", third(stopped(3, start=NO_ADDRESS))),
+    "port taken": ("port-in-use", "danger", third(stopped(3, start=PORT_TAKEN))),
+    "no inodes": ("no-inodes", "danger", third(disk(stopped(3), inodes=0))),
+    "inodes without a limit": ("no-inodes", None, third(disk(stopped(3), inodes=None))),
+    "data disk full": ("disk-full", "danger", third(disk(stopped(3), free=5 << 20))),
+    "kubelet's disk nearly full": ("disk-full", None, third(disk(stopped(3), free=5 << 20, path="/var/lib/kubelet"))),
+    "kubelet's disk full": ("disk-full", "danger", third(disk(stopped(3), free=0, path="/var/lib/kubelet"))),
+    "all dropped": ("peer-unreachable", "danger", network(stopped, "timeout", EVERY_PAIR)),
+    "dropped in one direction": ("peer-unreachable", "warning", network(stopped, "timeout", INTO_THIRD)),
+    "refused while stopped": ("peer-unreachable", None, network(stopped, "refused", EVERY_PAIR)),
+    "refused while listening": (
+        "peer-unreachable",
+        "danger",
+        network(leaderless, "refused", EVERY_PAIR, listening=(2380,)),
+    ),
+    "stopped behind a proxy": ("peer-unreachable", None, network(stopped, "timeout", EVERY_PAIR, own_address=False)),
+    "one certificate for all": ("certificate-name-mismatch", "danger", with_names(stopped, *["10.0.0.1"] * 3)),
+    "own name only": ("certificate-name-mismatch", "warning", with_names(stopped, "10.0.0.1", "10.0.0.2", "host3")),
+    "all by name only": ("certificate-name-mismatch", "danger", with_names(stopped, "host1", "host2", "host3")),
+    "serving anyway": ("certificate-name-mismatch", "warning", with_names(serving, *["10.0.0.1"] * 3)),
+    "kubelet expired": ("kubelet-certificate-expired", "danger", kubeadm((KUBELET_PEM, 1))),
+    "kubelet can bootstrap": (
+        "kubelet-certificate-expired",
+        "warning",
+        kubeadm((KUBELET_PEM, 1), kubelet_can_bootstrap=True),
+    ),
+    "kubelet.conf is newer": (
+        "kubelet-certificate-expired",
+        None,
+        kubeadm((KUBELET_PEM, 1), ("/kubelet.conf", FOREVER)),
+    ),
+    "API server expired": ("kubernetes-certificate-expired", "warning", kubeadm(("/pki/apiserver.crt", 1))),
+}
+
+
+def plan(survey, **options):
+    return make_plan(survey, decide(survey), run="r1", bin_dir="/opt/etcd", **options)
+
+
+@pytest.mark.parametrize(("code", "level", "survey"), CASES.values(), ids=CASES)
+def test_only_a_certain_failure_is_a_danger(code, level, survey):
+    found = [finding for finding in decide(survey).findings if finding.code == code]
+    assert {finding.level for finding in found} == ({level} if level else set())
+    assert all(finding.evidence and finding.fix for finding in found)
+    cause = decide(survey).cause
+    assert (cause is not None and cause.code == code) == (level == "danger")
+
+
+def test_refusal_lists_every_obstacle_and_each_can_be_overridden():
+    survey = cluster(stopped(1, certificates=(EXPIRED,)), stopped(2, start=PORT_TAKEN), stopped(3, start=NO_ADDRESS))
+    checks = ("address", "port", "certificate-dates")
+    for count in range(len(checks)):
+        with pytest.raises(Refused) as refused:
+            plan(replace(survey, ignored_checks=checks[:count]))
+        assert [name for name in ("m3", "m2", "m1") if f"{name}: " in refused.value.message] == ["m3", "m2", "m1"][
+            count:
+        ]
+        assert " ".join(f"--ignore-check {name}" for name in checks[count:]) in refused.value.hint
+    assert plan(replace(survey, ignored_checks=checks)).ignored_checks == checks
+
+
+def test_a_minority_with_an_obstacle_can_be_left_out():
+    survey = third(stopped(3, start=NO_ADDRESS))
+    with pytest.raises(Refused) as refused:
+        plan(survey)
+    assert "--without m3" in refused.value.hint
+    survey = third(stopped(3, start=NO_ADDRESS, place={"read_only": True}))  # as the survey marks an excluded member
+    assert [member.name for member in plan(survey, without=["m3"]).started] == ["m1", "m2"]
+
+
+def test_a_past_failure_refuses_nothing():
+    killed = Ending(result="out-of-memory", looping=True, restarts=40)
+    assert plan(cluster(*(stopped(number, ending=killed) for number in ALL))).kind == "start as is"
+
+
+def test_replacement_checks_only_the_new_member():
+    def replace_third(first, last):
+        survey = cluster(first, serving(2), last)
+        return replace_plan(survey, decide(survey), "m3", run="r1", bin_dir="/opt/etcd")
+
+    assert replace_third(disk(serving(1), inodes=0), damaged(3)).kind == "replace member"
+    with pytest.raises(Refused, match="port 2380 is in use by nginx"):
+        replace_third(serving(1), damaged(3, start=PORT_TAKEN))
+
+
+TIMED_OUT = Ending(result="start-timeout", start_timeout="1min 30s")
+CAUSES = {
+    "healthy": (None, "", cluster(*map(serving, ALL))),
+    "power cut": ("stopped", "m1, m2, m3", cluster(*map(stopped, ALL))),
+    "damaged majority": ("wal-damaged", "m2, m3", cluster(leaderless(1), damaged(2), damaged(3))),
+    "damaged minority, the others stopped": ("stopped", "m1, m2", third(damaged(3))),
+    "damaged minority, the others serving": ("wal-damaged", "m3", cluster(serving(1), serving(2), damaged(3))),
+    "lost majority": (
+        "host-unreachable",
+        "host2, host3",
+        cluster(stopped(1, ending=TIMED_OUT), *map(unreachable, (2, 3))),
+    ),
+    "majority declared off": (
+        "quorum-lost",
+        "m1",
+        replace(cluster(leaderless(1)), powered_off=(OffHost(name="a", address="a"), OffHost(name="b", address="b"))),
+    ),
+    "obstacle before damage": ("port-in-use", "m3", cluster(damaged(1), damaged(2), stopped(3, start=PORT_TAKEN))),
+    "timeout": ("start-timed-out", "m1, m2, m3", cluster(*(stopped(number, ending=TIMED_OUT) for number in ALL))),
+    "old failure of a serving member": ("stopped", "m3", cluster(serving(1, ending=PANIC), serving(2), stopped(3))),
+    "unexplained failure": ("unknown", "m3", third(stopped(3, ending=PANIC))),
+    "no leader": ("unknown", "m1, m2, m3", cluster(*map(leaderless, ALL))),
+    "not examined": (None, "", cluster(*(changed(serving(n), live=Unknown(code="failed", unknown="?")) for n in ALL))),
+}
+
+
+@pytest.mark.parametrize(("code", "subject", "survey"), CAUSES.values(), ids=CAUSES)
+def test_cause(code, subject, survey):
+    cause = decide(survey).cause
+    assert ((cause.code, cause.subject) if cause else (None, "")) == (code, subject)
+
+
+def test_an_unknown_cause_shows_the_last_fatal_line():
+    assert PANIC.last_fatal_line in decide(third(stopped(3, ending=PANIC))).cause.text
+
+
+@pytest.mark.parametrize(
+    ("name", "url_host", "accepted"),
+    [
+        ("ETCD.example", "etcd.example.", True),
+        ("*.etcd.example", "a.etcd.example", True),
+        ("*.example", "a.etcd.example", False),
+        ("fd00::1", "fd00:0::1", True),
+        ("localhost", "127.0.0.1", False),
+    ],
+)
+def test_names_are_matched_as_go_does(name, url_host, accepted):
+    assert covers(Certificate(path="", names=(name,)), url_host) is accepted
+
+
+def test_each_finding_belongs_to_one_check():
+    codes = [code for check in START_CHECKS for code in check.codes]
+    assert len(codes) == len(set(codes))
