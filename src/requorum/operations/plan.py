@@ -217,7 +217,7 @@ def recovery_obstacle(world: ClusterAccess, judged: SurveyAndVerdict, powered_of
         )
         planned = recover.make_plan(judged.survey, judged.verdict, run=new_run_id(), bin_dir=bin_dir, powered_off=off)
     except obstacles.Obstructed as err:  # the verdict's screen already has each obstacle and its fix
-        return err.ways_past
+        return f"apply each fix first; {err.ways_past}"
     except RequorumError as err:
         return "; ".join(filter(None, [err.message, err.hint]))
     short_of_space = [member for member in planned.started if member.place.free < disk_probe.START_BYTES]

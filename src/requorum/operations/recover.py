@@ -162,6 +162,7 @@ def recover_saved(plan: Plan, at: HostSelection, operator: Operator) -> Recovery
     """
     if plan.restore:
         raise UsageError("the plan of a restore cannot be run from a file", hint=f"run `{plan.start_over}`")
+    plan = replace(plan, ignored_checks=tuple(dict.fromkeys((*plan.ignored_checks, *at.ignored_checks))))
     operator.gate_presence()
     operator.gate_name(plan.cluster)
     binaries = hosts.binaries_for_plan(plan, at)

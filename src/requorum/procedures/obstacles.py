@@ -20,8 +20,9 @@ _RELEASED_CODES: dict[str, ErrorCode] = {
 
 
 class Obstructed(Refused):
-    """A refusal whose reasons and fixes are all among the verdict's findings. ``ways_past`` is the rest of its hint."""
+    """A refusal whose reasons and fixes are all among the verdict's findings. The hint is ``fixes``, then ``ways_past``."""
 
+    fixes = ""
     ways_past = ""
 
 
@@ -61,7 +62,7 @@ def require_none(
     if other or any(finding.code == "certificate-unreadable" for finding in found):  # these add to the findings' fixes
         raise Refused(message, code=code, changed="nothing was changed", hint=hint)
     err = Obstructed(message, code=code, changed="nothing was changed", hint=hint)
-    err.ways_past = "; ".join(filter(None, ["apply each fix first", *ways_past]))
+    err.fixes, err.ways_past = "; ".join(fixes), "; ".join(filter(None, ways_past))
     raise err
 
 

@@ -23,6 +23,7 @@ from requorum.inventory.inventory import Host, Inventory
 from requorum.procedures import discarded, effective_plan, key_files, names, restore
 from requorum.procedures.effective_plan import ResurveyResult
 from requorum.procedures.model import Plan
+from requorum.procedures.obstacles import Obstructed
 from requorum.procedures.recover import holding_run, make_plan
 from requorum.procedures.regressions import find_regressions
 from requorum.procedures.skip_host import skip_hosts
@@ -85,6 +86,10 @@ def do(context: Context, _: None) -> ResurveyResult:
         _require_same_salvage(context, current)
         if context.check_resurvey:
             context.check_resurvey(survey, current)
+    except Obstructed as err:  # some checks, such as that of the ports, can be made only while etcd is stopped
+        rollback = f"run `requorum rollback {agreed.run}` to lift the fences, and start over"
+        hint = f"{err.fixes}; then run `requorum resume {agreed.run}`. Otherwise, {rollback}; {err.ways_past}"
+        raise Refused(err.message, code=err.code, changed=changed, hint=hint) from err
     except RequorumError as err:
         raise Refused(
             f"{'the restore cannot continue' if agreed.restore else 'the disks no longer match the plan'}: {err.message}",
