@@ -75,6 +75,17 @@ def test_a_key_of_another_certificate_is_named(world):
     assert "member-node2-key.pem" in cause["text"]
 
 
+def test_a_certificate_from_another_ca_is_named(world):
+    stop_after_writes(world, *ALL)
+    second = world.hosts[1]
+    world.lab.ssh(
+        "node2",
+        f"cd {CERTIFICATES}; openssl req -x509 -key member-node2-key.pem -subj /CN=etcd-ca -days 30 "
+        f"-addext subjectAltName=IP:{second.address} -out member-node2.pem",
+    )
+    assert [(finding["code"], finding["subject"]) for finding in dangers(world)] == [("certificate-untrusted", "etcd2")]
+
+
 def test_an_overridden_check_lets_the_recovery_run(world):
     """The route is fixed only after the second survey, so both surveys measure the fault."""
     stop_after_writes(world, *ALL)

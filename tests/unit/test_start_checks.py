@@ -70,6 +70,11 @@ def with_names(build, *names):
     )
 
 
+def distrusted(*untrusted_by):
+    members = with_names(stopped, "10.0.0.1", "10.0.0.2", "10.0.0.3").members
+    return cluster(*(changed(it, start={"untrusted_by": by}) for it, by in zip(members, untrusted_by, strict=True)))
+
+
 def kubeadm(*certificates, **facts):
     member = stopped(1, deployment=POD, start=StartFacts(kubeadm=True, **facts))
     found = tuple(Certificate(path=path, not_after=not_after) for path, not_after in certificates)
@@ -82,6 +87,10 @@ def third(member):
 
 EVERY_PAIR = {(source, target) for source in ALL for target in ALL}
 INTO_THIRD = {(1, 3), (2, 3)}
+WRONG_SERVER_NAME = {
+    "config": {"endpoint": "https://10.0.0.3:2379", "server_certificate": "/server"},
+    "certificates": (Certificate(path="/server", not_after=FOREVER, names=("localhost",)),),
+}
 KUBELET_PEM = "/var/lib/kubelet/pki/kubelet-client-current.pem"
 CASES = {
     "address gone": ("address-not-local", "danger", third(stopped(3, start=NO_ADDRESS))),
@@ -104,6 +113,8 @@ CASES = {
     "own name only": ("certificate-name-mismatch", "warning", with_names(stopped, "10.0.0.1", "10.0.0.2", "host3")),
     "all by name only": ("certificate-name-mismatch", "danger", with_names(stopped, "host1", "host2", "host3")),
     "serving anyway": ("certificate-name-mismatch", "warning", with_names(serving, *["10.0.0.1"] * 3)),
+    "server certificate": ("certificate-name-mismatch", "warning", third(stopped(3, **WRONG_SERVER_NAME))),
+    "one member from another CA": ("certificate-untrusted", "danger", distrusted(("m3",), ("m3",), ("m1", "m2"))),
     "kubelet expired": ("kubelet-certificate-expired", "danger", kubeadm((KUBELET_PEM, 1))),
     "kubelet can bootstrap": (
         "kubelet-certificate-expired",

@@ -51,6 +51,7 @@ class StartFacts:
     - ``peers``: the connections that this host tried to make to the other members.
     - ``listening``: the ports on which the member's etcd listened both before and after those attempts.
     - ``ca_keys``: each CA certificate of the member whose private key is next to it, and that key's path.
+    - ``untrusted_by``: the members, including this one, whose peer CAs did not sign its peer certificate.
     - ``kubeadm``: whether the host has kubeadm, and its layout of certificates.
     - ``kubelet_can_bootstrap``: whether kubelet has a bootstrap kubeconfig, and so starts with an expired certificate.
     """
@@ -64,6 +65,7 @@ class StartFacts:
     peers: tuple[PeerProbe, ...] = ()
     listening: tuple[int, ...] = ()
     ca_keys: tuple[tuple[str, str], ...] = ()
+    untrusted_by: tuple[str, ...] = ()
     firewall: Firewall = ""
     kubeadm: bool = False
     kubelet_can_bootstrap: bool = False

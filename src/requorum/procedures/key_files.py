@@ -283,6 +283,7 @@ def without_repaired(survey: Survey, files: Iterable[KeyFile]) -> Survey:
             certificates=tuple(
                 item for item in member.certificates if not (item.fault and (member.host, item.path) in repaired)
             ),
+            start=replace(member.start, untrusted_by=()) if repaired else member.start,  # measured again in the run
         )
         for member in survey.members
     ]

@@ -49,6 +49,7 @@ FINDINGS: Mapping[str, str] = {
     "port-in-use": "Another process listens on one of etcd's ports.",
     "peer-unreachable": "A member's host cannot connect to another member's peer URL.",
     "certificate-name-mismatch": "A TLS certificate lacks a name or address that the member is reached at.",
+    "certificate-untrusted": "Another member's CA did not sign this member's peer certificate.",
     "kubernetes-certificate-expired": "A certificate of the Kubernetes control plane has expired.",
     "kubelet-certificate-expired": "kubelet's client certificate has expired.",
     "disk-full": "The member's file system has too little free space for etcd to start.",

@@ -43,6 +43,7 @@ START_CHECKS = (
         ),
     ),
     StartCheck("certificate-names", "the certificates cover the member's URLs", ("certificate-name-mismatch",)),
+    StartCheck("certificate-issuer", "the members trust each other's certificates", ("certificate-untrusted",)),
     StartCheck("swap", "swap is off, if kubelet requires that", ("swap-enabled",)),
     StartCheck("cgroup-driver", "kubelet and the runtime use one cgroup driver", ("cgroup-driver-mismatch",)),
     StartCheck("supervisor", "kubelet and the container runtime can run", ("runtime-down", "kubelet-down")),

@@ -39,12 +39,18 @@ def measure(
     with_certificates = Task(
         lambda: [*hosts] if serving else parallel_map(lambda it: _with_certificates(it, connections[it.name]), hosts)
     )
+    untrusted = Task(lambda: {} if serving else _find_untrusted(members, connections))
     peers = () if serving else tuple(peer for member in members for peer in _peer_urls(member))
     measured = parallel_map(lambda member: _facts(member, peers, connections[member.host]), members)
-    return [
-        _with_listening(member, facts, measured, connections[member.host])
+    completed = [
+        replace(
+            facts,
+            listening=_listening_ports(member, measured, connections[member.host]),
+            untrusted_by=untrusted.result().get(member.name, ()),
+        )
         for member, facts in zip(members, measured, strict=True)
-    ], with_certificates.result()
+    ]
+    return completed, with_certificates.result()
 
 
 def with_facts(member: MemberEvidence, facts: StartFacts) -> MemberEvidence:
@@ -54,19 +60,35 @@ def with_facts(member: MemberEvidence, facts: StartFacts) -> MemberEvidence:
     return replace(member, start=facts, certificates=(*member.certificates, *keys))
 
 
-def _with_listening(
-    member: MemberEvidence, facts: StartFacts, everyone: Sequence[StartFacts], connection: Connection
-) -> StartFacts:
-    """Add the ports that a member held during a failed probe. It is asked again, because it may have exited since."""
+def _listening_ports(member: MemberEvidence, measured: Sequence[StartFacts], connection: Connection) -> tuple[int, ...]:
+    """Return the ports that a member held during a failed probe. It is examined again, because it may have exited."""
     before = member.known_process
-    failed = any(it.member == member.name and it.outcome != "connected" for other in everyone for it in other.peers)
+    failed = any(it.member == member.name and it.outcome != "connected" for facts in measured for it in facts.peers)
     if not (failed and before and before.running):
-        return facts
+        return ()
     try:
         after = connection.call(data_dir.read_process, [member.data_dir, member.wal_dir])
     except (RequorumError, OSError):
-        return facts
-    return replace(facts, listening=before.ports if after.pids == before.pids else ())
+        return ()
+    return before.ports if after.pids == before.pids else ()
+
+
+def _find_untrusted(members: Sequence[MemberEvidence], connections: Connections) -> dict[str, tuple[str, ...]]:
+    """Map each member to those whose peer CAs did not sign its peer certificate."""
+    files = [
+        (member.name, connections[member.host], config.peer)
+        for member in members
+        if (config := member.known_config) and config.peer and all(url.startswith("https:") for url in config.peer_urls)
+    ]
+    if len(files) < 2:
+        return {}
+    from requorum.survey.member import tls  # slow to import
+
+    read = parallel_map(lambda it: (it[0], tls.read_all(it[1], it[2].ca), tls.read_all(it[1], it[2].cert)), files)
+    return {
+        name: tuple(other for other, authorities, _ in read if not tls.may_trust(authorities, chain))
+        for name, _, chain in read
+    }
 
 
 def _with_certificates(host: HostEvidence, connection: Connection) -> HostEvidence:

@@ -6,8 +6,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
 from requorum import shell_scripts
+from requorum.errors import RequorumError
 from requorum.evidence.model import Certificate
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection
@@ -51,6 +53,30 @@ def parse(path: str, raw: bytes) -> Certificate:
         not_after=certificate.not_valid_after_utc.timestamp(),
         names=_alternative_names(certificate),
     )
+
+
+def read_all(host: Connection, path: str) -> list[x509.Certificate]:
+    """Return every certificate in a file, or none if it cannot be read."""
+    try:
+        return x509.load_pem_x509_certificates(host.call(files.read_file, Path(path)))
+    except (OSError, ValueError, RequorumError):
+        return []
+
+
+def may_trust(authorities: Sequence[x509.Certificate], chain: Sequence[x509.Certificate]) -> bool:
+    """Return False only if no certificate of ``chain`` is one of ``authorities``, or is signed by one."""
+
+    def may_have_signed(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
+        try:
+            certificate.verify_directly_issued_by(authority)
+        except InvalidSignature:
+            return False
+        except (ValueError, TypeError, UnsupportedAlgorithm):  # another issuer, or an algorithm that Go may know
+            return certificate.issuer == authority.subject
+        return True
+
+    pairs = [(authority, certificate) for authority in authorities for certificate in chain]
+    return not pairs or any(first == second or may_have_signed(first, second) for first, second in pairs)
 
 
 def _alternative_names(certificate: x509.Certificate) -> tuple[str, ...]:

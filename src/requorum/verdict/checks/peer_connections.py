@@ -1,4 +1,4 @@
-"""Report members that cannot connect to each other, because of the network or of the names in their certificates.
+"""Report members that cannot connect to each other, because of the network or of their certificates.
 
 Two members can exchange raft messages if either of them can dial the other: etcd falls back on its own requests when
 it has no stream. So a fault is a danger only if it leaves a member without a way to a majority.
@@ -36,12 +36,20 @@ def findings(survey: Survey) -> Iterator[Finding]:
     def by_certificates(source: MemberEvidence, target: MemberEvidence) -> bool:
         return not _uncovered_peer_names(target, survey) and _may_pass_as_client(source)
 
+    def by_issuers(source: MemberEvidence, target: MemberEvidence) -> bool:
+        return source.name not in target.start.untrusted_by and target.name not in source.start.untrusted_by
+
     for member in members:
         failures = [(source, probe) for source in members for probe in _failed_probes(source, member)]
         if failures:
             yield _unreachable(member, failures, _level(member, members, by_network))
         if len(survey.members) > 1 and (names := _uncovered_peer_names(member, survey)):
             yield _mismatch(member, names, _level(member, members, by_certificates))
+        # Each side of a split rejects the other. The member to repair is the one that most of the others reject.
+        if 2 * len(set(member.start.untrusted_by) - {member.name}) >= len(members) > 1:
+            yield _untrusted(member, _level(member, members, by_issuers))
+        if state_of(member).state != "serving":
+            yield from _client_mismatch(member)
 
 
 def _level(member: MemberEvidence, members: Sequence[MemberEvidence], can_dial: _CanDial) -> Level:
@@ -164,6 +172,37 @@ def _mismatch(member: MemberEvidence, names: Sequence[str], level: Level) -> Fin
         text="the peer certificate does not cover the member's own peer URL, so other members reject it",
         evidence=f"{certificate.path} is for {', '.join(certificate.names) or 'no name'}, not for {', '.join(names)}",
         fix=renewal.reissue_advice(certificate, member, names),
+    )
+
+
+def _client_mismatch(member: MemberEvidence) -> Iterator[Finding]:
+    """Warn if the server certificate lacks the client URL's host. etcd starts, and clients may use another name."""
+    assert member.known_config
+    url, path = urlsplit(member.known_config.endpoint), member.known_config.server_certificate
+    for certificate in member.certificates if url.scheme == "https" and url.hostname else ():
+        if certificate.path == path and certificate.names and not covers(certificate, url.hostname or ""):
+            yield Finding(
+                code="certificate-name-mismatch",
+                level="warning",
+                subject=member.name,
+                text="the server certificate does not cover the member's client URL, so clients reject it there",
+                evidence=f"{path} is for {', '.join(certificate.names)}, not for {url.hostname}",
+                fix=renewal.reissue_advice(certificate, member, [url.hostname or ""]),
+            )
+
+
+def _untrusted(member: MemberEvidence, level: Level) -> Finding:
+    assert member.known_config
+    assert member.known_config.peer
+    files, others = member.known_config.peer, [name for name in member.start.untrusted_by if name != member.name]
+    own_ca = "" if member.name in member.start.untrusted_by else f", and replace {files.ca} with that CA's certificate"
+    return Finding(
+        code="certificate-untrusted",
+        level=level,
+        subject=member.name,
+        text="the peer certificate is from another CA, so other members reject it",
+        evidence=f"{files.cert} is not signed by the peer CA of {' or '.join(others)}",
+        fix=f"on {member.host}, replace {files.cert} with a certificate from {others[0]}'s CA{own_ca}",
     )
 
 
