@@ -1,6 +1,7 @@
 """Faults of a host are named before anything is stopped, and the printed commands remove them."""
 
 import re
+import shutil
 
 import pytest
 
@@ -24,14 +25,18 @@ def take_peer_port(world, name):
     world.lab.ssh(name, "systemctl enable --now squatter; until ss -Hltn sport = :2380 | grep -q .; do sleep 0.1; done")
 
 
+def make_signer(world, name):
+    """Give a host OpenSSL and the CA's key, as an installer that signs on the host leaves them."""
+    root = world.lab.host(name).root
+    shutil.copy("/usr/bin/openssl", root / "usr/bin")
+    shutil.copy(world.lab.pki / "ca-key.pem", root / CERTIFICATES.lstrip("/"))
+
+
 def reissue(world, name, *, days, names):
-    """Replace a member's certificate. The CA's key is on the host, as Kubespray leaves it."""
-    (world.lab.host(name).root / CERTIFICATES.lstrip("/") / "ca-key.pem").write_bytes(
-        (world.lab.pki / "ca-key.pem").read_bytes()
-    )
+    make_signer(world, name)
     world.lab.ssh(
         name,
-        f"cd {CERTIFICATES}; openssl req -new -key member-{name}-key.pem -subj /CN={name} -out /tmp/request; "
+        f"cd {CERTIFICATES}; openssl req -config /dev/null -new -key member-{name}-key.pem -subj /CN={name} -out /tmp/request; "
         f"echo subjectAltName={names} | openssl x509 -req -in /tmp/request -CA ca.pem -CAkey ca-key.pem -set_serial 7 "
         f"-days {days} -extfile /dev/stdin -out member-{name}.pem",
     )
@@ -78,9 +83,10 @@ def test_a_key_of_another_certificate_is_named(world):
 def test_a_certificate_from_another_ca_is_named(world):
     stop_after_writes(world, *ALL)
     second = world.hosts[1]
+    make_signer(world, "node2")
     world.lab.ssh(
         "node2",
-        f"cd {CERTIFICATES}; openssl req -x509 -key member-node2-key.pem -subj /CN=etcd-ca -days 30 "
+        f"cd {CERTIFICATES}; openssl req -config /dev/null -x509 -key member-node2-key.pem -subj /CN=etcd-ca -days 30 "
         f"-addext subjectAltName=IP:{second.address} -out member-node2.pem",
     )
     assert [(finding["code"], finding["subject"]) for finding in dangers(world)] == [("certificate-untrusted", "etcd2")]
@@ -89,7 +95,7 @@ def test_a_certificate_from_another_ca_is_named(world):
 def test_an_overridden_check_lets_the_recovery_run(world):
     """The route is fixed only after the second survey, so both surveys measure the fault."""
     stop_after_writes(world, *ALL)
-    rule = "ipproto tcp dport 2380 unreachable"
+    rule = "ipproto 6 dport 2380 unreachable"
     for name in ALL:
         world.lab.ssh(name, f"ip rule add {rule}")
     world.fails("start-blocked", "recover", *world.yes)
@@ -116,7 +122,7 @@ def test_hosts_without_python_are_checked_too(up):
     take_peer_port(world, "node1")
     world.lab.ssh("node2", "sed -i '/LISTEN_CLIENT_URLS/s|$|,https://192.0.2.7:2379|' /etc/etcd.env")
     for name in ALL:
-        world.lab.ssh(name, "ip rule add ipproto tcp dport 2380 unreachable")
+        world.lab.ssh(name, "ip rule add ipproto 6 dport 2380 unreachable")
     assert {(finding["code"], finding["subject"]) for finding in dangers(world)} == {
         ("port-in-use", "etcd1"),
         ("address-not-local", "etcd2"),

@@ -50,7 +50,8 @@ class StartFacts:
     - ``bad_keys``: the private keys that are empty, or do not belong to their certificates.
     - ``peers``: the connections that this host tried to make to the other members.
     - ``listening``: the ports on which the member's etcd listened both before and after those attempts.
-    - ``ca_keys``: each CA certificate of the member whose private key is next to it, and that key's path.
+    - ``ca_keys``: each CA certificate of the member whose private key is next to it, and that key's path. It is empty
+      if the host has no OpenSSL to sign with.
     - ``untrusted_by``: the members, including this one, whose peer CAs did not sign its peer certificate.
     - ``kubeadm``: whether the host has kubeadm, and its layout of certificates.
     - ``kubelet_can_bootstrap``: whether kubelet has a bootstrap kubeconfig, and so starts with an expired certificate.

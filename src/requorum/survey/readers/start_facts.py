@@ -63,6 +63,7 @@ def measure(needs: Needs) -> StartFacts:
     missing = [address for (address, _), error in errors.items() if error == errno.EADDRNOTAVAIL]
     taken = {port: address for (address, port), error in errors.items() if error == errno.EADDRINUSE}
     file_systems = (_file_system(directory) for directory in needs.directories)
+    authorities = needs.authorities if shutil.which("openssl", path=commands.PATH) else ()
     return StartFacts(
         hostname=socket.gethostname(),
         missing_addresses=tuple(dict.fromkeys(missing)),
@@ -71,7 +72,7 @@ def measure(needs: Needs) -> StartFacts:
         file_systems=tuple(filter(None, file_systems)),
         bad_keys=tuple(dict.fromkeys(key for certificate, key in needs.key_pairs if _is_bad_key(certificate, key))),
         peers=tuple(filter(None, (probe.result() for probe in probes))),
-        ca_keys=tuple((ca, key) for ca in needs.authorities for key in _key_names(ca) if os.path.isfile(key)),
+        ca_keys=tuple((ca, key) for ca in authorities for key in _key_names(ca) if os.path.isfile(key)),
         firewall=_firewall(),
         kubeadm=bool(shutil.which("kubeadm", path=commands.PATH)) and os.path.exists(KUBEADM_CA),
         kubelet_can_bootstrap=os.path.exists(KUBELET_BOOTSTRAP),
