@@ -37,7 +37,7 @@ def yes(requorum, cluster):
 
 
 def test_resume_uses_the_new_urls_after_a_failed_start(one, requorum):
-    run = interrupt(requorum, one, "preflight")
+    run = interrupt(requorum, one, "configure")
     with socket.create_server(("127.0.0.1", int(one.first.client_url.rpartition(":")[2]))):
         failed = requorum("resume", run, *one.yes, code=7)
         assert "address already in use" in failed.err
@@ -54,7 +54,7 @@ def test_resume_uses_the_new_urls_after_a_failed_start(one, requorum):
 
 @pytest.mark.slow
 def test_a_second_failure_names_the_new_cause(one, requorum):
-    run = interrupt(requorum, one, "preflight")
+    run = interrupt(requorum, one, "configure")
     with socket.create_server(("127.0.0.1", int(one.first.client_url.rpartition(":")[2]))):
         requorum("resume", run, *one.yes, code=7)
     move(one, 0, "client_url")

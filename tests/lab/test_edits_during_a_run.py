@@ -3,7 +3,7 @@
 import pytest
 
 from .test_units import by_config_file, by_environment, by_flags
-from .world import MANIFESTS, break_all_members
+from .world import MANIFESTS, break_all_members, suspend, unsuspend
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 DISCARD = ("--discard-writes", 1_000_000)
@@ -18,11 +18,17 @@ def substitute(paths, old, new):
     return changed
 
 
-def interrupt_after_fencing(world, yes):
+def fail_to_start(world, yes, edit):
+    """Break the configuration after the re-survey, so that the run and one resume fail. Return the run's ID."""
     child = world.start("recover", *yes)
-    child.wait_for_step("look again")
-    child.kill()
-    return world.run_name()
+    child.wait_for_step("build source")
+    suspend(child)
+    edit()
+    unsuspend(child)
+    assert "cannot assign requested address" in world.end(child, codes=(7,)).err
+    run = world.run_name()
+    assert "cannot assign requested address" in world.requorum("resume", run, *yes, codes=(7,)).err
+    return run
 
 
 def client_addresses(host):
@@ -53,37 +59,36 @@ def test_a_corrected_unit_is_used_and_survives_a_rollback(up, configure, options
     before, yes = {path: path.read_text() for path in paths}, world.yes
     right, wrong = client_addresses(host)
 
-    run = interrupt_after_fencing(world, yes)
-    substitute(paths, right, wrong)
-    assert "cannot assign requested address" in world.requorum("resume", run, *yes, codes=(7,)).err
-    substitute(paths, wrong, right)
+    def edit():
+        substitute(paths, right, wrong)
+        world.lab.ssh(host.name, "systemctl daemon-reload")
+
+    run = fail_to_start(world, yes, edit)
+    substitute(paths, wrong, right)  # resume reloads systemd
     world.end(world.resume_elsewhere(run, yes))
     world.audit_writes()
 
     edits = world.requorum("rollback", run, *world.yes, *DISCARD, "-o", "json").answer["edits"]
     assert {path: path.read_text() for path in paths} == before
     assert edits or configure is by_environment  # the addresses may be in a file that the run did not change
-    for edit in edits:
-        assert (edit["host"], edit["in_place"]) == (host.name, True)
-        assert right in (host.root / edit["copy"][1:]).read_text()
+    for kept in edits:
+        assert (kept["host"], kept["in_place"]) == (host.name, True)
+        assert right in (host.root / kept["copy"][1:]).read_text()
 
 
 @pytest.mark.kubeadm
 def test_a_corrected_manifest_is_used_and_survives_a_rollback(up):
     world = up(kubeadm=True, hosts=1)
-    world.write_until_cut()
-    world.no_autostart()
-    world.lab.boot()
+    break_all_members(world, autostart=False)
     (host,), yes = world.hosts, world.yes
     manifest = host.root / MANIFESTS / "etcd.yaml"
     before, (right, wrong) = manifest.read_text(), client_addresses(host)
 
-    run = interrupt_after_fencing(world, yes)
-    substitute((host.root / f"{MANIFESTS}.requorum").glob("etcd.yaml.*"), right, wrong)
-    assert "cannot assign requested address" in world.requorum("resume", run, *yes, codes=(7,)).err
+    parked = host.root / f"{MANIFESTS}.requorum"
+    run = fail_to_start(world, yes, lambda: substitute(parked.glob("etcd.yaml.*"), right, wrong))
     substitute([manifest], wrong, right)
     world.assert_recovered(world.requorum("resume", run, *yes, "-o", "json").answer)
 
-    (edit,) = world.requorum("rollback", run, *yes, *DISCARD, "-o", "json").answer["edits"]
+    (edit,) = world.requorum("rollback", run, *world.yes, *DISCARD, "-o", "json").answer["edits"]
     assert (edit["in_place"], manifest.read_text()) == (True, before)
     assert not edit["copy"].startswith("/etc/kubernetes/manifests/")

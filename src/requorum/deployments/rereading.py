@@ -59,6 +59,13 @@ def files_of(deployment: Deployment) -> tuple[str, ...]:
     return tuple(dict.fromkeys((*deployment.files, *units.definition_files(deployment))))
 
 
+def parked_file(deployment: Deployment, run: str) -> Path | None:
+    """Return where a member's configuration is while ``run`` has it fenced, or None if the fence does not move it."""
+    if isinstance(deployment, StaticPodDeployment):
+        return parked_manifests.fenced_path(Path(deployment.manifest), run)
+    return process.set_aside_path(deployment, run) if isinstance(deployment, ProcessDeployment) else None
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rewritten:
     """A configuration file that a run has replaced.

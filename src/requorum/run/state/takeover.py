@@ -21,7 +21,7 @@ from requorum.evidence.model import DiskLayout, Unknown
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.ssh.address import HERE
-from requorum.hosts.system import files
+from requorum.hosts.system import files, systemd
 from requorum.inventory.inventory import Host, Inventory
 from requorum.procedures.model import Plan, PlanHost, PlanMember
 from requorum.run.state import formats, lock
@@ -184,7 +184,8 @@ def _reconcile_member(plan: Plan, member: PlanMember, report: HostReport, binari
 def _paths(layout: DiskLayout, deployment: Deployment) -> tuple[object, ...]:
     """Return the directories and deployment details that a run acts on, as a tuple that can be compared."""
     dirs = layout.data_dir, layout.wal_dir, layout.work, layout.wal_work
-    return *dirs, deployment.kind, deployment.units, deployment.files[:1]
+    own_files = [path for path in deployment.files if not systemd.is_temporary_env_file(Path(path))]
+    return *dirs, deployment.kind, deployment.units, own_files[:1]
 
 
 def list_runs(inventory: Inventory, connections: Connections) -> list[dict[str, Any]]:

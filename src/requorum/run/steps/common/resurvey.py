@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from requorum.datafiles.files import DataFiles, files_of
+from requorum.deployments import rereading
 from requorum.deployments.values import is_plain_process
 from requorum.errors import Refused, RequorumError, Unreachable
 from requorum.etcd.binaries import Binaries
@@ -20,7 +21,7 @@ from requorum.history.rewind.finder import Finder
 from requorum.history.rewind.route import Route
 from requorum.hosts.connection import Connections
 from requorum.inventory.inventory import Host, Inventory
-from requorum.procedures import discarded, effective_plan, key_files, names, restore
+from requorum.procedures import discarded, effective_plan, key_files, names, obstacles, restore
 from requorum.procedures.effective_plan import ResurveyResult
 from requorum.procedures.model import Plan
 from requorum.procedures.obstacles import Obstructed
@@ -88,7 +89,7 @@ def do(context: Context, _: None) -> ResurveyResult:
             context.check_resurvey(survey, current)
     except Obstructed as err:  # some checks, such as that of the ports, can be made only while etcd is stopped
         rollback = f"run `requorum rollback {agreed.run}` to lift the fences, and start over"
-        hint = f"{err.fixes}; then run `requorum resume {agreed.run}`. Otherwise, {rollback}; {err.ways_past}"
+        hint = f"{err.fixes}{_parked_note(context, verdict)}; then run `requorum resume {agreed.run}`. Otherwise, {rollback}; {err.ways_past}"
         raise Refused(err.message, code=err.code, changed=changed, hint=hint) from err
     except RequorumError as err:
         raise Refused(
@@ -124,6 +125,16 @@ def do(context: Context, _: None) -> ResurveyResult:
         source=current.source,
         least_revision=current.least_revision,
         decision=decision,
+    )
+
+
+def _parked_note(context: Context, verdict: Verdict) -> str:
+    """Say where the fence has moved the configuration of each member that fails a start check."""
+    return "".join(
+        f"; while {member.name} is fenced, its configuration is in {parked}"
+        for member in context.members
+        if obstacles.of_members(verdict, [member.name])
+        and (parked := rereading.parked_file(member.deployment, context.plan.run))
     )
 
 
