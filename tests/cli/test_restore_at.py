@@ -1,6 +1,7 @@
 """``restore --at`` serves what a client saw at that revision, and every loss is described by its keys."""
 
 import json
+import shlex
 import shutil
 import signal
 from contextlib import closing
@@ -146,10 +147,12 @@ def test_refusal_after_a_restore_leads_to_the_earlier_db(shop, requorum):
     assert "the members' dbs were compacted at revision 1000000023" in text
     assert "has revision 12, but is not proven to match" in text
     assert "are 11 and 1000000023" in text
-    anyway, nearest = (command.split() for command in text.split("`")[1::2])
+    anyway, nearest = (shlex.split(command) for command in text.split("`")[1::2])
     assert nearest[2:4] == ["--at", "11"]
-    requorum(*at(live, 11), "--dry-run", code=0)
-    requorum(*at(live, 12, anyway[2]), *history.confirmation(requorum, live), code=(0, 3))
+    for command in (nearest, anyway):
+        requorum(*command[1:], code=0)
+    anyway.remove("--dry-run")
+    requorum(*anyway[1:], *history.confirmation(requorum, live), code=(0, 3))
     assert state(live) == live.seen[12]
 
 

@@ -1,5 +1,7 @@
 """etcd bootstraps an empty cluster by itself after its data dirs are lost."""
 
+import re
+
 import pytest
 
 from tests.field import outage
@@ -27,10 +29,12 @@ def test_on_call_leads_to_the_hosts_backup(installed, new_writes):
     printed = {words[0]: words for words in printed_commands(refused.screen)}
     assert refused.code == 4
     assert operator.type(*printed["fence"]).code == 0
-    verdict = operator.ask("survey", "--verify").report["verdict"]
-    (backup,) = (source["id"] for source in verdict["sources"] if source["kind"] == "snapshot")
-    assert verdict["kind"] == "undecided" if new_writes else verdict["sources"][0]["id"] == backup
-    assert operator.type(*printed["recover"], "--source", backup).code in SUCCESS
+    recovered = operator.type(*printed["recover"])
+    if new_writes:  # only the operator can choose between those writes and the backup's
+        assert recovered.code == 4, recovered
+        available = recovered.screen.partition("`--source ID` (available: ")[2]
+        recovered = operator.type(*printed["recover"], "--source", re.search(r"snapshot /[^\s;,)]+", available)[0])
+    assert recovered.code in SUCCESS, recovered
     assert not site.audit(writes).lost
 
 

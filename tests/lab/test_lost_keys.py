@@ -98,7 +98,7 @@ def test_a_reinstalled_host_gets_the_old_keys_on_request(up):
     plan = world.requorum(*words, "--dry-run").answer
     assert ("keys-differ" in warning_codes(plan), plan["key_files"]) == (True, [])
     report = world.requorum(*words, "--replace-keys", *world.yes, codes=(3,), seconds=900).answer
-    assert "kubeconfigs-outdated" in warning_codes(report)
+    (advice,) = [reason["text"] for reason in report["warning_reasons"] if reason["code"] == "kubeconfigs-outdated"]
     world.lab.wait_api()
     assert read_secret(world) == b"hunter2"
 
@@ -107,8 +107,8 @@ def test_a_reinstalled_host_gets_the_old_keys_on_request(up):
         return {lease["spec"]["renewTime"] for lease in leases if not lease["metadata"]["name"].startswith("apiserver")}
 
     stale = renewals()
-    restart = "systemctl restart kubelet && pkill -x 'kube-controller|kube-scheduler'"
-    world.lab.ssh("node1", f"{kubeconfigs} && rm -r /var/lib/kubelet/pki && {restart}", timeout=300)
+    for command in re.findall("`([^`]+)`", advice):
+        world.lab.ssh("node1", command.replace("FILE", kubeadm.CONFIG), timeout=300)
     world.wait(lambda: not renewals() & stale, "kubelet, the controller manager and the scheduler work", seconds=240)
 
 
@@ -155,13 +155,12 @@ def test_a_host_with_a_new_address_follows_the_hints(up):
     world.lab.ssh("node1", "mkdir -p /etc/kubernetes/ssl/etcd")
     for name in ("ca.crt", "ca.key"):
         shutil.copy(got / f"secrets/node1{kubeadm.PKI}" / name, root / "etc/kubernetes/ssl/etcd")
-    world.lab.ssh("node1", "systemctl stop kubelet")  # otherwise etcd starts a new cluster with the new certificates
     for command in commands[1:]:
         world.lab.ssh("node1", command.replace("FILE", kubeadm.CONFIG))
     report = world.requorum(*restore, *world.yes, codes=(3,), seconds=900).answer
     (warning,) = [text for text in report["warnings"] if "apiserver.crt" in text]
     reissue = re.search("`([^`]+)`", warning)[1].replace("FILE", kubeadm.CONFIG)
-    world.lab.ssh("node1", f"rm /etc/kubernetes/pki/apiserver.crt /etc/kubernetes/pki/apiserver.key && {reissue}")
+    world.lab.ssh("node1", f"mv /etc/kubernetes/pki/apiserver.crt /etc/kubernetes/pki/apiserver.key /root && {reissue}")
     read = f"kubectl --kubeconfig {kubeadm.ADMIN} --server https://{new}:{kubeadm.API_PORT} get secret kept -o name"
     world.wait(lambda: "secret/kept" in world.lab.ssh("node1", read, check=False), "the API server answers", 300)
     assert (root / "etc/kubernetes/pki").is_symlink()

@@ -28,6 +28,10 @@ from requorum.reasons import Reason
 
 _ENCRYPTION = "encryption"
 _KUBEADM = re.compile(r"/etc/kubernetes/(?:pki|ssl)/((?:etcd/)?[a-z-]+)\.crt")
+_MOVE_CREDENTIALS = "mv /etc/kubernetes/*.conf /var/lib/kubelet/pki $(mktemp -d /etc/kubernetes/old-credentials.XXXXXX)"
+"""kubelet prefers an unexpired client certificate in its pki directory to the one in a new kubeconfig."""
+_RESTART_CLIENTS = "systemctl restart kubelet && pkill -x 'kube-controller|kube-scheduler'"
+"""kubelet restarts the controller manager and the scheduler. The kernel keeps 15 characters of a process name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,6 +228,11 @@ def _refusal(hosts: Sequence[HostKeys], problems: Sequence[_Problem], *, restori
         if all(problem.withheld for problem in blocking)
         else [f"run `{get}`, and copy the CAs from DIR/secrets to the hosts"]
     )
+    if stop := [problem.host for problem in certificates if _KUBEADM.fullmatch(problem.path) and not problem.withheld]:
+        steps.append(
+            f"on {join_names(dict.fromkeys(stop))}, run `systemctl stop kubelet`, so that etcd cannot start an empty "
+            "cluster once it has certificates"
+        )
     steps += dict.fromkeys(
         f"for {problem.path.rpartition('/')[2]}, {problem.remedy}"
         if _KUBEADM.fullmatch(problem.path) and not problem.withheld
@@ -261,9 +270,9 @@ def _replaced_ca_warnings(hosts: Sequence[HostKeys], chosen: dict[str, list[str]
         if any(_root_of(host, path) == root and _is_other_root(host, path) for path in chosen[host.host]):
             text = (
                 f"{host.host}: the kubeconfigs are from the host's current CA, which this run replaces with the backup's; "
-                f"after the run, move "
-                "/etc/kubernetes/*.conf away there, run `kubeadm init phase kubeconfig all --config FILE`, and restart "
-                "kubelet, the controller manager and the scheduler"
+                f"after the run, run these commands there: `{_MOVE_CREDENTIALS}`, then "
+                "`kubeadm init phase kubeconfig all --config FILE` with the cluster's kubeadm configuration, then "
+                f"`{_RESTART_CLIENTS}`"
             )
             yield Reason(code="kubeconfigs-outdated", subject=host.host, text=text)
 

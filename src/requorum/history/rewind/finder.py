@@ -349,7 +349,8 @@ def _hints(finder: Finder, location: str, nearest: int) -> Iterator[str]:
         return requorum("restore", *filter(None, [snapshot]), "--at", str(revision), "--dry-run")
 
     if finder.unproven:
-        yield f"to use that db anyway, run `{preview(finder.unproven, finder.revision)}`"
+        command = preview(finder.unproven, finder.revision)
+        yield f"to use that db anyway, run `{command}`, then repeat it without --dry-run"
     if nearest:
         yield f"to preview revision {nearest}, run `{preview(location, nearest)}`"
     if not finder.clear:
