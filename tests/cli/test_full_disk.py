@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from requorum.hosts.system import member_files
 from requorum.rehearsal import wreck
 
 from . import clusters
@@ -73,3 +74,10 @@ def test_run_finishes_without_space_for_the_final_snapshot(requorum: Requorum, o
     assert "a snapshot of the recovered cluster could not be saved" in ended.out + ended.err
     assert "finished" in requorum("runs", "-i", one.inventory, code=0).out.split()
     assert one.revision() > 100
+
+
+def test_a_lack_of_inodes_is_named(one: Cluster) -> None:
+    disk = one.root / "disk"
+    one.mount_tmpfs(disk, "size=10m,nr_inodes=2")
+    (disk / "data").mkdir()
+    assert "no free inodes" in member_files.probe_set_aside(disk / "data", disk / "data.requorum/run", 0)

@@ -282,5 +282,20 @@ def _explain_probe_error(err: OSError, directory: Path, aside_dir: Path, size: i
             f"{aside_dir} and {directory} are on different file systems, so files cannot be set aside by renaming them"
         )
     if err.errno in (errno.ENOSPC, errno.EDQUOT):
-        return f"{err.strerror}: {size} bytes are needed in {aside_dir}"
+        if _lacks_inodes(directory):
+            return f"{err.strerror}: the file system of {directory} has no free inodes (see `df -i`)"
+        return (
+            f"{err.strerror}: "
+            + (f"{size} bytes are needed in" if size else "cannot create a file in")
+            + f" {aside_dir}"
+        )
     return f"{err.filename or directory}: {err.strerror}"
+
+
+def _lacks_inodes(directory: Path) -> bool:
+    try:
+        stats = os.statvfs(directory)
+    except OSError:
+        return False
+    # The probe needs up to three, and may not have released them yet. btrfs has no limit, and reports 0 in total.
+    return stats.f_files > 0 and stats.f_favail < 3
