@@ -89,7 +89,8 @@ def do(context: Context, _: None) -> ResurveyResult:
             context.check_resurvey(survey, current)
     except Obstructed as err:  # some checks, such as that of the ports, can be made only while etcd is stopped
         rollback = f"run `requorum rollback {agreed.run}` to lift the fences, and start over"
-        hint = f"{err.fixes}{_parked_note(context, verdict)}; then run `requorum resume {agreed.run}`. Otherwise, {rollback}; {err.ways_past}"
+        fixes = err.fixes + _parked_note(context, verdict)
+        hint = f"{fixes}; then run `requorum resume {agreed.run}`. Otherwise, {rollback}; {err.ways_past}"
         raise Refused(err.message, code=err.code, changed=changed, hint=hint) from err
     except RequorumError as err:
         raise Refused(
