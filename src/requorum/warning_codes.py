@@ -91,6 +91,7 @@ WARNINGS: Mapping[str, str] = {
     "restart-clients": "Clients that hold an authentication token from before the restore must be restarted.",
     "leader-unknown": "The leader could not be identified, so it may not have been the last member to stop.",
     "data-not-compared": "The member's data could not be compared with that of the other members; keep a copy of its data dir.",
+    "peer-unreachable": "No other member's host can connect to the member's peer URL.",
     "peer-url-changed": "The member's configured peer URL differs from the one in the member list.",
     "peer-url-updated": "The member's peer URL was updated in the member list.",
     "initial-cluster-outdated": "The other members' `initial-cluster` still names the replaced member.",

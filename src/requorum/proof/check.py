@@ -24,6 +24,7 @@ DB_COPIES = 3
 """The number of db copies that a recovery needs space for: a working copy, the snapshot and the restored db."""
 _FINDING_CODES: dict[WarningCode, FindingCode] = {
     "member-behind": "member-behind",
+    "peer-unreachable": "peer-unreachable",
     "peer-url-changed": "peer-url-changed",
 }
 """Maps warning codes from cluster verification to the finding codes that ``requorum check`` reports."""

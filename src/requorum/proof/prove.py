@@ -21,7 +21,7 @@ from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, net
 from requorum.hosts.timeouts import timeout_for_size
 from requorum.polling import attempts
-from requorum.proof import alarms, same_cluster
+from requorum.proof import alarms, peer_urls, same_cluster
 from requorum.reasons import Reason, add_warnings, with_warnings
 from requorum.survey.member import endpoint, health
 from requorum.survey.member import status as member_status
@@ -163,6 +163,7 @@ def compare(
             *lag_warnings,
             *same_cluster.not_serving_warning(statuses, member_lists, joining_later),
             *same_cluster.peer_url_warnings(members, statuses, member_lists),
+            *peer_urls.unreachable_warnings(members),
         ),
     )
 

@@ -141,10 +141,15 @@ def probe_health(url: str, ca: str, cert: str, key: str) -> bool:
 
 def fetch_metrics(url: str, ca: str, cert: str, key: str) -> str:
     """Return the text of a member's ``/metrics``. Raises OSError if the probe fails."""
+    return fetch_page(url, "/metrics", ca, cert, key)
+
+
+def fetch_page(url: str, path: str, ca: str, cert: str, key: str) -> str:
+    """Return the text that a member serves at ``path``. Raises OSError if the probe fails."""
     try:
-        return _get(url, "/metrics", ca, cert, key)
+        return _get(url, path, ca, cert, key)
     except (OSError, ValueError, http.client.HTTPException) as err:
-        raise probe_error(f"{url}/metrics", f"{type(err).__name__}: {err}") from err
+        raise probe_error(f"{url}{path}", f"{type(err).__name__}: {err}") from err
 
 
 def probe_error(url: str, reason: str) -> OSError:
