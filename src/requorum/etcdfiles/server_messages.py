@@ -86,6 +86,12 @@ def exit_error(log: str, *, failed: bool) -> str:
     return error[:MAX_LENGTH]
 
 
+def missing_commit_index(error: str) -> int:
+    """Return the index in raft's panic about a committed entry that the WAL lacks, or 0 for any other error."""
+    match = re.search(r"tocommit\((\d{1,19})\) is out of range", error)
+    return int(match[1]) if match else 0
+
+
 def was_told_to_stop(log: str) -> bool:
     """Return whether the last start in a server log ended with a request to shut down."""
     return bool(_TOLD_TO_STOP.search(_last_start(log)))

@@ -531,6 +531,8 @@ class MemberEvidence:
     """The first of the member's paths that etcd needs, but that its user cannot use."""
     found_data_dirs: tuple[str, ...] = ()
     """The directories on its host that look like a data dir, if its own is unknown. They were not read."""
+    acknowledged: int = 0
+    """An entry that this stopped member has acknowledged to a leader of the serving cluster, or 0 if none is known."""
     ending: Ending | None = None
     kubelet: KubeletEvidence | None = None
 

@@ -39,8 +39,8 @@ from requorum.hosts.system import net
 from requorum.inventory.inventory import Host, Inventory
 from requorum.shellwords import quote
 from requorum.survey.comparison import WAL_HASH_KEY, ComparisonResults, compare_with_backups
-from requorum.survey.member import binaries as member_binaries
 from requorum.survey.member import (
+    acknowledged,
     client_tls,
     distribution,
     ending,
@@ -52,6 +52,7 @@ from requorum.survey.member import (
     start_facts,
     status,
 )
+from requorum.survey.member import binaries as member_binaries
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import causes, data_dir, disk_layout
 from requorum.survey.snapshots import places
@@ -112,6 +113,7 @@ def survey_hosts(
     members = leftovers.drop_member_dirs(members)
     measured = Task(partial(start_facts.measure, members, host_evidence, connections), daemon=True)
     members = status.with_hashes(members, lambda member: connections[member.host])
+    members = acknowledged.with_acknowledged(members, connections)
     facts, host_evidence = measured.result()
     members = [*map(start_facts.with_facts, members, facts)]
     selection = Selection(members, given, backups, own_run, listing.result(), places.on_this_machine(inventory))

@@ -349,6 +349,7 @@ LEFT_BEHIND: Mapping[str, str] = {
     "wal-damaged": "The WAL has a damaged record.",
     "db-ahead-of-wal": "The db is ahead of its WAL, so etcd would skip new entries as already applied.",
     "wal-refused": "etcd would refuse to start from this WAL. The message gives the reason.",
+    "acknowledged-entries-lost": "The disk lacks entries that the member acknowledged, so etcd would panic.",
     "index-mismatch": "The db's consistent index does not match its data.",
     "index-drift": "The db lacks writes that its consistent index marks as applied (etcd#13766).",
     "copied-disk": "The disk has another member's ID.",

@@ -349,6 +349,13 @@ def disk_start_blocker(member: MemberEvidence) -> StartBlocker | None:
     if member.log.refusals:
         code = member.log.refusal_codes[0] if member.log.refusal_codes else "unspecified"
         return Reason(_CODE_BY_WAL_REFUSAL.get(code, "wal-refused"), member.log.refusals[0])
+    # After a snapshot from the leader, the WAL's entries end before its commit index.
+    if member.acknowledged > (end := max(_last_entry(member)[1], member.log.commit, member.db.consistent_index)):
+        return Reason(
+            "acknowledged-entries-lost",
+            f"the disk ends at entry {end}, but the member has acknowledged entry {member.acknowledged}, as happens "
+            "when an old copy of a disk is restored; etcd panics with 'tocommit is out of range'",
+        )
     lag = member.db.consistent_index - member.db.applied_index
     misaligned = member.db.alignment is not None and member.db.alignment.kind in ("moved", "unclear", "refuted")
     if member.db.alignment and misaligned and not 0 < lag <= MAX_INDEX_DRIFT:
