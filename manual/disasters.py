@@ -163,6 +163,40 @@ def disk_full(scene: Scene) -> None:
     scene.record("recover")
 
 
+def disk_not_mounted(scene: Scene) -> None:
+    scene.start()
+    scene.kill()
+    disks = {member.data_dir: member.data_dir.rename(scene.root / f"disk-{member.name}") for member in scene.members}
+    (scene.root / "fstab").write_text("".join(f"LABEL=etcd {data_dir} ext4 nofail 0 2\n" for data_dir in disks))
+    scene.start(writes=0)
+    scene.kill()
+    scene.explain(
+        "The hosts booted without their data disks. etcd may have created an empty cluster on the bare mount points, "
+        "so every Kubernetes object seems to be gone. Do not restore a backup: the data is still on the disks.",
+        "主机启动时没有挂载数据盘。etcd 可能已在空的挂载点上创建了一个空集群，因此所有 Kubernetes 对象看起来都消失了。不要从备份恢复：数据仍在磁盘上。",
+    )
+    scene.record("survey")
+    scene.explain(
+        "Run the printed commands in order: etcd must stop on every affected host before it starts on any. If you "
+        "mount a disk under a running etcd, the survey reports `files-hidden-by-mount`, and etcd needs a restart. "
+        "Until then, that member is not backed up and no backup is pruned, unless you add `--ignore-check mount`.",
+        "请按顺序运行输出中的命令：必须先在所有受影响的主机上停止 etcd，然后才能在任何一台上启动。如果在 etcd 运行时挂载磁盘，survey 会报告 "
+        "`files-hidden-by-mount`，此时需要重启 etcd。在此之前，requorum 不会备份该成员，也不会清理任何备份，除非加上 `--ignore-check mount`。",
+    )
+    scene.explain(
+        "What etcd wrote in the meantime is not merged into the real data. It stays underneath the mount, where "
+        "`mount --bind / /mnt` shows it if the mount point is on the root file system. In this example, the operator "
+        "only mounted the disks, and let requorum start etcd.",
+        "etcd 在此期间写入的内容不会合并到真实数据中，而是留在挂载点之下。如果挂载点位于根文件系统，可以用 `mount --bind / /mnt` 查看。"
+        "本例中操作者只挂载了磁盘，然后由 requorum 启动 etcd。",
+    )
+    with contextlib.ExitStack() as mounts:
+        for data_dir, disk in disks.items():
+            run(["mount", "--bind", disk, data_dir])
+            mounts.callback(run, ["umount", "--lazy", data_dir])
+        scene.record("recover")
+
+
 def nospace(scene: Scene) -> None:
     for member in scene.members:
         member.config.write_text(f"{member.config.read_text()}quota-backend-bytes: {4 << 20}\n")
@@ -313,6 +347,11 @@ DISASTERS = {
         disk_full,
         ("A disk is full", "磁盘已满"),
         ("etcd reports `no space left on device`.", "etcd 报错 `no space left on device`。"),
+    ),
+    "disk-not-mounted": Disaster(
+        disk_not_mounted,
+        ("The data disk is not mounted", "数据盘未挂载"),
+        ("After a reboot, the cluster or its data dir is empty.", "重启后，集群或其数据目录是空的。"),
     ),
     "nospace": Disaster(
         nospace,

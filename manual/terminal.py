@@ -13,11 +13,17 @@ from rich.text import Text
 
 
 def run(
-    args: Sequence[str], directory: Path, etcd_dir: Path, *, progress: bool = False, columns: int = 80
+    args: Sequence[str],
+    directory: Path,
+    etcd_dir: Path,
+    *,
+    progress: bool = False,
+    columns: int = 80,
 ) -> tuple[int, str]:
     """Run requorum in ``directory``, and return its exit code and its output with ANSI colors.
 
-    Unless ``progress`` is set, standard error is omitted except for a final error message.
+    Unless ``progress`` is set, standard error is omitted except for a final error message. If ``directory`` has a file
+    named fstab, requorum sees it as /etc/fstab.
     """
     parent_fd, child_fd = pty.openpty()
     ignored_prefixes = ("REQUORUM", "ANSIBLE", "ETCDCTL", "NO_COLOR")  # never select the developer's own cluster
@@ -25,6 +31,8 @@ def run(
     env |= {"TERM": "xterm", "COLUMNS": str(columns), "REQUORUM_STATE_DIR": str(directory / "state")}
     env["PATH"] = os.pathsep.join([str(etcd_dir), *os.get_exec_path()])
     argv, stderr_path, output = [sys.executable, "-m", "requorum", *args], directory / "stderr", b""
+    if (directory / "fstab").exists():
+        argv = ["unshare", "--mount", "sh", "-c", 'mount --bind fstab /etc/fstab && exec "$@"', "sh", *argv]
     with (
         stderr_path.open("w") as err,
         subprocess.Popen(
