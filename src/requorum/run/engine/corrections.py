@@ -21,6 +21,9 @@ def adopt(context: Context) -> None:
     """Journal each corrected configuration, which updates the plan. Raises Refused if the plan no longer fits."""
     journal, plan = context.journal, context.plan
     members = [member for member in context.members if member in plan.started or member.rejoins]
+    # The plan has the configuration with the new addresses, which these hosts do not have yet.
+    unchanged = {step.host for step in context.steps() if step.kind == "change address" and step.id not in journal.done}
+    members = [member for member in members if member.host not in unchanged]
     read = parallel_map(lambda member: _read(context, member), members)
     found = {member.name: current for member, current in zip(members, read, strict=True) if current}
     verified = any(step.kind in ("prove", "promote") and step.id in journal.done for step in context.steps())

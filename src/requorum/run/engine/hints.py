@@ -82,6 +82,8 @@ def describe_changes(journal: Journal) -> str:
         data = "the old data was set aside and none of it is lost"
     if hosts := [step.host for step in steps if step.kind == "put back keys"]:
         data += f"; certificates and keys from the backup may be in place on {', '.join(hosts)}"
+    if repaired := dict.fromkeys(step.host for step in steps if step.kind in ("change address", "renew certificates")):
+        data += f"; kubeadm's files may have been replaced on {', '.join(repaired)}, where the old ones are kept"
     return f"{data}; {_describe_fences(journal)}"
 
 
