@@ -249,8 +249,10 @@ def addresses_changed(scene: Scene) -> None:
             member.config.write_text(member.config.read_text().replace(moved.peer_url, new_url))
     scene.explain(
         "The hosts have new addresses, but the members still connect to the old peer URLs stored in their data. "
-        "First update each member's configuration and certificates with the new addresses.",
-        "主机地址已变更，但各成员仍在连接数据中记录的旧 peer URL。请先把每个成员的配置和证书更新为新地址。",
+        "First update each member's configuration and certificates with the new addresses. On kubeadm, "
+        "`requorum recover --change-address HOST=NEW_IP` [does that for you](../howto/kubeadm.md).",
+        "主机地址已变更，但各成员仍在连接数据中记录的旧 peer URL。请先把每个成员的配置和证书更新为新地址。"
+        "在 kubeadm 集群上，`requorum recover --change-address HOST=NEW_IP` 会[代你完成这一步](../howto/kubeadm.zh-CN.md)。",
     )
     scene.record(SURVEY)
     scene.explain("The rebuilt cluster uses the addresses in the configuration.", "重建后的集群会使用配置中的地址。")
