@@ -10,6 +10,8 @@ from lab.options import CONTROL, JUMP, Options
 
 SHARED, IMAGES, ROOTFS = "shared", "images", "rootfs"
 """The lower overlay layers of every host's disk: the lab's shared files, any pod images, and the root file system."""
+ADDRESS = "address"
+"""The file in a host's directory with its address, once that has been changed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,11 +47,17 @@ class Host:
         return self.machine.pid
 
 
+def _address(directory: Path, default: str) -> str:
+    return (directory / ADDRESS).read_text() if (directory / ADDRESS).exists() else default
+
+
 def list_hosts(lab: str, directory: Path, lab_options: Options) -> list[Host]:
     """Return a lab's etcd hosts, followed by its jump host and control-plane host if it has them."""
     subnet = options.subnet_prefix(lab)
     identities = [
-        HostIdentity(name=f"node{n}", etcd_name=f"etcd{n}", address=f"{subnet}.{10 + n}")
+        HostIdentity(
+            name=f"node{n}", etcd_name=f"etcd{n}", address=_address(directory / f"node{n}", f"{subnet}.{10 + n}")
+        )
         for n in range(1, lab_options.hosts + 1)
     ]
     if lab_options.jump:

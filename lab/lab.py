@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from lab import access, certificates, disk, kubeadm, kubernetes, machine, network, options, podimages, roles, rootfs
-from lab.host import IMAGES, ROOTFS, SHARED, Host, list_hosts
+from lab.host import ADDRESS, IMAGES, ROOTFS, SHARED, Host, list_hosts
 from lab.kubespray import CERTIFICATES, MAIN, Cluster
 from lab.options import CONTROL, JUMP, Options
 from lab.programs import LabError, run
@@ -210,6 +210,21 @@ class Lab:
         if self.options.jump and not self.host(JUMP).pid:
             return
         parallel_map(self._wait_login, [host.name for host in hosts])
+
+    def change_addresses(self, addresses: Mapping[str, str]) -> None:
+        """Give the named etcd hosts, which must be off, other addresses in the lab's subnet.
+
+        As with DHCP and DNS, names resolve to the new addresses. The operator's files follow too, but no service's.
+        """
+        moves = {self.host(name).address: new for name, new in addresses.items()}
+        paths = [self.ssh_config, self.directory / "known_hosts", self.kubeconfig, *self.inventory.glob("*.*")]
+        for host in self.machines:
+            paths += [host.root / "etc/hosts", host.root / "etc/systemd/system/lab-network.service"]
+        for path in filter(Path.exists, paths):
+            path.write_text(re.sub(r"\d+(\.\d+){3}", lambda match: moves.get(match[0], match[0]), path.read_text()))
+        for name, new in addresses.items():
+            (self.directory / name / ADDRESS).write_text(new)
+        self.operator(["ip", "neighbour", "flush", "all"])
 
     def block(self, name: str) -> None:
         """Drop packets to a host's ssh port. The host keeps running, and etcd traffic is unaffected."""
