@@ -50,8 +50,8 @@ def _expired(raw: bytes, ca: Path) -> bytes:
     return _PEM.sub(lambda _: new, raw, count=1)
 
 
-def expire_file(root: Path, path: str, ca: str = "ca") -> None:
-    """Let the certificate in one PEM file or kubeconfig expire."""
+def expire_file(root: Path, path: str, ca: str | Path = "ca") -> None:
+    """Let the certificate in a PEM file or kubeconfig expire. ``ca`` is a name in the host's pki, or a full path."""
     file, signer = on_disk(root, path), root / "etc/kubernetes/pki" / ca
     raw = file.read_bytes()
     if embedded := re.search(rb"client-certificate-data: (\S+)", raw):
