@@ -138,11 +138,20 @@ def _find_copies(
     url_owners = {
         url: member.name for member in members if member.known_config for url in member.known_config.peer_urls
     }
+    # When hosts have exchanged their addresses, each disk still has the ID that is registered under its member's name.
+    self_named = {
+        member.name: peer_id
+        for (_, peer_id), group in holders.items()
+        for member in group
+        if len(group) == 1 and peer_id in peers and peers[peer_id].name == member.name
+    }
     copies: dict[str, str] = {}
     extra_copies: set[str] = set()
     for (_, peer_id), group in holders.items():
         urls = peers[peer_id].peer_urls if peer_id in peers else ()
         owner = next((url_owners[url] for url in urls if url in url_owners), "")
+        if owner in self_named and self_named.get(group[0].name) == peer_id:
+            owner = group[0].name
         names = ", ".join(member.name for member in group)
         for member in group:
             if member.known_config and owner and member.name != owner:
