@@ -21,7 +21,8 @@ from requorum.operations import replace as replacement
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import HostSelection
 from requorum.operations.support import unused_snapshots
-from requorum.procedures import gates, names
+from requorum.procedures import gates, names, repairs
+from requorum.procedures.choices import NO_CHOICES, Choices
 from requorum.proof import access, advice, next_step
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import precheck
@@ -38,6 +39,9 @@ class _Answers:
     off_hosts: list[str] = field(default_factory=list)
     """The powered-off hosts, identified by host name because a rebuild can invalidate member names and IDs."""
     login_offered: bool = False
+    repairs: Choices = NO_CHOICES
+    surveyed: SurveyAndVerdict | None = None
+    """The latest survey, as it is before the ``repairs``."""
 
     @property
     def host_args(self) -> list[str]:
@@ -137,7 +141,48 @@ def _survey(answers: _Answers) -> SurveyAndVerdict:
     source = unused_snapshots.recommended_source(judged.verdict)
     for note in unused_snapshots.notes(answers.snapshots, judged.survey, judged.verdict, source):
         _print(note)
-    return judged
+    answers.surveyed = judged
+    return _after_repairs(answers, judged)
+
+
+def _after_repairs(answers: _Answers, judged: SurveyAndVerdict) -> SurveyAndVerdict:
+    """Return the cluster as it will be after the chosen repairs. Raises Refused if one cannot be made."""
+    if answers.repairs == NO_CHOICES:
+        return judged
+    with hosts.open_cluster(answers.where, answers.powered_off) as cluster:
+        return plan.with_repairs(cluster, judged, answers.repairs)[0]
+
+
+def _has_expired(answers: _Answers, judged: SurveyAndVerdict) -> bool:
+    """Return whether certificates have expired on kubeadm hosts. A survey skips Kubernetes' while all members serve."""
+    if not any(member.start.kubeadm for member in judged.survey.members):
+        return False
+    if not judged.verdict.all_serving:
+        return repairs.reports_expiry(judged.verdict)
+    try:
+        with hosts.open_cluster(answers.where, answers.powered_off) as cluster:
+            return bool(plan.with_repairs(cluster, judged, Choices(renew_certificates=True))[1].repair)
+    except RequorumError as err:
+        _print(f"{err.message}.", *([f"Hint: {err.hint}"] if err.hint else []))
+        return False
+
+
+def _offer_repairs(answers: _Answers, judged: SurveyAndVerdict) -> None:
+    """Offer each repair of a kubeadm host that the findings call for, and record the operator's choices."""
+    moved, expired = repairs.suggest_addresses(judged.survey), _has_expired(answers, judged)
+    if (moved or expired) and not gates.is_down(judged.survey):
+        _print(
+            "etcd may still be serving. A repair stops it and the control plane on every host, and starts them again."
+        )
+    addresses = []
+    for host, (old, (new, *others)) in moved.items():
+        _print(f"{host} no longer has the address {old}. If it can get that address back, do that instead.")
+        if _ask_yes_no(f"Change the address of {host} to {new} in etcd and Kubernetes?"):
+            addresses.append(f"{host}={new}")
+        elif others and (typed := _ask(f"Another address of {host}, such as {others[0]} (Enter to skip)")):
+            addresses.append(f"{host}={typed}")
+    renew = expired and _ask_yes_no("Certificates have expired. Renew them with kubeadm? The old files are kept.")
+    answers.repairs = Choices(renew_certificates=renew, change_address=tuple(addresses))
 
 
 def _offer_login(answers: _Answers, cluster: hosts.ClusterAccess, survey: Survey) -> None:
@@ -198,6 +243,8 @@ def _choose_action(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
 
     Return an empty list if the cluster is running and no action is chosen.
     """
+    _offer_repairs(answers, judged)
+    judged = _after_repairs(answers, judged)
     if judged.verdict.has_quorum:
         _print("The cluster is running. Do not restore it.")
         _print(
@@ -212,15 +259,17 @@ def _choose_action(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
             ):
                 return ["member", "replace", name, *answers.host_args]
         return []
-    if next_step.is_shut_down(judged.survey, judged.verdict) and _ask_yes_no(
-        "The cluster was shut down intentionally. Start it?"
+    if (
+        answers.repairs == NO_CHOICES
+        and next_step.is_shut_down(judged.survey, judged.verdict)
+        and _ask_yes_no("The cluster was shut down intentionally. Start it?")
     ):
         return ["startup", *answers.host_args]
     if not gates.members_with_leader(judged.survey):
         judged = _resolve_missing_members(answers, judged)
     if gates.is_down(judged.survey):
         judged = _ask_for_backup(answers, judged)
-    verdict, args = judged.verdict, ["recover", *answers.recovery_args]
+    verdict, args = judged.verdict, ["recover", *answers.recovery_args, *answers.repairs.args]
     if next_step.can_choose_source(judged.survey, verdict):
         _print(
             "requorum cannot determine which recovery source is correct. Writes that are missing from the "
@@ -243,13 +292,21 @@ def _check_recovery(answers: _Answers, judged: SurveyAndVerdict, source: str = "
     """Run the checks that ``recover`` makes before it changes anything, and raise the same error if one fails."""
     try:
         with hosts.open_cluster(answers.where, answers.powered_off) as cluster:
-            planned = plan.plan_from_verdict(cluster, judged, powered_off=answers.powered_off, source=source)
+            planned = plan.plan_from_verdict(
+                cluster,
+                answers.surveyed or judged,
+                powered_off=answers.powered_off,
+                source=source,
+                renew_certificates=answers.repairs.renew_certificates,
+                change_address=answers.repairs.change_address,
+            )
             access.check_for_recovery(planned.plan, judged.survey, cluster.connections)
             precheck.check(planned.plan, cluster.connections, cluster.programs)
     except RequorumError as err:
         _print("The cluster cannot be recovered yet.")
         supply = ["--etcd-dir", "DIR"] if err.code == "binaries-missing" and not answers.where.etcd_dir else []
-        retry = shellwords.requorum("recover", *answers.recovery_args, *options.source_args(source=source), *supply)
+        chosen = replace(answers.repairs, source=source).args
+        retry = shellwords.requorum("recover", *answers.recovery_args, *chosen, *supply)
         err.hint = "; ".join(filter(None, [err.hint, f"run `{retry}` to try again"]))
         raise
 

@@ -35,6 +35,7 @@ from requorum.run.state import journal as journals
 from requorum.run.state import lock, takeover
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import pin_images, put_back_keys
+from requorum.run.steps.repair import change_address, renew_certificates
 from requorum.run.support import leftover_fences, mirrors
 from requorum.run.support.context import Context
 from requorum.shellwords import quote
@@ -475,6 +476,8 @@ def _prompt_lines(approved: _Approved) -> list[str]:
     contents = "its directories on the hosts" if plan.switches else contents
     if any(file.replaces for file in plan.key_files):
         contents += f", and any certificates and keys that are set aside as *.requorum-{plan.run}*"
+    elif plan.repairs:
+        contents += f", and the files from before the repair, which are set aside as *.requorum-{plan.run}*"
     return [
         f"Cleaning up run {plan.run} will permanently delete its snapshots and {contents}.",
         *_newer_data_lines(approved.newer),
@@ -562,4 +565,7 @@ def _remove(context: Context) -> tuple[str, ...]:
         kinds.driver_for(member.deployment).remove_set_aside(host, member.deployment, run)
     for name in {file.host for file in context.plan.key_files} - {*context.journal.absent}:
         put_back_keys.remove_set_aside(context.connections[name], context.plan, name)
+    for name in {repair.host for repair in context.plan.repairs.hosts} - {*context.journal.absent}:
+        change_address.remove_set_aside(context.connections[name], context.plan, name)
+        renew_certificates.remove_set_aside(context.connections[name], context.plan, name)
     return tuple(kept)

@@ -24,7 +24,8 @@ from requorum.operations.hosts import ClusterAccess
 from requorum.operations.support import unused_snapshots
 from requorum.operations.support.blockers import Blockers
 from requorum.output_files import exists_error, require_new_file
-from requorum.procedures import gates, key_files, names, obstacles, recover, stored_backups
+from requorum.procedures import gates, key_files, names, obstacles, recover, repaired_survey, stored_backups
+from requorum.procedures import repairs as host_repairs
 from requorum.procedures.choices import Choices
 from requorum.procedures.model import Plan
 from requorum.proof import access, next_step
@@ -64,6 +65,8 @@ def plan_recovery(
     powered_off: Sequence[str] = (),
     without: Sequence[str] = (),
     seen_revision: int = 0,
+    renew_certificates: bool = False,
+    change_address: Sequence[str] = (),
 ) -> PlanReport:
     """Survey the cluster in full and return a recovery plan, without changing anything.
 
@@ -72,6 +75,8 @@ def plan_recovery(
     - ``powered_off``: hosts or members that are known to be powered off
     - ``without``: members to leave unchanged; their disks are still read for the verdict
     - ``seen_revision``: a revision that the cluster is known to have served, or 0
+    - ``renew_certificates``: whether to renew the certificates of kubeadm hosts
+    - ``change_address``: the kubeadm hosts whose address has changed, each as ``HOST=NEW_IP``
 
     Raises Refused if a recovery is unnecessary or unsafe, NoSource if no data is usable, Unreachable if no host
     responds, and UsageError for an unknown name.
@@ -79,7 +84,15 @@ def plan_recovery(
     judged, excluded = survey_for_plan(world, snapshots, powered_off, without, seen_revision, source, salvage=True)
     survey, verdict = judged.survey, judged.verdict
     try:
-        planned = plan_from_verdict(world, judged, powered_off=powered_off, without=excluded, source=source)
+        planned = plan_from_verdict(
+            world,
+            judged,
+            powered_off=powered_off,
+            without=excluded,
+            source=source,
+            renew_certificates=renew_certificates,
+            change_address=change_address,
+        )
     except Refused:
         if not source or gates.members_with_leader(survey):
             for note in unused_snapshots.notes(
@@ -124,6 +137,8 @@ def plan_from_verdict(
     powered_off: Sequence[str],
     without: Sequence[str] = (),
     source: str = "",
+    renew_certificates: bool = False,
+    change_address: Sequence[str] = (),
 ) -> PlanReport:
     """Plan a recovery from ``judged``, which must hold a current, full survey and its verdict.
 
@@ -132,6 +147,17 @@ def plan_from_verdict(
     off = expand_powered_off(world, judged.survey, powered_off)
     require_powered_off(world, judged.survey, off)
     search = recovery_stores.search_for(world.inventory, world.where.stores)
+    surveyed, choices = (
+        judged.survey,
+        Choices(
+            source=source,
+            powered_off=(*powered_off,),
+            without=(*without,),
+            renew_certificates=renew_certificates,
+            change_address=(*change_address,),
+        ),
+    )
+    judged, found = with_repairs(world, judged, choices)
     try:
         is_down = judged.survey.stores.searched and not gates.members_with_leader(judged.survey)
         judged, repairs = with_key_files(world, judged, search if is_down else None, without)
@@ -145,16 +171,34 @@ def plan_from_verdict(
             source_id=surveys.resolve_source(judged.survey, source),
         )
     except RequorumError as err:
-        choices = Choices(source=source, powered_off=(*powered_off,), without=(*without,))
         err.next = next_step.after_refusal(err, judged.survey, judged.verdict, choices)
         for item in Blockers(world, judged).items() if err.next else ():
             if item.kind == "unfinished-run":  # any other command would be refused until the run has ended
                 err.next = (item.suggestion or suggest("status"),)
         raise
     plan = add_warnings(key_files.add_to(plan, repairs.files), *repairs.problems)
+    plan = host_repairs.add_to(plan, found.repair, found.warnings)
     if judged.survey.stores.searched:
         files_of(world.connections).stores(search.stores)  # the survey may have used other connections
-    return complete(world, judged, replace(plan, stores=search if judged.survey.stores.searched else None))
+    planned = complete(world, judged, replace(plan, stores=search if judged.survey.stores.searched else None))
+    if (renew_certificates or change_address) and not found.repair:
+        planned = replace(planned, notes=(*planned.notes, "note: no host needs the repair"))
+    return replace(planned, survey=repaired_survey.with_states_of(surveyed, planned.survey))
+
+
+def with_repairs(
+    access: ClusterAccess, judged: SurveyAndVerdict, choices: Choices
+) -> tuple[SurveyAndVerdict, host_repairs.Found]:
+    """Find the repairs that ``choices`` ask for. Return the cluster as it will be after them, and the repairs.
+
+    Raises Refused if a repair cannot be made.
+    """
+    if not (choices.renew_certificates or choices.change_address):
+        return judged, host_repairs.Found()
+    from requorum.operations.support.repairs import find  # slow to import
+
+    found = find(access.connections, judged.survey, choices)
+    return surveys.assess(repaired_survey.predict(judged.survey, found.repair)), found
 
 
 def with_key_files(

@@ -22,6 +22,7 @@ from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.operations.support import restore_run, run_hosts, unused_snapshots
 from requorum.operations.support.blockers import Blockers
+from requorum.procedures import repaired_survey
 from requorum.procedures.model import Plan
 from requorum.procedures.names import from_plan
 from requorum.procedures.regressions import find_regressions
@@ -39,6 +40,7 @@ from requorum.run.state import lock, takeover
 from requorum.run.state.journal import Journal
 from requorum.run.steps import hand_back
 from requorum.run.steps.common import finish_snapshot, pin_images, put_back_keys, resurvey, start_services
+from requorum.run.steps.repair import update_cluster
 from requorum.run.steps.replace import rejoin
 from requorum.run.steps.restore import stage
 from requorum.run.support import disk_probe, live_guard, member_api
@@ -75,6 +77,8 @@ def recover(
     powered_off: Sequence[str] = (),
     without: Sequence[str] = (),
     seen_revision: int = 0,
+    renew_certificates: bool = False,
+    change_address: Sequence[str] = (),
 ) -> Recovery:
     """Survey the cluster, plan and execute its recovery, and run the after-recovery hooks.
 
@@ -84,7 +88,14 @@ def recover(
     """
     operator.gate_presence()
     planned = plans.plan_recovery(
-        world, snapshots=snapshots, source=source, powered_off=powered_off, without=without, seen_revision=seen_revision
+        world,
+        snapshots=snapshots,
+        source=source,
+        powered_off=powered_off,
+        without=without,
+        seen_revision=seen_revision,
+        renew_certificates=renew_certificates,
+        change_address=change_address,
     )
     (report,) = after_recovery.run_and_report_all([start_run(planned, world, operator)], world.where, operator, [world])
     if snapshots and planned.plan.source and report.source != planned.plan.source.id:  # changed after fencing
@@ -335,7 +346,7 @@ def _require_plan_current(plan: Plan, connections: Connections, binaries: Binari
     """
     if plan.source and is_stored(plan.source.db):
         files_of(connections).contents(LocalConnection(), plan.source.db)  # its error names the missing key or store
-    survey = resurvey.survey_again(plan, connections, binaries)
+    survey = repaired_survey.predict(resurvey.survey_again(plan, connections, binaries), plan.repairs)
     refusals.require_no_distribution(survey)
     verdict = resurvey.decide_again(plan, survey)
     try:
@@ -477,6 +488,8 @@ def build_report(journal: Journal, verification: Proof) -> Recovery:
     if verification.refuses_writes:
         warnings.append(Reason(code="alarm-active", text=verification.refuses_writes))
     warnings += [*service_warnings(journal), *pin_images.warnings(journal), *hand_back.warnings(journal)]
+    if updated := update_cluster.STEP.result_in(journal):
+        warnings += updated.warnings
     if saved and saved.failed:
         text = f"a snapshot of the recovered cluster could not be saved: {saved.failed}"
         warnings.append(Reason(code="snapshot-not-saved", text=text))

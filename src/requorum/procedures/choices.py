@@ -12,23 +12,27 @@ class Choices:
     without: tuple[str, ...] = ()
     snapshots: tuple[str, ...] = ()
     seen_revision: int = 0
+    renew_certificates: bool = False
+    change_address: tuple[str, ...] = ()
 
     @property
     def args(self) -> tuple[str, ...]:
-        """The command-line options that make these choices, each followed by its value."""
+        """The command-line options that make these choices, with their values."""
         options = {
             "--source": (self.source,),
             "--powered-off": self.powered_off,
             "--without": self.without,
             "--snapshot": self.snapshots,
             "--seen-revision": (str(self.seen_revision or ""),),
+            "--change-address": self.change_address,
         }
-        return tuple(word for flag, values in options.items() for value in values if value for word in (flag, value))
+        words = (word for flag, values in options.items() for value in values if value for word in (flag, value))
+        return (*words, *(["--renew-certificates"] if self.renew_certificates else []))
 
     @property
     def for_survey(self) -> "Choices":
         """The choices without the decisions that only a plan takes."""
-        return replace(self, source="", without=())
+        return replace(self, source="", without=(), renew_certificates=False, change_address=())
 
 
 NO_CHOICES = Choices()

@@ -27,6 +27,7 @@ _CARRIED_OVER: tuple[WarningCode, ...] = (
     "keys-not-compared",
     "kubeconfigs-outdated",
     "restart-loop",
+    "repair-incomplete",
     "unspecified",
 )
 """The codes of warnings that are carried over from the original plan.

@@ -9,6 +9,7 @@ from typing import Literal
 
 from requorum import shellwords
 from requorum.evidence.key_files import KeyFile
+from requorum.evidence.kubeadm import NO_REPAIR, Repair
 from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import HERE, Address, Binaries, ControlPod, Deployment, DiskLayout, MemberConfig, Service
 from requorum.evidence.shutdown_record import ShutdownRecord
@@ -26,6 +27,8 @@ StepKind = Literal[
     "stop services",
     "fence",
     "put back keys",
+    "change address",
+    "renew certificates",
     "look again",
     "copy aside",
     "build source",
@@ -38,11 +41,13 @@ StepKind = Literal[
     "configure",
     "start",
     "wait for a leader",
+    "update peer urls",
     "prove",
     "save snapshot",
     "finish snapshot",
     "start services",
     "join anew",
+    "update cluster",
     "remove member",
     "add learner",
     "promote",
@@ -292,17 +297,18 @@ class Plan:
     lost_writes: LostWrites | None = None  # what the lost writes changed, if they could be read
     key_files: tuple[KeyFile, ...] = ()  # the certificates and keys that the run puts back from stored backups
     ignored_checks: tuple[str, ...] = ()  # the start checks that the operator has overridden
+    repairs: Repair = NO_REPAIR  # the certificates that the run renews, and the addresses that it changes
 
     @property
     def stops_live_cluster(self) -> bool:
-        """Whether the plan is a restore of a cluster that was serving."""
-        return self.restore is not None and bool(self.restore.serving)
+        """Whether the plan restores or repairs a cluster that was serving."""
+        return bool(self.restore.serving if self.restore else self.repairs.serving)
 
     @property
     def start_over(self) -> str:
         """The command that plans this recovery or restore again."""
         if self.restore is None:
-            return shellwords.requorum("recover")
+            return shellwords.requorum("recover", *self.repairs.args)
         at = ("--at", str(self.restore.at.revision)) if self.restore.at else ()
         other = ("--from-other-cluster",) if self.restore.from_other_cluster else ()
         keys = ("--replace-keys",) if self.restore.replace_keys else ()

@@ -36,6 +36,8 @@ def announcement(plan: Plan) -> str:
     if to_fence:
         intro = "" if to_stop else f"Nothing needs to be stopped to {verb} {plan.cluster}. "
         lines += [f"{intro}These services are already down and will be kept from starting:", *_format_by_host(to_fence)]
+    if serving := plan.repairs.serving:
+        lines.append(f"etcd may be serving on {', '.join(serving)}. Its clients have an outage until the run ends.")
     return "\n".join(
         [
             *lines,

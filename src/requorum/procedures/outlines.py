@@ -34,6 +34,22 @@ def _hosts_with_key_files(plan: Plan) -> tuple[PlanHost, ...]:
     return tuple(host for host in plan.hosts if any(file.host == host.name for file in plan.key_files))
 
 
+def _hosts_with_old_addresses(plan: Plan) -> tuple[PlanHost, ...]:
+    return tuple(plan.host(repair.host) for repair in plan.repairs.hosts if repair.edits or repair.reissues)
+
+
+def _hosts_with_renewals(plan: Plan) -> tuple[PlanHost, ...]:
+    return tuple(plan.host(repair.host) for repair in plan.repairs.hosts if repair.renewals)
+
+
+def _once_if_moved(plan: Plan) -> tuple[None, ...]:
+    return (None,) if plan.repairs.moves else ()
+
+
+def _once_if_repaired(plan: Plan) -> tuple[None, ...]:
+    return (None,) if plan.repairs and any(host.pods for host in plan.hosts) else ()
+
+
 def all_members(plan: Plan) -> tuple[PlanMember, ...]:
     """Select every member of the plan."""
     return plan.members
@@ -98,6 +114,8 @@ _PREPARE: Outline = [
     ("stop the services that write to etcd", "stop services", _hosts_with_services),
     ("stop etcd and fence it so that it cannot restart", "fence", all_members),
     ("put back certificates and keys from the backup", "put back keys", _hosts_with_key_files),
+    ("put the new addresses into kubeadm's files", "change address", _hosts_with_old_addresses),
+    ("renew the certificates with kubeadm", "renew certificates", _hosts_with_renewals),
     ("copy etcd binaries to the hosts that lack them", "bring tools", members_needing_binaries),
     ("re-survey every disk in full and recheck the verdict", "look again", None),
 ]
@@ -109,6 +127,8 @@ _VERIFY: Outline = [
     ("wait for the snapshot to finish", "finish snapshot", None),
 ]
 
+_FINISH_REPAIRS: Outline = [("finish the repair through the API server", "update cluster", _once_if_repaired)]
+
 START: Outline = [
     *_PREPARE,
     ("back up the WALs and dbs", "copy aside", _started_members),
@@ -117,10 +137,12 @@ START: Outline = [
     ("configure and unfence the initial quorum, which has the most up-to-date WAL", "configure", _initial_quorum),
     ("start the initial quorum", "start", _initial_quorum),
     ("wait for the initial quorum to elect an up-to-date leader", "wait for a leader", None),
+    ("enter the new peer URLs in the member list", "update peer urls", _once_if_moved),
     ("configure and unfence the remaining members", "configure", _remaining_members),
     ("start the remaining members", "start", _remaining_members),
     *_VERIFY,
     ("set damaged members' data aside and resync them from the cluster", "join anew", _rejoining_members),
+    *_FINISH_REPAIRS,
     *HAND_BACK,
     ("unpin the images", "unpin images", hosts_with_images),
     ("release the locks", "unlock", all_members),
@@ -138,6 +160,7 @@ REBUILD: Outline = [
     ("configure the new cluster token and lift the fences", "configure", _started_members),
     ("start etcd", "start", _started_members),
     *_VERIFY,
+    *_FINISH_REPAIRS,
     *HAND_BACK,
     ("unpin the images", "unpin images", hosts_with_images),
     ("release the locks", "unlock", all_members),

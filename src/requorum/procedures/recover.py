@@ -161,7 +161,7 @@ def _start_plan(
         for member in survey.members
     )
     moved = identify_members(survey).moved
-    rejoins = _rejoining_voter_ids(survey, verdict.start)
+    rejoins = _rejoining_voter_ids(survey, verdict.start, all_surveyed=not unsurveyed)
     members = tuple(
         replace(member, moved=member.name in moved, rejoins=rejoins.get(member.name, 0)) for member in members
     )
@@ -347,7 +347,7 @@ def _on_host_or_most_free(members: Sequence[PlanMember], host: str) -> PlanMembe
     )
 
 
-def _rejoining_voter_ids(survey: Survey, start: StartAsIs) -> dict[str, int]:
+def _rejoining_voter_ids(survey: Survey, start: StartAsIs, *, all_surveyed: bool) -> dict[str, int]:
     """Map each damaged member that can rejoin automatically to its member ID.
 
     A member qualifies if disk damage is the only reason not to start it, and etcd can start afresh in its directories.
@@ -357,12 +357,17 @@ def _rejoining_voter_ids(survey: Survey, start: StartAsIs) -> dict[str, int]:
     """
     wals = [member.wal for member in survey.members if member.name in start.first and member.wal]
     voters = {voter for wal in wals for voter in (wal.voter_sets[-1].voters if wal.voter_sets else ())}
-    id_by_url = {
-        url: peer.id for peer in recorded_peers(survey.members).values() if peer.id in voters for url in peer.peer_urls
-    }
+    peers = [peer for peer in recorded_peers(survey.members).values() if peer.id in voters]
+    id_by_url = {url: peer.id for peer in peers for url in peer.peer_urls}
+    configured = {url for member in survey.members if member.known_config for url in member.known_config.peer_urls}
+    # A member with a new address is known by its name, unless its old URL may be that of another, unsurveyed host.
+    moved = [peer for peer in peers if all_surveyed and configured.isdisjoint(peer.peer_urls)]
+    moved_ids = {peer.name: peer.id for peer in moved if [other.name for other in peers].count(peer.name) == 1}
     damaged = {left.member for left in start.left_behind if left.damaged}
     id_by_name = {
-        member.name: next((id_by_url[url] for url in member.known_config.peer_urls if url in id_by_url), 0)
+        member.name: next(
+            (id_by_url[url] for url in member.known_config.peer_urls if url in id_by_url), moved_ids.get(member.name, 0)
+        )
         for member in survey.members
         if member.name in damaged and member.known_config and _can_start_empty(member.layout)
     }

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from requorum import output_files
-from requorum.cli import completion, options
+from requorum.cli import completion, options, repair_options
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 @options.powered_off
 @options.without()
 @options.seen_revision
+@repair_options.renew_certificates
+@repair_options.change_address
 @click.option(
     "--save",
     type=click.Path(path_type=Path, dir_okay=False),
@@ -36,13 +38,15 @@ def plan(
     powered_off: tuple[str, ...],
     without: tuple[str, ...],
     seen_revision: int,
+    renew_certificates: bool,
+    change_address: tuple[str, ...],
     save: Path | None,
     output: str,
 ) -> None:
     """Print every step of a recovery, with its exact commands. Changes nothing on the hosts.
 
     The command reads every db and WAL in full and chooses how to recover, as `requorum recover` does. It exits with 4
-    if any member responds and has a leader.
+    if any member responds and has a leader, unless a host needs a repair that an option asks for.
     """
     from requorum.cli.render import common as render
     from requorum.cli.render import recovery as render_recovery
@@ -62,12 +66,20 @@ def plan(
             powered_off=powered_off,
             without=without,
             seen_revision=seen_revision,
+            renew_certificates=renew_certificates,
+            change_address=change_address,
         )
     completion.save(planned.survey, planned.verdict)
     if save is not None:
         operation.save(planned.plan, save)
     choices = Choices(
-        source=source, powered_off=powered_off, without=without, snapshots=snapshots, seen_revision=seen_revision
+        source=source,
+        powered_off=powered_off,
+        without=without,
+        snapshots=snapshots,
+        seen_revision=seen_revision,
+        renew_certificates=renew_certificates,
+        change_address=change_address,
     )
     args = ("--plan", str(save)) if save else choices.args
     lossless = planned.plan.loss_at_most == 0 and not planned.plan.unproven

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from requorum.cli import confirm as cli_confirm
-from requorum.cli import options
+from requorum.cli import options, repair_options
 from requorum.errors import UsageError
 
 if TYPE_CHECKING:
@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 @options.powered_off
 @options.without()
 @options.seen_revision
+@repair_options.renew_certificates
+@repair_options.change_address
 @options.explain
 @cli_confirm.options
 @options.output("name")
@@ -43,6 +45,8 @@ def recover(
     powered_off: tuple[str, ...],
     without: tuple[str, ...],
     seen_revision: int,
+    renew_certificates: bool,
+    change_address: tuple[str, ...],
     explain: bool,
     yes: bool,
     confirm: str,
@@ -59,7 +63,8 @@ def recover(
     4 if the second survey predicts a worse result than the plan did. The old data is kept until you run `requorum
     cleanup`.
 
-    The command exits with 4 if any member responds and has a leader. To recover such a cluster anyway, stop it first
+    The command exits with 4 if any member responds and has a leader, unless a host needs a repair that an option
+    asks for. To recover such a cluster anyway, stop it first
     with `requorum fence`. Run `requorum plan` to preview every step. To go back to a backup on purpose, use
     `requorum restore FILE`.
     """
@@ -74,6 +79,8 @@ def recover(
             "--cluster all cannot be combined with --source, --snapshot or --seen-revision, which apply to a "
             "single cluster"
         )
+    if (renew_certificates or change_address) and (plan_path is not None or where.cluster == hosts.ALL):
+        raise UsageError("--renew-certificates and --change-address cannot be combined with --plan or --cluster all")
     with contextlib.ExitStack() as stack:
         clusters = [] if plan_path else stack.enter_context(hosts.open_clusters(where, powered_off))
         for access in clusters[:1]:
@@ -100,6 +107,8 @@ def recover(
             powered_off=powered_off,
             without=without,
             seen_revision=seen_revision,
+            renew_certificates=renew_certificates,
+            change_address=change_address,
         )
         code = render_run.report_recovery(recovery, output)
         for fenced in recovery.left_fenced if not yes else ():

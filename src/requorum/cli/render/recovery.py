@@ -12,7 +12,7 @@ from requorum.cli.render.verdict import print_outcome, print_verdict
 from requorum.cli.terminal import console, current_call
 from requorum.grammar import format_count, join_names
 from requorum.history.losses.model import suffix
-from requorum.procedures import discarded, key_files, restore
+from requorum.procedures import discarded, key_files, repairs, restore
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import QUOTA_NOTE
 from requorum.reasons import reasons_of
@@ -57,6 +57,7 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
                     snapshots=plan.snapshots if plan.named else (),
                     source=plan.source.id if plan.named and plan.source else "",
                 ),
+                *plan.repairs.args,
             )
         )
         screen.print(
@@ -103,8 +104,9 @@ def phase_lines(plan: Plan) -> Iterator[str]:
 
 
 def plan_notes(plan: Plan) -> list[str]:
-    """Return the notes about a full db, the copies that the run makes, and the keys that it puts back."""
-    return [note for note in (QUOTA_NOTE if plan.full else "", mirrors.note(plan), *key_files.notes(plan)) if note]
+    """Return the notes about a full db, the copies that the run makes, the keys that it puts back, and its repairs."""
+    notes = (QUOTA_NOTE if plan.full else "", mirrors.note(plan), *key_files.notes(plan), *repairs.notes(plan))
+    return [note for note in notes if note]
 
 
 def _print_notes(plan: Plan) -> None:

@@ -41,6 +41,7 @@ from requorum.run.steps.power import (
     verify_startup,
     wait_for_workloads,
 )
+from requorum.run.steps.repair import change_address, renew_certificates, update_cluster, update_peer_urls
 from requorum.run.steps.replace import add_learner, promote, rejoin, remove_member
 from requorum.run.steps.restore import build_snapshot, copy_aside, distribute, install, stage
 from requorum.run.support.step_type import StepType
@@ -51,6 +52,8 @@ _ALL: tuple[StepType[Any, Any], ...] = (
     stop_services.STEP,
     fence.STEP,
     put_back_keys.STEP,
+    change_address.STEP,
+    renew_certificates.STEP,
     copy_binaries.STEP,
     resurvey.STEP,
     copy_aside.STEP,
@@ -66,12 +69,14 @@ _ALL: tuple[StepType[Any, Any], ...] = (
     configure.STEP,
     start.STEP,
     wait_for_leader.STEP,
+    update_peer_urls.STEP,
     promote.STEP,
     verify.STEP,
     begin_snapshot.STEP,
     start_services.STEP,
     finish_snapshot.STEP,
     rejoin.STEP,
+    update_cluster.STEP,
     hand_back.STEP,
     unpin_images.STEP,
     unlock.STEP,

@@ -1,0 +1,181 @@
+"""The commands for whatever a repair of a kubeadm host cannot do itself."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from requorum import shellwords
+from requorum.evidence.kubeadm import KUBELET_CONF, ROOT, Installation, Issued, Move, Repair
+from requorum.evidence.model import MemberEvidence
+from requorum.grammar import join_names
+from requorum.reasons import Reason
+from requorum.shellwords import AND, INTO, Syntax, join, quote
+
+KUBECTL = ("kubectl", f"--kubeconfig={ROOT}/admin.conf")
+_RERUN = "then rerun this command"
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """Why a host cannot be repaired, and what to do instead."""
+
+    host: str
+    why: str
+    remedy: str
+
+
+def sed_script(moves: Mapping[str, str]) -> str:
+    """Return a sed script that replaces addresses, except in the names of images."""
+    escaped = {old.replace(".", r"\."): new for old, new in moves.items()}
+    if moves.keys().isdisjoint(moves.values()):
+        commands = [rf"s/\b{old}\b/{new}/g" for old, new in escaped.items()]
+    else:  # a new address must not be replaced in its turn
+        commands = [rf"s/\b{old}\b/@{number}@/g" for number, old in enumerate(escaped)]
+        commands += [f"s/@{number}@/{new}/g" for number, new in enumerate(escaped.values())]
+    return ";".join([r"/image\(Repository\)\?[:=]/b", *commands])
+
+
+def _sed(moves: Mapping[str, str], *paths: str) -> str:
+    return join(["sed", "-i", sed_script(moves), *paths])
+
+
+def not_local(host: Installation, new: str) -> Problem:
+    """Describe a new address that the host does not have."""
+    option = join(["--change-address", f"{host.host}={host.addresses[0]}"])
+    why = f"it does not have the address {new}, only {join_names(host.addresses)}"
+    return Problem(host.host, why, f"use `{option}`, or give {host.host} the address {new} first")
+
+
+def other_family(host: str, new: str) -> Problem:
+    """Describe a change between IPv4 and IPv6."""
+    why = f"{new} is of another IP version than its old address, and Kubernetes cannot change a cluster's"
+    return Problem(host, why, f"give {host} an address of the same IP version as before, {_RERUN} with that one")
+
+
+def address_without_kubeadm(host: str, member: MemberEvidence | None, old: Sequence[str], new: str) -> Problem:
+    """Describe a new address on a host whose etcd or control plane comes from another installer."""
+    deployment, config = (member.known_deployment, member.known_config) if member else (None, None)
+    steps = [f"put {new} in the installer's inventory"]
+    if deployment and deployment.files and old:
+        steps.append(f"on {host}, run `{_sed(dict.fromkeys(old, new), *deployment.files)}`")
+    for item in member.certificates if member and config else ():
+        if config and {*item.names} & {*old} and new not in item.names:
+            names = ",".join(f"{'DNS' if _is_name(name) else 'IP'}:{name}" for name in (*item.names, new))
+            extensions = Syntax(f"<(echo {quote(f'subjectAltName={names}')})")
+            steps.append(f"run `{_reissue(item.path, config.ca, '-extfile', extensions)}` with the CA's key as CA_KEY")
+    steps.append(f"then run `{shellwords.requorum('recover')}`")
+    return Problem(host, "kubeadm did not install it", "; ".join(steps))
+
+
+def _is_name(name: str) -> bool:
+    return ":" not in name and not name.replace(".", "").isdecimal()
+
+
+def _reissue(path: str, ca: str, *options: str | Syntax) -> str:
+    """Return a command that signs a certificate again, with its key and names, and keeps the old file."""
+    sign = ["openssl", "x509", "-in", f"{path}.old", "-CA", ca, "-CAkey", "CA_KEY", "-CAcreateserial", "-days", "365"]
+    return join(["cp", "-p", path, f"{path}.old", AND, *sign, *options, "-out", path])
+
+
+def renewal_without_kubeadm(host: str, member: MemberEvidence | None, paths: Sequence[str]) -> Problem:
+    """Describe expired certificates that kubeadm did not issue."""
+    config = member.known_config if member else None
+    own = [path for path in paths if config and path in config.certificates and path != config.ca]
+    steps = [f"on {host}, run `{_reissue(path, config.ca)}` with the CA's key as CA_KEY" for path in own if config]
+    if any(path.startswith("/etc/ssl/etcd/ssl/") for path in paths):
+        steps = [
+            "run Kubespray's `ansible-playbook -b cluster.yml --tags etcd-secrets -e force_etcd_cert_refresh=true`"
+        ]
+    elif rest := [path for path in paths if path not in own]:
+        steps.append(f"renew {join_names(rest)} with the tool that issued it")
+    steps.append(f"then run `{shellwords.requorum('recover')}`")
+    return Problem(host, f"kubeadm did not issue {join_names(paths)}", "; ".join(steps))
+
+
+def kubeadm_unusable(host: Installation) -> Problem:
+    """Describe a host whose kubeadm is missing or too old."""
+    if host.obstacle == "no-kubeadm":
+        install = "`apt-get install kubeadm` or `dnf install kubeadm`"
+        remedy = f"on {host.host}, install kubeadm in the version that `kubelet --version` prints, as with {install}"
+        return Problem(host.host, "kubeadm is not installed", f"{remedy}, {_RERUN}")
+    renew = "kubeadm certs renew all" if host.setup.minor >= 20 else "kubeadm alpha certs renew all"
+    remedy = f"on {host.host}, run `{renew}`, or put a kubeadm of 1.22 or later in /usr/local/sbin, {_RERUN}"
+    return Problem(host.host, f"kubeadm {host.setup.version} is too old", remedy)
+
+
+def clock_ahead(host: str) -> Problem:
+    """Describe certificates that have expired only by a wrong clock."""
+    remedy = f"on {host}, run `timedatectl set-ntp true` and check the time with `date`, {_RERUN}"
+    return Problem(host, "its certificates have expired only because its clock is ahead", remedy)
+
+
+def ca_missing(host: Installation, item: Issued) -> Problem:
+    """Describe a CA whose certificate or key is not on the host."""
+    path = item.ca.path if item.ca.fault else f"{host.setup.ca_of(item.name)}.key"
+    copy = join(["scp", "-p", f"HOST:{path}", path])
+    remedy = (
+        f"on {host.host}, run `{copy}` with a HOST that has the file, {_RERUN}; with an external CA, run "
+        "`kubeadm certs generate-csr --cert-dir DIR --kubeconfig-dir DIR` and have the requests signed"
+    )
+    return Problem(host.host, f"{path} is missing", remedy)
+
+
+def ca_expired(host: Installation, item: Issued) -> Problem:
+    """Describe an expired CA. Signing it again with its own key keeps everything that it has issued valid."""
+    ca, path = host.setup.ca_of(item.name), item.ca.path
+    sign = ["openssl", "x509", "-in", f"{path}.old", "-signkey", f"{ca}.key", "-days", "3650", "-out", path]
+    steps = [f"on {host.host}, run `{join(['cp', '-p', path, f'{path}.old', AND, *sign])}`"]
+    if ca == host.setup.ca_of("apiserver"):
+        embed = Syntax(f'"s|\\(certificate-authority-data:\\).*|\\1 $(base64 -w0 {quote(path)})|"')
+        steps.append(f"`{join(['sed', '-i', embed, shellwords.matching(ROOT, '*.conf')])}`")
+    return Problem(
+        host.host, f"the CA {path} has expired, and requorum never replaces a CA", f"{' and '.join(steps)}, {_RERUN}"
+    )
+
+
+def foreign(host: Installation, item: Issued) -> Problem:
+    """Describe a certificate that another CA has signed."""
+    path = item.certificate.path
+    remedy = f"replace {path} on {host.host} with a new one from the CA that issued it, {_RERUN}"
+    return Problem(host.host, f"{path} was not issued by {item.ca.path}", remedy)
+
+
+def incomplete(subject: str, text: str) -> Reason:
+    """Return a warning about something that is left to do by hand."""
+    return Reason(code="repair-incomplete", subject=subject, text=text)
+
+
+def stale_file(host: str, path: str, moves: Sequence[Move]) -> Reason:
+    """Warn of a file that is not kubeadm's, and still has an old address."""
+    command = _sed({move.old: move.new for move in moves}, path)
+    if path == "/root/.kube/config":  # its certificate may have expired too
+        command = join(["cp", f"{ROOT}/admin.conf", path])
+    old = join_names([move.old for move in moves])
+    return incomplete(f"{host}:{path}", f"{path} on {host} still has {old}; after the run, run `{command}` there")
+
+
+def host_skipped(host: str, repair: Repair) -> Reason:
+    """Warn of a host that the run cannot or may not change."""
+    steps = [f"`{_sed(repair.new_addresses)} {ROOT}/*.conf {ROOT}/manifests/*.yaml`"] if repair.moves else []
+    steps += ["`kubeadm certs renew all`"] if any(item.renewals for item in repair.hosts) else []
+    return incomplete(host, f"{host} is not repaired; when it is back, run {' and '.join(steps)} there, and reboot it")
+
+
+def workers_moved(nodes: Sequence[str], moves: Mapping[str, str]) -> Reason:
+    """Warn of the workers that still connect to an old address of the control plane."""
+    command = f"{_sed(moves, KUBELET_CONF)} && systemctl restart kubelet"
+    text = f"the workers still connect to the old address; on {join_names(nodes)}, run `{command}`"
+    return incomplete("workers' address", text)
+
+
+def workers_expired(nodes: Sequence[str], host: str) -> Reason:
+    """Warn of the workers whose certificates may have expired. With a bootstrap kubeconfig, kubelet requests a new one."""
+    config, bootstrap = "cluster-configuration.yaml", f"{ROOT}/bootstrap-kubelet.conf"
+    read = [*KUBECTL, "-n", "kube-system", "get", "cm", "kubeadm-config", "-o=jsonpath={.data.ClusterConfiguration}"]
+    issue = ["kubeadm", "kubeconfig", "user", "--config", config, "--org", "system:nodes", "--client-name"]
+    create = join(["umask", "077", AND, *read, INTO, config, AND, *issue, "system:node:NODE", INTO, "NODE.conf"])
+    text = (
+        f"kubelet's certificate may have expired on {join_names(nodes)} too; for each NODE that stays NotReady, run "
+        f"`{create}` on {host}, move NODE.conf to {bootstrap} on that node, and run `systemctl restart kubelet` "
+        "there; delete the file once the node is Ready"
+    )
+    return incomplete("workers' certificates", text)

@@ -1,0 +1,305 @@
+"""Decide which of kubeadm's files a recovery changes, to renew certificates or to give a host its new address.
+
+Invariants:
+
+1. No CA is written, and no certificate gets another issuer.
+2. A certificate keeps every name that it has.
+3. Everything that would stop a repair is refused here, before anything is changed.
+"""
+
+import ipaddress
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from requorum.errors import Refused, UsageError
+from requorum.evidence.kubeadm import (
+    KUBELET,
+    NO_REPAIR,
+    SERVING,
+    Edit,
+    HostRepair,
+    Installation,
+    Issued,
+    Move,
+    Reissue,
+    Repair,
+    addresses_in,
+)
+from requorum.evidence.model import MemberEvidence, Survey
+from requorum.grammar import format_count, join_names
+from requorum.procedures import gates, outlines, repair_advice
+from requorum.procedures.model import Plan
+from requorum.procedures.repair_advice import Problem
+from requorum.reasons import Reason, add_warnings
+from requorum.verdict.checks.clocks import suspected_clock_error
+from requorum.verdict.cluster.identity import member_id, recorded_peers
+from requorum.verdict.model import Verdict
+
+VALIDITY_SECONDS = 365 * 86400
+"""How long kubeadm's certificates are valid by default."""
+_EXPIRED = ("certificate-expired", "kubelet-certificate-expired", "kubernetes-certificate-expired")
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """The repairs to make, and the warnings for the plan."""
+
+    repair: Repair = NO_REPAIR
+    warnings: tuple[Reason, ...] = ()
+
+
+def parse_addresses(words: Sequence[str]) -> dict[str, str]:
+    """Return the new address for each name in ``--change-address`` arguments. Raises UsageError."""
+    addresses: dict[str, str] = {}
+    for word in words:
+        name, _, text = word.rpartition("=")
+        try:
+            address = str(ipaddress.ip_address(text))
+        except ValueError:
+            address = ""
+        if not name or not _is_routable(address):
+            hint = "give the host and its new IP address, as in `--change-address cp1=10.0.0.21`"
+            raise UsageError(f"--change-address {word}: not a host and its address", hint=hint)
+        if addresses.setdefault(name, address) != address:
+            raise UsageError(f"--change-address gives {name} two addresses")
+    if len({*addresses.values()}) < len(addresses):
+        raise UsageError("--change-address gives two hosts the same address")
+    return addresses
+
+
+def _is_routable(text: str) -> bool:
+    try:
+        address = ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return "%" not in text and not (address.is_loopback or address.is_unspecified or address.is_multicast)
+
+
+def choose(survey: Survey, hosts: Sequence[Installation], *, renew: bool, addresses: Mapping[str, str]) -> Repair:
+    """Return the repairs for the hosts, which may be none. ``addresses`` has new addresses by host name.
+
+    Raises Refused, with every problem and the commands for it, if a repair that is needed cannot be made.
+    """
+    problems = [problem for host in hosts if (problem := _address_problem(survey, host, addresses))]
+    moves = tuple(_moves(survey, hosts, addresses))
+    repairs = []
+    for host in hosts:
+        repair = HostRepair(
+            host=host.host,
+            setup=replace(host.setup, address=addresses.get(host.host, host.setup.address)),
+            edits=tuple(_edits(host, moves)),
+            reissues=tuple(_reissues(host, moves)),
+            renewals=tuple(item.name for item in host.issued if renew and _is_due(survey, host, item)),
+        )
+        problems += _problems(survey, host, repair, renew=renew)
+        if repair.edits or repair.reissues or repair.renewals:
+            repairs.append(repair)
+    if problems:
+        raise Refused(
+            f"cannot repair {'; '.join(dict.fromkeys(f'{problem.host}: {problem.why}' for problem in problems))}",
+            code="repair-refused",
+            changed="nothing was changed",
+            hint="; ".join(dict.fromkeys(problem.remedy for problem in problems)),
+        )
+    if gates.is_down(survey):
+        return Repair(hosts=tuple(repairs), moves=moves)
+    # Certificates that are still valid are no reason for an outage.
+    if not moves and not any(is_expired(item, host.clock) for host in hosts for item in host.issued):
+        return NO_REPAIR
+    running = [member.name for member in survey.members if member.known_process and member.known_process.running]
+    return Repair(hosts=tuple(repairs), moves=moves, serving=tuple(running or gates.members_with_leader(survey)))
+
+
+def is_expired(item: Issued, clock: float) -> bool:
+    """Return whether a certificate has expired. One that cannot be read counts too."""
+    return item.certificate.not_after < clock
+
+
+def _is_due(survey: Survey, host: Installation, item: Issued) -> bool:
+    """Return whether to renew a certificate.
+
+    One that is still valid is renewed too if that extends it: a host that joined a day later would cause the same outage
+    a day later. kubelet renews its own for as long as it is valid.
+    """
+    if is_expired(item, host.clock):
+        return True
+    extends = item.name != KUBELET and item.certificate.not_after < host.clock + VALIDITY_SECONDS
+    return extends and not host.obstacle and not _signing_problem(survey, host, item)
+
+
+def _member_on(survey: Survey, host: str) -> MemberEvidence | None:
+    return next((member for member in survey.members if member.host == host), None)
+
+
+def known_addresses(survey: Survey, member: MemberEvidence) -> tuple[str, ...]:
+    """Return the IP addresses at which the cluster has registered a member, and then those in its configuration."""
+    peer, config = recorded_peers(survey.members).get(member_id(member)), member.known_config
+    urls = [*(peer.peer_urls if peer else ()), *((*config.peer_urls, *config.listen_urls) if config else ())]
+    return tuple(filter(_is_routable, addresses_in(" ".join(urls))))
+
+
+def _own_addresses(survey: Survey, host: Installation) -> list[str]:
+    """Return the addresses that a host is known by. The member list has the old one even after an edit by hand."""
+    member = _member_on(survey, host.host)
+    known = known_addresses(survey, member) if member else ()
+    return [*dict.fromkeys((*known, *filter(_is_routable, host.advertised)))]
+
+
+def _moves(survey: Survey, hosts: Sequence[Installation], addresses: Mapping[str, str]) -> Iterator[Move]:
+    own = {host.host: _own_addresses(survey, host) for host in hosts}
+    # An address that the API servers of several hosts advertise is a virtual one, which no host has to have.
+    shared = Counter(address for host in hosts for address in host.advertised)
+    for host in hosts:
+        if not (new := addresses.get(host.host)):
+            continue
+        others = [old for old in own[host.host] if old != new and (":" in old) == (":" in new) and shared[old] < 2]
+        # An address that the host still has belongs to a second network, unless the host is known by no other.
+        gone = [old for old in others if old not in host.addresses]
+        if not gone and len(others) == 1 and new not in own[host.host]:
+            gone = others
+        yield from (Move(host=host.host, old=old, new=new) for old in gone)
+
+
+def _address_problem(survey: Survey, host: Installation, addresses: Mapping[str, str]) -> Problem | None:
+    if not (new := addresses.get(host.host)):
+        return None
+    member, own = _member_on(survey, host.host), _own_addresses(survey, host)
+    if host.obstacle == "other-installer" or (member and not _is_static_pod(member)):
+        return repair_advice.address_without_kubeadm(host.host, member, [old for old in own if old != new], new)
+    if host.addresses and new not in host.addresses and "address" not in survey.ignored_checks:
+        return repair_advice.not_local(host, new)
+    if own and not any((":" in old) == (":" in new) for old in own):
+        return repair_advice.other_family(host.host, new)
+    return None
+
+
+def _is_static_pod(member: MemberEvidence) -> bool:
+    return member.known_deployment is not None and member.known_deployment.kind == "static-pod"
+
+
+def _edits(host: Installation, moves: Sequence[Move]) -> Iterator[Edit]:
+    own = [move for move in moves if move.host == host.host]
+    for path, found in (*host.manifests.items(), *host.settings.items(), *host.kubeconfigs.items()):
+        stale = [move.old for move in moves if move.old in found]
+        # The host's new address can be another host's old one. In a file that describes this host and no longer has its
+        # old address, the operator has written it.
+        if path not in host.kubeconfigs and not any(move.old in found for move in own):
+            stale = [old for old in stale if old not in {move.new for move in own}]
+        if stale:
+            yield Edit(path=path, old=tuple(stale), manifest=path in host.manifests)
+
+
+def _reissues(host: Installation, moves: Sequence[Move]) -> Iterator[Reissue]:
+    for item in host.issued:
+        names = item.certificate.names
+        added = [move.new for move in moves if move.old in names and move.new not in names]
+        if added and item.name in SERVING:
+            yield Reissue(name=item.name, names=tuple(dict.fromkeys((*names, *added))))
+
+
+def _problems(survey: Survey, host: Installation, repair: HostRepair, *, renew: bool) -> Iterator[Problem]:
+    signed = {*repair.renewals, *(item.name for item in repair.reissues)}
+    if signed and host.obstacle:
+        yield repair_advice.kubeadm_unusable(host)
+    for item in host.issued:
+        if (item.name in signed or (renew and item.ca.not_after < host.clock and not item.ca.fault)) and (
+            problem := _signing_problem(survey, host, item)
+        ):
+            yield problem
+    if renew and (expired := _expired_elsewhere(survey, host)):
+        yield repair_advice.renewal_without_kubeadm(host.host, _member_on(survey, host.host), expired)
+
+
+def _expired_elsewhere(survey: Survey, host: Installation) -> list[str]:
+    """Return the expired certificates that a host needs, but that are not kubeadm's."""
+    member, evidence = _member_on(survey, host.host), next(item for item in survey.hosts if item.name == host.host)
+    needed = (
+        *(member.certificates if member else ()),
+        *(evidence.certificates if host.obstacle == "other-installer" else ()),
+    )
+    known = {path for item in host.issued for path in (item.certificate.path, item.ca.path)}
+    return [item.path for item in needed if not item.fault and item.not_after < host.clock and item.path not in known]
+
+
+def _signing_problem(survey: Survey, host: Installation, item: Issued) -> Problem | None:
+    # By a clock that is far ahead, everything has expired, and what is issued is not valid yet on other hosts.
+    actual_time = host.clock - suspected_clock_error(survey, host.host)
+    if any(actual_time < it.not_after < host.clock for it in (item.certificate, item.ca)):
+        return repair_advice.clock_ahead(host.host)
+    if item.ca.fault or not item.has_ca_key:
+        return repair_advice.ca_missing(host, item)
+    if item.ca.not_after < host.clock:
+        return repair_advice.ca_expired(host, item)
+    return repair_advice.foreign(host, item) if item.foreign else None
+
+
+def leftovers(survey: Survey, hosts: Sequence[Installation], repair: Repair) -> Iterator[Reason]:
+    """Yield a warning for each host and file that the repair does not reach."""
+    for host in hosts:
+        for path, found in host.others.items():
+            # With a host's new address in it, the file has been corrected, even if that is another host's old one.
+            if moves := [move for move in repair.moves if move.old in found and move.new not in found]:
+                yield repair_advice.stale_file(host.host, path, moves)
+    inspected = {host.host for host in hosts}
+    has_control_plane = any(host.obstacle != "other-installer" for host in hosts)
+    for name in (*(host.name for host in survey.hosts), *(host.name for host in survey.powered_off)):
+        if repair.hosts and has_control_plane and name not in inspected:
+            yield repair_advice.host_skipped(name, repair)
+
+
+def add_to(plan: Plan, repair: Repair, warnings: Sequence[Reason]) -> Plan:
+    """Return a recovery that also makes the repairs."""
+    if not repair:
+        return plan
+    outline = outlines.START if plan.kind == "start as is" else outlines.REBUILD
+    return outlines.with_phases(add_warnings(replace(plan, repairs=repair), *warnings), outline)
+
+
+def reports_expiry(verdict: Verdict) -> bool:
+    """Return whether a finding reports an expired certificate, for which a wrong clock is not to blame."""
+    return any(finding.code in _EXPIRED and finding.name != "clocks" for finding in verdict.findings)
+
+
+def suggest_addresses(survey: Survey) -> dict[str, tuple[str, list[str]]]:
+    """Return an old address and the possible new ones, likeliest first, for each kubeadm host that has lost one."""
+    found = {}
+    for member in survey.members:
+        known, current = known_addresses(survey, member), member.start.host_addresses
+        # The registered address counts too, because the operator may have corrected only etcd's manifest.
+        old = next((address for address in known if current and address not in current), "")
+        if not (old and member.start.kubeadm and _is_static_pod(member)):
+            continue
+        login = next(host.address.host for host in survey.hosts if host.name == member.host)
+        # An address that the operator has entered comes first, then the one that is most like the old one.
+        candidates = sorted(
+            (new for new in current if (":" in new) == (":" in old) and _is_routable(new)),
+            key=lambda new: (new not in known, _distance(old, new), new != login),
+        )
+        if candidates:
+            found[member.host] = (old, candidates)
+    return found
+
+
+def _distance(old: str, new: str) -> int:
+    """Return the number of host bits in the smallest subnet with both addresses. All distant ones are equal."""
+    first = ipaddress.ip_address(old)
+    return min((int(first) ^ int(ipaddress.ip_address(new))).bit_length(), first.max_prefixlen // 2 + 1)
+
+
+def notes(plan: Plan) -> Iterator[str]:
+    """Say what the plan repairs on each host."""
+    if not (repair := plan.repairs):
+        return
+    for move in repair.moves:
+        yield f"the address of {move.host} changes from {move.old} to {move.new}"
+    for host in repair.hosts:
+        if host.edits:
+            yield f"{host.host} gets the new address in {join_names([edit.path.rpartition('/')[2] for edit in host.edits])}"
+        if host.reissues:
+            names = join_names([item.name for item in host.reissues])
+            yield f"{host.host}: kubeadm adds the new address to the certificates {names}"
+        if host.renewals:
+            count = format_count(len(host.renewals), "certificate")
+            yield f"{host.host}: kubeadm renews {count}: {', '.join(host.renewals)}"
+    yield f"no CA is changed, and each replaced file is kept as NAME.requorum-{plan.run}-* until cleanup"

@@ -1,0 +1,1 @@
+"""The steps that repair a kubeadm host during a recovery."""

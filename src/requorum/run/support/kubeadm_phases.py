@@ -1,0 +1,97 @@
+"""Run kubeadm's phases while the API server is down, on copies of a host's files.
+
+kubeadm overwrites files in place, so it runs with ``--rootfs`` in a private directory. With a configuration file that
+names a version, it asks neither the API server nor the internet.
+"""
+
+import contextlib
+import json
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from requorum.errors import RequorumError
+from requorum.evidence.kubeadm import KUBELET, ROOT, HostRepair, Setup
+from requorum.hosts.connection import Connection
+from requorum.hosts.system import commands, files, kubeadm_files
+from requorum.shellwords import INTO, Line, join, line
+
+KUBEADM_SECONDS = 120.0
+_SERVICE_NAME = "kubernetes.default.svc."
+
+
+def configuration(repair: HostRepair) -> str:
+    """Return a kubeadm configuration with which a certificate keeps its names and its type of key."""
+    setup, names = repair.setup, {item.name: list(item.names) for item in repair.reissues}
+    api = {"apiVersion": f"kubeadm.k8s.io/{'v1beta4' if setup.minor >= 31 else 'v1beta3'}"}
+    # kubeadm always adds the name and address of the `kubernetes` Service, which it derives from these two.
+    domains = [
+        name.removeprefix(_SERVICE_NAME) for name in names.get("apiserver", ()) if name.startswith(_SERVICE_NAME)
+    ]
+    networking = {"serviceSubnet": setup.service_subnet, "dnsDomain": next(iter(domains), "")}
+    node = {
+        **api,
+        "kind": "InitConfiguration",
+        "localAPIEndpoint": {"advertiseAddress": setup.address},
+        "nodeRegistration": {"name": setup.node, "criSocket": f"unix://{setup.socket}"},
+    }
+    cluster = {
+        **api,
+        "kind": "ClusterConfiguration",
+        "kubernetesVersion": setup.version,
+        "certificatesDir": setup.pki,
+        "networking": {key: value for key, value in networking.items() if value},
+        "apiServer": {"certSANs": names.get("apiserver", [])},
+        "etcd": {"local": {"serverCertSANs": names.get("etcd-server", []), "peerCertSANs": names.get("etcd-peer", [])}},
+        **({"encryptionAlgorithm": setup.algorithm} if setup.algorithm and setup.minor >= 31 else {}),
+    }
+    return f"---\n{json.dumps(node)}\n---\n{json.dumps(cluster)}\n"
+
+
+def config_path(run: str) -> str:
+    """Return the path of the configuration, as kubeadm sees it."""
+    return f"{ROOT}/requorum-{run}.yaml"
+
+
+def config_line(repair: HostRepair, run: str) -> Line:
+    """Return the command that writes the configuration."""
+    return line("printf", r"%s\n", *configuration(repair).splitlines(), INTO, config_path(run))
+
+
+def renew_args(name: str, run: str) -> tuple[str, ...]:
+    """Return the arguments with which kubeadm renews a certificate."""
+    phase = ("init", "phase", "kubeconfig") if name == KUBELET else ("certs", "renew")
+    return (*phase, name, "--config", config_path(run))
+
+
+def issue_args(name: str, run: str) -> tuple[str, ...]:
+    """Return the arguments with which kubeadm issues a certificate that does not exist."""
+    return ("init", "phase", "certs", name, "--config", config_path(run))
+
+
+def stage_path(run: str, path: str = "") -> Path:
+    """Return kubeadm's private root directory, or the place of a host's ``path`` in it."""
+    return Path(f"{ROOT}/requorum-{run}{path}")
+
+
+@contextlib.contextmanager
+def staging(host: Connection, repair: HostRepair, run: str, names: Sequence[str]) -> Iterator[None]:
+    """Provide a private root directory with the configuration, and the CAs of the certificates ``names``."""
+    host.call(files.remove_created, stage_path(run))
+    try:
+        host.call(files.make_dir, stage_path(run, ROOT))
+        host.call(files.write_durably, stage_path(run, config_path(run)), configuration(repair).encode())
+        for ca in dict.fromkeys(map(repair.setup.ca_of, names)):
+            for path in (f"{ca}.crt", f"{ca}.key"):
+                host.call(kubeadm_files.copy_private, Path(path), stage_path(run, path))
+        yield
+    finally:
+        host.call(files.remove_created, stage_path(run))
+
+
+def run_kubeadm(host: Connection, setup: Setup, run: str, args: Sequence[str]) -> None:
+    """Run kubeadm in its private root directory. Raises RequorumError if it fails."""
+    try:
+        host.call(commands.run, [setup.program, f"--rootfs={stage_path(run)}", *args], seconds=KUBEADM_SECONDS)
+    except commands.ProgramError as err:
+        lines = [text for text in err.detail.splitlines() if not text.startswith("To see the stack trace")]
+        raise RequorumError(f"`kubeadm {join(args[:-2])}` {err.outcome}: {''.join(lines[-1:])[:600]}") from err
