@@ -44,15 +44,23 @@ def prepare(member: Member, pki: Path) -> None:
     if layout.linked_data:
         member.link(layout.data_dir, layout.real_data_dir)
     if layout.client_tls:
-        _write_certificates(member, pki)
+        write_certificates(member, pki)
+    if layout.second_address:
+        member.add_alias()
 
 
-def _write_certificates(member: Member, pki: Path) -> None:
+def real_certificate(layout: Layout, path: str) -> str:
+    """Return the path of a certificate or key behind any symlink."""
+    return f"{LINKED_CERTS}/{Path(path).name}" if layout.linked_certs else path
+
+
+def write_certificates(member: Member, pki: Path) -> None:
+    """Copy a member's certificates and keys from ``pki`` to its host."""
     layout = member.layout
     for role, kind in (("client", "admin"), ("peer", "node"), ("server", "member")):
         stem = f"{kind}-{member.host.name}"
         for path, source in zip(member.tls_files(role), ("ca", stem, f"{stem}-key"), strict=True):
-            real = f"{LINKED_CERTS}/{Path(path).name}" if layout.linked_certs else path
+            real = real_certificate(layout, path)
             member.give_to_etcd(member.write(real, (pki / f"{source}.pem").read_text(), layout.file_mode))
             if layout.linked_certs:
                 member.link(path, real)

@@ -45,6 +45,10 @@ class Layout:
     """A template that can use ``host``, ``number`` and ``address``."""
     misspelled_peers: bool = False
     """Whether each member's ``initial-cluster`` spells the others' names differently, which etcd accepts."""
+    second_address: bool = False
+    """Whether etcd has an address of its own, apart from the one for ssh."""
+    named_peers: bool = False
+    """Whether the peer URLs have host names instead of addresses."""
 
     etcdutl: bool = False
     bin_dir: str = "/usr/local/bin"

@@ -14,6 +14,7 @@ QUOTA = 2_100_000_000
 CLIENT_PORT, PEER_PORT = 2379, 2380
 LOOPBACK = "127.0.0.1"
 UNITS = "/etc/systemd/system"
+ALIAS_UNIT = "lab-second-address"
 CONTINUED = " \\\n  "
 
 
@@ -44,7 +45,9 @@ class Member:
     @property
     def address(self) -> str:
         """The address that the member advertises."""
-        return LOOPBACK if self.layout.listen == "loopback" else self.host.address
+        subnet, _, number = self.host.address.rpartition(".")
+        own = f"{subnet}.{100 + int(number)}" if self.layout.second_address else self.host.address
+        return LOOPBACK if self.layout.listen == "loopback" else own
 
     @property
     def client_url(self) -> str:
@@ -54,7 +57,10 @@ class Member:
     @property
     def peer_url(self) -> str:
         """The advertised peer URL."""
-        return f"{'http' if self.layout.tls == 'none' else 'https'}://{self.address}:{PEER_PORT}"
+        return self._peer_url_at(self.host.etcd_name if self.layout.named_peers else self.address)
+
+    def _peer_url_at(self, address: str) -> str:
+        return f"{'http' if self.layout.tls == 'none' else 'https'}://{address}:{PEER_PORT}"
 
     def tls_files(self, role: str) -> tuple[str, str, str]:
         """Return the paths of the CA, certificate and key for the role ``server``, ``peer`` or ``client``."""
@@ -103,7 +109,7 @@ class Member:
             "name": self.name,
             "data-dir": data_dir,
             **({"wal-dir": layout.wal_dir_for(data_dir)} if layout.wal_dir else {}),
-            "listen-peer-urls": self.peer_url.replace(self.address, bound),
+            "listen-peer-urls": self._peer_url_at(bound),
             "listen-client-urls": self.client_url.replace(self.address, bound) + local_url,
             "advertise-client-urls": self.client_url,
             **({} if state == "removed" else initial),
@@ -136,6 +142,21 @@ class Member:
             os.chown(path, CONTAINER_UID, CONTAINER_UID)
         else:
             os.chown(path, *access.user_ids(self.host.root, self.layout.user))
+
+    def run_at_boot(self, name: str, script: str, *, before: str = "basic.target", kind: str = "oneshot") -> None:
+        """Write and enable a service that runs a shell script before any ordinary service starts."""
+        self.write(f"/opt/{name}.sh", script + "\n")
+        after = "lab-network.service local-fs.target" if before == "basic.target" else ""
+        lines = ["[Unit]", "DefaultDependencies=no", f"After={after}", f"Before={before}", f"Wants={before}"]
+        lines += ["", "[Service]", f"Type={kind}", f"ExecStart=/bin/sh /opt/{name}.sh"]
+        self.write(f"{UNITS}/{name}.service", "\n".join(lines) + "\n")
+        self.link(f"{UNITS}/multi-user.target.wants/{name}.service", f"{UNITS}/{name}.service")
+
+    def add_alias(self) -> str:
+        """Give the host etcd's own address at every boot, and return the shell command that does so now."""
+        command = f"ip address replace {self.address}/24 dev host0"
+        self.run_at_boot(ALIAS_UNIT, command)
+        return command
 
     def write_unit(
         self, name: str, service: Sequence[str], *, needs: str = "", directory: str = UNITS, alias: str = ""

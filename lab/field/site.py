@@ -6,6 +6,7 @@ import json
 import os
 import re
 import secrets
+import shutil
 import ssl
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -92,7 +93,7 @@ class Site:
                     written.append(Operation(writer=writer, kind=PUT, key=key, value=value, lease=0, revision=revision))
                 return all(connection.revision() for connection in clients)
 
-        self._wait("etcd does not accept writes", write_the_rest)
+        self.wait("etcd does not accept writes", write_the_rest)
         return written
 
     def audit(self, writes: Sequence[Operation], hosts: Sequence[str] = ()) -> Audit:
@@ -130,7 +131,7 @@ class Site:
 
     def wait_healthy(self) -> None:
         """Wait until every member serves."""
-        self._wait("etcd does not serve", lambda: all(map(self.serves, self.members)))
+        self.wait("etcd does not serve", lambda: all(map(self.serves, self.members)))
 
     def api_ready(self) -> bool:
         """Return whether every API server passes ``/readyz``. This is true if there is no control plane."""
@@ -151,9 +152,9 @@ class Site:
     def wait_plane(self, *, ready: bool = True) -> None:
         """Wait until the whole control plane runs and, with ``ready``, until the API servers are ready."""
         count = len(layers.COMPONENTS) * self.layout.members if self.layout.plane else 0
-        self._wait("the control plane does not run", lambda: len(self.plane_pids()) == count)
+        self.wait("the control plane does not run", lambda: len(self.plane_pids()) == count)
         if ready:
-            self._wait("an API server is not ready", self.api_ready)
+            self.wait("an API server is not ready", self.api_ready)
 
     def logs(self, lines: int = 8) -> str:
         """Return the end of each running host's etcd log."""
@@ -183,7 +184,7 @@ class Site:
             command = install.restart_command(self.layout)
         started = self._metric(member, "process_start_time_seconds")
         self.lab.ssh(member.host.name, command, timeout=WAIT_SECONDS)
-        self._wait("etcd does not restart", lambda: self._metric(member, "process_start_time_seconds") > started)
+        self.wait("etcd does not restart", lambda: self._metric(member, "process_start_time_seconds") > started)
         self.wait_healthy()
         if (actual := self._metric(member, "etcd_server_quota_backend_bytes")) != quota:
             raise LabError(f"the quota on {member.host.name} was changed to {quota}, but etcd uses {actual:.0f}")
@@ -191,6 +192,12 @@ class Site:
     def _write_disks(self) -> dict[str, str]:
         """Write every host's files, and return the shell command that each must run after its first boot."""
         (self.lab.directory / LAYOUT_FILE).write_bytes(msgspec.json.encode(self.layout))
+        if self.layout.second_address:
+            shutil.rmtree(self.lab.pki)
+            names = {
+                member.host.name: (member.host.name, member.host.address, member.address) for member in self.members
+            }
+            certificates.generate(self.lab.pki, names)
         if self.layout.plane:
             certificates.generate(self.lab.pki / "plane", {"plane": [host.address for host in self.lab.hosts]})
         return {member.host.name: self._write_disk(member) for member in self.members}
@@ -235,7 +242,8 @@ class Site:
         scripts = {member.host.name: script for member in self.members if (script := command(member))}
         parallel_map(lambda host: self.lab.ssh(host, scripts[host], timeout=WAIT_SECONDS), [*scripts])
 
-    def _wait(self, problem: str, condition: Callable[[], bool]) -> None:
+    def wait(self, problem: str, condition: Callable[[], bool]) -> None:
+        """Wait until ``condition`` holds. Raises LabError with ``problem`` and the hosts' logs on timeout."""
         reason = ""
         for _ in attempts(WAIT_SECONDS, 0.2):
             try:

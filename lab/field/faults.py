@@ -1,0 +1,275 @@
+"""Faults of a host that keep etcd from working, whatever its files hold. Each is made in the host's own namespaces."""
+
+import json
+import os
+import signal
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from lab import certificates, kubeadm
+from lab.field import install, volume
+from lab.field.layout import Layout
+from lab.field.member import ALIAS_UNIT, CLIENT_PORT, PEER_PORT, UNITS, Member
+from lab.field.site import Site
+
+SPREADS = ("one", "majority", "all")
+UNIT_MEMORY = "3M"
+CONTAINER_MEMORY = 6 << 20
+"""The lowest limit that Docker accepts."""
+BOOT_UNIT, LISTENER_UNIT = "lab-setup", "status-page"
+DOCKER_CONFIG = "/etc/docker/daemon.json"
+PEER_RULES = (f"ipproto 6 dport {PEER_PORT} prohibit", f"ipproto 6 sport {PEER_PORT} blackhole")
+LISTENER = """import http.server, os, sys
+server = http.server.ThreadingHTTPServer(("0.0.0.0", int(sys.argv[1])), http.server.BaseHTTPRequestHandler)
+if not os.fork():
+    server.serve_forever()
+"""
+
+Action = Callable[[Site, Member], object]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Fault:
+    """A host fault. Each action is applied to one host.
+
+    - ``inject``: runs while the host is off.
+    - ``settle``: runs after the boot, and returns once the fault has taken effect.
+    - ``undo``: the site's own repair. Only a fault for which no tool could know the command has one.
+    - ``may_be_printed``: whether a fix with a command is run instead of ``undo``.
+    - ``traits``: the traits that the layout gets for this fault. None of them is drawn.
+    - ``alone``: whether the files must be intact, because etcd would otherwise exit before it meets the fault.
+    """
+
+    inject: Action
+    settle: Action = lambda _site, _member: None
+    undo: Action | None = None
+    may_be_printed: bool = False
+    fits: Callable[[Layout], bool] = lambda _layout: True
+    spreads: Sequence[str] = SPREADS
+    traits: Mapping[str, Any] = field(default_factory=dict)
+    alone: bool = False
+    stops_docker: bool = False
+
+
+def _run(site: Site, member: Member, command: str) -> str:
+    return site.lab.ssh(member.host.name, command)
+
+
+def _disable(member: Member, unit: str) -> None:
+    member.path(f"{UNITS}/multi-user.target.wants/{unit}.service").unlink(missing_ok=True)
+
+
+def _only_this_boot(_site: Site, member: Member) -> None:
+    for unit in (BOOT_UNIT, LISTENER_UNIT):
+        _disable(member, unit)
+
+
+# -- volumes
+
+
+def _miss_disk(_site: Site, member: Member, *, unit: bool = False) -> None:
+    volume.create(member, unit=unit)
+
+
+def _attach_disk(site: Site, member: Member) -> None:
+    _run(site, member, volume.ATTACH)
+    volume.attach_at_boot(member)
+
+
+def _mount_over_etcd(site: Site, member: Member) -> None:
+    site.wait_healthy()
+    _attach_disk(site, member)
+    _run(site, member, f"mount {volume.mount_point(site.layout)}")
+
+
+def _fill_disk(site: Site, member: Member, *, inodes: bool) -> None:
+    volume.create(member)
+    volume.attach_at_boot(member)
+    member.run_at_boot(BOOT_UNIT, volume.fill_command(site.layout, inodes=inodes))
+
+
+def _free_disk(site: Site, member: Member) -> None:
+    _run(site, member, volume.free_command(site.layout))
+
+
+def _starts_empty(layout: Layout) -> bool:
+    """Return whether etcd creates a new cluster if its volume is not mounted."""
+    at_data_dir = volume.mount_point(layout) == layout.real_data_dir
+    can_create = at_data_dir or (layout.user == "root" and not layout.linked_data)
+    return layout.after_bootstrap == "new" and not layout.separate_wal and can_create
+
+
+# -- the network
+
+
+def _drop_address(_site: Site, member: Member) -> None:
+    _disable(member, ALIAS_UNIT)
+
+
+def _add_address(site: Site, member: Member) -> None:
+    _run(site, member, member.add_alias())
+
+
+def _take_port(_site: Site, member: Member, *, port: int) -> None:
+    member.write(f"/opt/{LISTENER_UNIT}.py", LISTENER)
+    member.run_at_boot(LISTENER_UNIT, f"exec python3 /opt/{LISTENER_UNIT}.py {port}", kind="forking")
+
+
+def _peer_rules(verb: str) -> str:
+    return " && ".join(f"ip rule {verb} {rule}" for rule in PEER_RULES)
+
+
+def _block_peers(_site: Site, member: Member) -> None:
+    member.run_at_boot(BOOT_UNIT, _peer_rules("add"))
+
+
+def _unblock_peers(site: Site, member: Member) -> None:
+    _run(site, member, _peer_rules("delete"))
+
+
+def _close_firewall(_site: Site, member: Member) -> None:
+    member.run_at_boot(BOOT_UNIT, f"iptables -A INPUT -i host0 -p tcp --dport {PEER_PORT} -j DROP")
+
+
+def _write_names(_site: Site, member: Member, *, resolve: bool) -> None:
+    lines = [f"{host.address} {host.name} {host.etcd_name if resolve else ''}" for host in member.hosts]
+    member.write("/etc/hosts", "\n".join(["127.0.0.1 localhost", *lines, ""]))
+    member.write("/etc/resolv.conf", "nameserver 127.0.0.1\n")
+
+
+# -- certificates
+
+
+def _reissue(site: Site, member: Member, **changes: Any) -> None:
+    for name in {member.tls_files(role)[1] for role in ("server", "peer")}:
+        path = member.path(install.real_certificate(site.layout, name))
+        path.write_bytes(certificates.reissue(path.read_bytes(), site.lab.pki, **changes))
+
+
+def _expire(site: Site, member: Member) -> None:
+    _reissue(site, member, end=datetime.now(UTC) - timedelta(days=2))
+
+
+def _misname(site: Site, member: Member) -> None:
+    _reissue(site, member, names=["node9", member.address.rpartition(".")[0] + ".19"])
+
+
+def _renew(site: Site, member: Member) -> None:
+    """Install good certificates, and restart the API server if it has loaded a bad one."""
+    install.write_certificates(member, site.lab.pki)
+    for pid in () if site.layout.separate_keys else site.plane_pids() & member.host.machine.pids():
+        if Path(f"/proc/{pid}/exe").readlink().name == kubeadm.API_SERVER:
+            os.kill(pid, signal.SIGKILL)
+
+
+# -- the supervisor
+
+
+def _add_to_unit(member: Member, line: str) -> None:
+    path = member.path(f"{member.layout.unit_dir}/{member.layout.unit}.service")
+    path.write_text(path.read_text().replace("[Service]\n", f"[Service]\n{line}\n"))
+
+
+def _limit_memory(site: Site, member: Member) -> None:
+    if site.layout.in_container:
+        for path in member.path("/var/lib/docker/containers").glob("*/hostconfig.json"):
+            if json.loads(path.with_name("config.v2.json").read_text())["Name"] == f"/{install.CONTAINER}":
+                limits = {"Memory": CONTAINER_MEMORY, "MemorySwap": 2 * CONTAINER_MEMORY}
+                path.write_text(json.dumps(json.loads(path.read_text()) | limits))
+        return
+    # With cgroup v1, nspawn mounts the controllers read-only, and systemd ignores them until it is executed again.
+    member.run_at_boot("lab-cgroups", "mount -o remount,bind,rw /sys/fs/cgroup/memory && systemctl daemon-reexec; true")
+    _add_to_unit(member, f"MemoryMax={UNIT_MEMORY}")
+
+
+def _shorten_start(_site: Site, member: Member) -> None:
+    _add_to_unit(member, "TimeoutStartSec=20ms")
+
+
+def _wait_for_kill(site: Site, member: Member) -> None:
+    if site.layout.in_container:
+        command = f"docker inspect -f '{{{{.State.OOMKilled}}}}' {install.CONTAINER} | grep true"
+    else:
+        command = f"systemctl show --value -p Result {site.layout.unit} | grep -v success"
+    site.wait("etcd is not killed", lambda: bool(site.lab.ssh(member.host.name, command, check=False)))
+
+
+def _disable_etcd(site: Site, member: Member) -> None:
+    _disable(member, site.layout.unit)
+
+
+def _mask_docker(_site: Site, member: Member) -> None:
+    member.link(f"{UNITS}/docker.service", os.devnull)
+
+
+def _break_docker(_site: Site, member: Member) -> None:
+    member.write(DOCKER_CONFIG, member.path(DOCKER_CONFIG).read_text().replace("}", ",}"))
+
+
+def _repair_docker(site: Site, member: Member) -> None:
+    member.write(DOCKER_CONFIG, member.path(DOCKER_CONFIG).read_text().replace(",}", "}"))
+    _run(site, member, "systemctl reset-failed docker.service docker.socket; systemctl restart docker")
+
+
+def _has_own_unit(layout: Layout) -> bool:
+    return not (layout.in_container or layout.read_only_units)
+
+
+def _can_limit_memory(layout: Layout) -> bool:
+    """Return whether a limit can be set that is too low. etcd 3.4 can start within Docker's lowest."""
+    return not (layout.read_only_units or (layout.in_container and layout.version.startswith("3.4.")))
+
+
+FAULTS: Mapping[str, Fault] = {
+    "unmounted-fstab": Fault(inject=_miss_disk, settle=_attach_disk),
+    "unmounted-unit": Fault(inject=partial(_miss_disk, unit=True), settle=_attach_disk),
+    "late-mount": Fault(inject=_miss_disk, settle=_mount_over_etcd, fits=_starts_empty, spreads=("all",)),
+    "full-disk": Fault(inject=partial(_fill_disk, inodes=False), settle=_only_this_boot, undo=_free_disk),
+    "no-inodes": Fault(inject=partial(_fill_disk, inodes=True), settle=_only_this_boot, undo=_free_disk),
+    "removed-address": Fault(
+        inject=_drop_address,
+        undo=_add_address,
+        fits=lambda layout: layout.listen not in ("any", "loopback"),
+        traits={"second_address": True},
+    ),
+    "taken-client-port": Fault(inject=partial(_take_port, port=CLIENT_PORT), settle=_only_this_boot),
+    "taken-peer-port": Fault(inject=partial(_take_port, port=PEER_PORT), settle=_only_this_boot),
+    "blocked-peer-port": Fault(
+        inject=_block_peers, settle=_only_this_boot, undo=_unblock_peers, fits=lambda layout: layout.members > 1
+    ),
+    "firewall": Fault(
+        inject=_close_firewall,
+        settle=_only_this_boot,
+        fits=lambda layout: layout.members > 1 and (layout.has_docker or layout.has_kubelet),  # these have iptables
+        spreads=("all",),  # two members can talk if either reaches the other
+    ),
+    "unresolved-names": Fault(
+        inject=partial(_write_names, resolve=False),
+        undo=partial(_write_names, resolve=True),
+        may_be_printed=True,
+        fits=lambda layout: layout.members > 1 and not layout.in_container,  # Docker copies /etc/hosts at each start
+        spreads=("all",),  # two members can talk if either resolves the other
+        traits={"named_peers": True},
+    ),
+    "expired-certificates": Fault(inject=_expire, undo=_renew, fits=lambda layout: layout.client_tls),
+    "foreign-certificates": Fault(inject=_misname, undo=_renew, fits=lambda layout: layout.client_tls),
+    "memory-limit": Fault(inject=_limit_memory, settle=_wait_for_kill, fits=_can_limit_memory, alone=True),
+    "start-timeout": Fault(
+        inject=_shorten_start,
+        settle=_wait_for_kill,
+        fits=lambda layout: _has_own_unit(layout) and layout.unit_type == "notify",
+        alone=True,
+    ),
+    "disabled-unit": Fault(inject=_disable_etcd, fits=_has_own_unit, alone=True),
+    "masked-runtime": Fault(
+        inject=_mask_docker, fits=lambda layout: layout.in_container and not layout.read_only_units, stops_docker=True
+    ),
+    "broken-runtime": Fault(
+        inject=_break_docker, undo=_repair_docker, fits=lambda layout: layout.in_container, stops_docker=True
+    ),
+}
+"""The faults, which docs/development/campaigns.md describes."""
