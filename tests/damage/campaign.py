@@ -34,6 +34,7 @@ import click
 import msgspec
 
 from lab import etcds
+from lab.field.faults import FAULTS
 from lab.field.installers import LAYOUTS
 from lab.programs import LabError
 from requorum.rehearsal import damage
@@ -44,7 +45,7 @@ from tests.damage.sequences.labs import SequenceLab
 from tests.damage.sequences.report import Sequences
 from tests.damage.tally import Tally
 from tests.field import cases as field_cases
-from tests.field.outage import KINDS
+from tests.field.outage import INTACT, KINDS
 from tests.field.report import FieldReport
 from tests.field.worker import run_cases
 from tests.salvage.campaign import stores
@@ -382,7 +383,12 @@ def parse_lab_options(lab: bool, with_faults: bool, pods: bool, command: str, st
     multiple=True,
     help="With --field, use this installer's layout. Repeatable.",
 )
-@click.option("--damage", "damage_kind", type=click.Choice(KINDS), help="With --field, cause only this damage.")
+@click.option(
+    "--damage", "damage_kind", type=click.Choice([*KINDS, INTACT]), help="With --field, cause only this damage."
+)
+@click.option(
+    "--host-fault", type=click.Choice([*FAULTS, field_cases.NO_FAULT]), help="With --field, cause only this host fault."
+)
 @click.option("--faults", "with_faults", is_flag=True, help="Inject host, disk and connection failures during runs.")
 @click.option("--lab", is_flag=True, help="With --faults, test sequences of runs on lab hosts, with operator mistakes.")
 @click.option("--stores", "with_stores", is_flag=True, help="With --faults, withhold keys and stores, also in fleets.")
@@ -412,6 +418,7 @@ def main(
     in_field: bool,
     layouts: tuple[str, ...],
     damage_kind: str | None,
+    host_fault: str | None,
     with_faults: bool,
     lab: bool,
     with_stores: bool,
@@ -439,8 +446,10 @@ def main(
         raise click.UsageError("with --field, --seed and --cases must be whole numbers")
     if in_field and os.geteuid() != 0:
         raise click.UsageError("--field needs root, to make lab hosts")
-    if (layouts or damage_kind) and not in_field:
-        raise click.UsageError("--layout and --damage need --field")
+    if (layouts or damage_kind or host_fault) and not in_field:
+        raise click.UsageError("--layout, --damage and --host-fault need --field")
+    if not field_cases.is_possible(damage_kind or "", host_fault or ""):
+        raise click.UsageError(f"--damage {damage_kind} cannot be used with --host-fault {host_fault}")
     if minutes is None:
         minutes = math.inf if in_field and (max_cases or layouts) else 10
     aim = parse_lab_options(lab, with_faults, kubeadm, command or "", step)
@@ -456,7 +465,7 @@ def main(
         etcds.directory_for(version)
     last = None
     if in_field:
-        selected = field_cases.select(first_seed, max_cases, layouts, versions, damage_kind or "")
+        selected = field_cases.select(first_seed, max_cases, layouts, versions, damage_kind or "", host_fault or "")
         report, max_cases = FieldReport(), 0
     if (aim or with_stores) and max_cases:  # these workers stop on their own, so that exactly these seeds are used
         last, max_cases = first_seed + max_cases - 1, 0

@@ -6,10 +6,14 @@ from dataclasses import asdict, dataclass, replace
 from random import Random
 
 from lab.field import draw
+from lab.field.faults import FAULTS
 from lab.field.installers import LAYOUTS
 from lab.field.layout import Layout
+from lab.field.member import Member
 
 from . import outage
+
+NO_FAULT = "none"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -20,6 +24,7 @@ class Case:
     - ``old``: whether the cluster has taken raft snapshots and was compacted.
     - ``backup``: whether ``backup create`` runs on the healthy cluster.
     - ``reinstall``: whether the later change of a setting comes from the installer instead of an edit.
+    - ``fault``: the name of a host fault, and ``spread``: whether one, a majority or all of the hosts have it.
     """
 
     seed: int
@@ -29,12 +34,20 @@ class Case:
     old: bool = False
     backup: bool = False
     reinstall: bool = False
+    fault: str = ""
+    spread: str = ""
+
+    def faulty(self, members: Sequence[Member]) -> list[Member]:
+        """Return the members whose hosts have the fault."""
+        count = {"": 0, "one": 1, "majority": len(members) // 2 + 1, "all": len(members)}[self.spread]
+        return Random(f"{self.seed}/faulty").sample(members, count)
 
     @property
     def replay(self) -> str:
         """The options that repeat this case."""
         layout = f"--layout {self.installer} " if self.installer else ""
-        return f"{layout}--seed {self.seed} --cases 1 --etcd {self.layout.version} --damage {self.damage}"
+        injected = f"--damage {self.damage} --host-fault {self.fault or NO_FAULT}"
+        return f"{layout}--seed {self.seed} --cases 1 --etcd {self.layout.version} {injected}"
 
     @property
     def traits(self) -> list[str]:
@@ -43,6 +56,7 @@ class Case:
         values = {name: value for name, value in asdict(layout).items() if name in (*draw.TRAITS, "version")}
         values |= {"plane": layout.plane and layout.plane.kind, "backups": layout.backups and layout.backups.job}
         values |= {"file_mode": f"{layout.file_mode:o}", "damage": self.damage, "old": self.old}
+        values |= {"host_fault": self.fault or NO_FAULT, "spread": self.spread}
         return [f"{name}={value}" for name, value in values.items()]
 
 
@@ -66,19 +80,55 @@ def installer_case(name: str, seed: int = 0, versions: Sequence[str] = ()) -> Ca
     return Case(seed=seed, layout=layout, installer=name, backup=True, reinstall=seed % 2 == 1)
 
 
-def select(first: int, count: int, installers: Sequence[str], versions: Sequence[str], damage: str) -> Iterator[Case]:
-    """Return ``count`` cases from the seed ``first`` on. Without a count, each installer has one, or there is no end.
+def with_outage(case: Case, damage: str = "", fault: str = "") -> Case | None:
+    """Return the case with a host fault, if it draws one, or None if ``damage`` and ``fault`` do not fit it.
 
-    With ``damage``, the layouts that cannot survive it are left out.
+    Half of the random layouts draw a fault, and half of those keep their files intact.
     """
 
-    def survives(layout):
-        return not damage or damage in outage.possible_kinds(layout)
+    def rng(name):
+        return Random(f"{case.seed}/{name}")
 
+    intact = damage == outage.INTACT
+    if damage and not intact and damage not in outage.possible_kinds(case.layout):
+        return None
+    fitting = [name for name, one in FAULTS.items() if one.fits(case.layout) and (intact or not (damage and one.alone))]
+    if not fault and (intact or (not case.installer and rng("has-fault").random() < 0.5)):
+        fault = rng("fault").choice(fitting)
+    if fault in ("", NO_FAULT):
+        return None if intact else replace(case, damage=damage or case.damage)
+    if fault not in fitting:
+        return None
+    chosen = FAULTS[fault]
+    alone = chosen.alone or rng("alone").random() < 0.5
+    return replace(
+        case,
+        layout=replace(case.layout, **chosen.traits),
+        damage=damage or (outage.INTACT if alone else case.damage),
+        fault=fault,
+        spread=rng("spread").choice(chosen.spreads) if case.layout.members > 1 else "all",
+    )
+
+
+def select(
+    first: int, count: int, installers: Sequence[str], versions: Sequence[str], damage: str, fault: str = ""
+) -> Iterator[Case]:
+    """Return ``count`` cases from the seed ``first`` on. Without a count, each installer has one, or there is no end.
+
+    With ``damage`` or ``fault``, the layouts that they do not fit are left out.
+    """
     seeds = itertools.count(first)
     if installers:
-        names = [name for name in (LAYOUTS if "all" in installers else installers) if survives(LAYOUTS[name])]
+        listed = LAYOUTS if "all" in installers else installers
+        names = [name for name in listed if with_outage(installer_case(name), damage, fault)]
         cases = (installer_case(name, next(seeds), versions) for name in (itertools.cycle(names) if count else names))
     else:
-        cases = (case for seed in seeds if survives((case := random_case(seed, versions)).layout))
-    return itertools.islice((replace(case, damage=damage or case.damage) for case in cases), count or None)
+        cases = (random_case(seed, versions) for seed in seeds)
+    return itertools.islice(filter(None, (with_outage(case, damage, fault) for case in cases)), count or None)
+
+
+def is_possible(damage: str, fault: str) -> bool:
+    """Return whether any layout can have both the damage and the host fault. Either may be empty."""
+    if damage == outage.INTACT:
+        return fault != NO_FAULT
+    return not (damage and fault in FAULTS and FAULTS[fault].alone)

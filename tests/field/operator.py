@@ -7,12 +7,14 @@ import shlex
 import subprocess
 import sys
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from lab import network
 from lab.field.layout import PASSWORD
 from lab.field.site import Site
+from lab.programs import LabError
 from requorum.cli.terminal import wrapping
 from tests import suggested
 from tests.cli.terminal import Terminal
@@ -31,6 +33,8 @@ ANSWERS = {
 }
 """The answer to each prompt. The operator agrees to what is proposed, and knows of no backup."""
 NOT_INSTALLED = ("etcd", "docker", "podman", "kube", "ansible")
+MACHINE_WIDE = re.compile(r"\b(date|hwclock|timedatectl|chronyc|ntpdate|swapon|swapoff|sysctl|modprobe|reboot)\b")
+"""Programs whose effect would not stay in a lab host's namespaces. No fault that is drawn calls for them."""
 
 
 @dataclass(frozen=True)
@@ -109,12 +113,30 @@ class Operator:
             results.append(self.type(*untried[0], watch=watch))
         return results
 
+    def run_on(self, host: str, command: str) -> str:
+        """Run a printed command as root on a host, or on the terminal. Return what went wrong, or an empty string."""
+        if not host:
+            result = self.type(*shlex.split(command)[1:])
+            return "" if result.code in SUCCESS else str(result)
+        if MACHINE_WIDE.search(command):
+            return f"`{command}` would affect more than {host}"
+        try:
+            output, problem = self.site.lab.ssh(host, command, timeout=scaled_timeout(COMMAND_SECONDS)), ""
+        except LabError as err:
+            output = problem = f"`{command}` failed on {host}: {err}"
+        self.note(f"{host}# {command}\n{output}")
+        return problem
+
+    def note(self, text: str) -> None:
+        """Add to the transcript."""
+        with (self.home / "transcript.txt").open("a") as file:
+            file.write(f"\n{text}")
+
     def _argv(self, words):
         return network.enter(self.site.lab.name, ["env", "-C", self.home, sys.executable, "-m", "requorum", *words])
 
     def _record(self, words, output):
-        with (self.home / "transcript.txt").open("a") as file:
-            file.write(f"\n$ requorum {shlex.join(words)}\n{output}")
+        self.note(f"$ requorum {shlex.join(words)}\n{output}")
 
 
 def answer(screen: str) -> str | None:
@@ -124,6 +146,22 @@ def answer(screen: str) -> str | None:
         if line.endswith(": ") and (match := re.search(pattern, line)):
             return match.expand(reply)
     return None
+
+
+def host_commands(fix: str, hosts: Sequence[str]) -> list[tuple[str, str]]:
+    """Return each backquoted command of a fix with its host, which is empty for requorum's own commands.
+
+    Any other command runs on the hosts that were last named with "on".
+    """
+    name = "|".join(map(re.escape, hosts))
+    where = rf"\b[Oo]n ((?:each|every) host|(?:{name})(?:(?:, | and |, and )(?:{name}))*)\b"
+    commands, current = [], []
+    for named, command in re.findall(rf"{where}|`([^`]+)`", fix):
+        if named:
+            current = re.findall(name, named) or hosts
+        else:
+            commands += [(host, command) for host in ([""] if command.startswith("requorum ") else current)]
+    return commands
 
 
 def printed_commands(screen: str) -> list[tuple[str, ...]]:

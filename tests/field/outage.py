@@ -1,8 +1,10 @@
 """Write to a site, cut its power, and damage its disks. Every acknowledged write survives in some file."""
 
+from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 
+from lab.field.faults import Fault
 from lab.field.layout import Layout
 from lab.field.member import Member
 from lab.field.site import WAIT_SECONDS, Site
@@ -14,6 +16,8 @@ from tests.lab.disk_damage import Disk, wipe
 PAGE = 4096
 KINDS = ("holes", "flipped-wals", "torn-dbs", "majority", "one-member", "all-disks")
 """The kinds of damage, which docs/development/campaigns.md describes."""
+INTACT = "none"
+"""The damage of a case that has only a host fault."""
 
 
 def possible_kinds(layout: Layout) -> list[str]:
@@ -28,10 +32,23 @@ def disk_of(member: Member) -> Disk:
     return Disk(data_dir=member.path(data_dir), wal_dir=member.path(member.layout.wal_dir_for(data_dir)))
 
 
-def cause(site: Site, kind: str = "holes", *, seed: int = 0, compact: bool = False) -> list[Operation]:
-    """Cause an outage, boot the hosts again, and return the acknowledged writes."""
+def damage_order(members: Sequence[Member], rng: Random) -> list[Member]:
+    """Return the members in the order in which damage reaches them. ``rng`` is fresh from the case's seed."""
+    return rng.sample(members, len(members))
+
+
+def cause(
+    site: Site,
+    kind: str = "holes",
+    *,
+    seed: int = 0,
+    compact: bool = False,
+    fault: Fault | None = None,
+    faulty: Sequence[Member] = (),
+) -> list[Operation]:
+    """Cause an outage, boot the hosts again, and return the acknowledged writes. The ``faulty`` hosts get ``fault``."""
     rng = Random(seed)
-    disks = rng.sample([disk_of(member) for member in site.members], site.layout.members)
+    disks = [disk_of(member) for member in damage_order(site.members, rng)]
     writes = site.write(100)
     if compact:
         site.etcdctl(site.members[0], "compact", "--physical", str(writes[-1].revision))
@@ -62,11 +79,16 @@ def cause(site: Site, kind: str = "holes", *, seed: int = 0, compact: bool = Fal
         for disk in disks:
             wipe(disk)
     else:
-        for disk in {"majority": disks[:-1], "one-member": disks[:1], "all-disks": disks}[kind]:
+        for disk in {"majority": disks[:-1], "one-member": disks[:1], "all-disks": disks, INTACT: []}[kind]:
             for path in (disk.db, *disk.wal_dir.glob("*.wal")):
                 path.write_bytes(rng.randbytes(16 * PAGE))
+    for member in faulty:
+        fault.inject(site, member)
     site.lab.boot()
-    site.wait_plane(ready=False)
+    for member in faulty:
+        fault.settle(site, member)
+    if not (fault and fault.stops_docker and site.layout.plane and site.layout.plane.kind == "containers"):
+        site.wait_plane(ready=False)
     return writes
 
 

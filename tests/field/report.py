@@ -12,6 +12,7 @@ class FieldReport(Tally):
 
     schema: str = "requorum/FieldCampaign/v1"
     false_alarms: int = 0
+    wrong_causes: int = 0
     dead_ends: int = 0
     writes_lost: int = 0
     other_failures: int = 0
@@ -19,6 +20,7 @@ class FieldReport(Tally):
     failures: list[dict[str, str]] = field(default_factory=list)
     detours: list[dict[str, str]] = field(default_factory=list)
     warnings: Counter[str] = field(default_factory=Counter)
+    causes: Counter[str] = field(default_factory=Counter)
     traits: Counter[str] = field(default_factory=Counter)
 
     def fail(self, count: str, replay: str, why: str, amount: int = 1) -> None:
@@ -35,8 +37,8 @@ class FieldReport(Tally):
     def summary(self) -> str:
         """A one-line summary."""
         return (
-            f"{self.cases} cases, {self.false_alarms} false alarms, {self.dead_ends} dead ends, "
-            f"{self.writes_lost} writes lost, {self.other_failures} other failures"
+            f"{self.cases} cases, {self.false_alarms} false alarms, {self.wrong_causes} wrong causes, "
+            f"{self.dead_ends} dead ends, {self.writes_lost} writes lost, {self.other_failures} other failures"
         )
 
     @property

@@ -1,16 +1,19 @@
 """The field campaign's choice of cases, its options and its report."""
 
 import itertools
+from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
 
 from lab.field import draw
+from lab.field.faults import FAULTS
 from lab.field.installers import LAYOUTS
 from tests.damage import campaign
 
-from .cases import select
-from .operator import printed_commands
+from . import causes
+from .cases import random_case, select
+from .operator import host_commands, printed_commands
 from .report import FieldReport
 
 
@@ -23,8 +26,43 @@ def test_every_wrapper_is_drawn_with_every_kind_of_settings():
 def test_printed_options_replay_a_case(installers):
     for case in select(7, 30, installers, (), ""):
         given = campaign.main.make_context("campaign", case.replay.split()).params
-        options = [given[name] for name in ("max_cases", "layouts", "versions", "damage_kind")]
+        options = [given[name] for name in ("max_cases", "layouts", "versions", "damage_kind", "host_fault")]
         assert [*select(int(given["seed"]), *options)] == [case]
+
+
+def test_half_of_the_cases_draw_a_host_fault_and_keep_their_other_traits():
+    cases = [*select(0, 1000, (), (), "")]
+    assert {case.fault for case in cases} == {"", *FAULTS} == {"", *causes.FAULT_CODES}
+    assert 450 < sum(case == random_case(case.seed) for case in cases) < 550
+    for case in cases:
+        plain = random_case(case.seed)
+        assert replace(case.layout, second_address=False, named_peers=False) == plain.layout
+        assert case.damage in (plain.damage, "none")
+
+
+@pytest.mark.parametrize(
+    ("cause", "is_true"),
+    [
+        ({"code": "disk-full", "subject": "etcd2"}, True),
+        ({"code": "disk-full", "subject": "node2"}, True),
+        ({"code": "disk-full", "subject": "node1"}, False),
+        ({"code": "disk-full", "subject": "etcd1, etcd2"}, False),
+        ({"code": "no-inodes", "subject": "etcd2"}, False),
+        ({"code": "unknown", "subject": ""}, False),
+        (None, False),
+    ],
+)
+def test_cause_must_name_the_fault_and_its_host(cause, is_true):
+    why = causes.why_wrong(cause, {"node2": {"disk-full"}}, {"etcd1": "node1", "etcd2": "node2"})
+    assert (not why) == is_true
+
+
+def test_operator_runs_a_fix_on_the_hosts_that_it_names():
+    fix = "On node1 and node3, run `a`, then `b on node2`; on node2, run `c`; then run `requorum survey`"
+    assert host_commands(fix, ["node1", "node2", "node3"]) == [
+        *(("node1", "a"), ("node3", "a"), ("node1", "b on node2"), ("node3", "b on node2"), ("node2", "c")),
+        ("", "requorum survey"),
+    ]
 
 
 def test_each_installer_that_can_survive_the_damage_runs_once():
@@ -33,7 +71,7 @@ def test_each_installer_that_can_survive_the_damage_runs_once():
     assert not [*select(0, 5, ["hard-way"], (), "majority")]
 
 
-@pytest.mark.parametrize("count", ["false_alarms", "dead_ends", "writes_lost", "other_failures"])
+@pytest.mark.parametrize("count", ["false_alarms", "wrong_causes", "dead_ends", "writes_lost", "other_failures"])
 def test_every_count_fails_the_campaign(count):
     total, one = FieldReport(cases=1), FieldReport(cases=1)
     assert not total.failed
@@ -42,7 +80,18 @@ def test_every_count_fails_the_campaign(count):
     assert (total.failed, getattr(total, count)) == (True, 1)
 
 
-@pytest.mark.parametrize("words", ["--layout rpm", "--field --salvage", "--field --seed 1.2", "--field --layout x"])
+@pytest.mark.parametrize(
+    "words",
+    [
+        "--layout rpm",
+        "--field --salvage",
+        "--field --seed 1.2",
+        "--field --layout x",
+        "--host-fault full-disk",
+        "--field --damage none --host-fault none",
+        "--field --damage holes --host-fault memory-limit",
+    ],
+)
 def test_invalid_options_are_rejected(words):
     assert CliRunner().invoke(campaign.main, words.split()).exit_code == 2
 

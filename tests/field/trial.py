@@ -10,6 +10,7 @@ from pathlib import Path
 import pyrage
 
 from lab.field import plane
+from lab.field.faults import FAULTS
 from lab.field.member import QUOTA
 from lab.field.site import Site
 from lab.lab import Lab
@@ -17,9 +18,9 @@ from lab.programs import LabError
 from requorum.errors import Refused
 from requorum.rehearsal.load import Operation
 
-from . import outage
+from . import causes, outage
 from .cases import Case
-from .operator import SUCCESS, Operator
+from .operator import SUCCESS, Operator, host_commands
 from .report import FieldReport
 
 if sys.version_info >= (3, 14):
@@ -61,10 +62,21 @@ class Trial:
     operator: Operator
     report: FieldReport
     writes: list[Operation] = field(default_factory=list)
+    recovered_by_fix: bool = False
+    """Whether the fix of a host fault included a requorum command, such as ``member replace``."""
 
     @property
     def site(self) -> Site:
         return self.operator.site
+
+    @property
+    def _outcomes(self) -> tuple[str, ...]:
+        """How ``on-call`` may end. Once its host is fixed, a member with intact files can start by itself."""
+        return (
+            ("Done.", "Nothing was changed.")
+            if self.case.damage == outage.INTACT or self.recovered_by_fix
+            else ("Done.",)
+        )
 
     def run(self) -> None:
         """Go from a healthy cluster through an outage and a reboot to a changed setting."""
@@ -74,7 +86,11 @@ class Trial:
         self.survey()
         if case.backup:
             self.back_up()
-        self.writes += outage.cause(site, case.damage, seed=case.seed, compact=case.old)
+        fault, faulty = FAULTS.get(case.fault), case.faulty(site.members)
+        self.writes += outage.cause(site, case.damage, seed=case.seed, compact=case.old, fault=fault, faulty=faulty)
+        cause = self.diagnose()
+        if fault and not self.repair(cause):
+            return
         if not self.recover() or not self.audit("after the recovery"):
             return
         self.writes += site.write(10)
@@ -102,6 +118,8 @@ class Trial:
         verdict = result.report.get("verdict", {})
         if result.code or verdict.get("kind") != "healthy":
             self._fail("false_alarms", f"{result}{verdict.get('summary')}")
+        if verdict.get("cause"):
+            self._fail("wrong_causes", f"the healthy cluster has the cause {verdict['cause']}")
 
     def back_up(self) -> None:
         """Require a backup that passes its test restore and has the control plane's keys.
@@ -121,6 +139,44 @@ class Trial:
             if missing := [name for name in plane.KEYS if (keys / name).read_bytes() not in saved]:
                 self._fail("other_failures", f"the backup lacks {', '.join(missing)}")
 
+    def diagnose(self) -> dict:
+        """Require the first verdict to name what was injected, and return its cause."""
+        cause, members = self._cause(), self.site.members
+        hosts = {member.name: member.host.name for member in members}
+        self.report.causes[cause.get("code", "none")] += 1
+        if why := causes.why_wrong(cause, causes.true_causes(self.case, members), hosts):
+            self._fail("wrong_causes", why)
+        return cause
+
+    def repair(self, cause: dict) -> bool:
+        """Fix the host fault as the verdicts say, and return whether that worked. A fault must be named first."""
+        site, fault, code = self.site, FAULTS[self.case.fault], causes.FAULT_CODES[self.case.fault]
+        if cause.get("code") != code:
+            return False
+        hosts = [host.name for host in site.lab.hosts]
+        if fault.undo and not (fault.may_be_printed and host_commands(cause["fix"], hosts)):
+            for member in self.case.faulty(site.members):
+                self.operator.note(f"{member.host.name}: the site undoes {self.case.fault}\n")
+                fault.undo(site, member)
+            return True
+        done: list[str] = []
+        for _ in hosts:  # a cause may cover one host at a time
+            for host, command in host_commands(cause["fix"], hosts):
+                if problem := self.operator.run_on(host, command):
+                    self._fail("dead_ends", f"{problem}\nThe fix was: {cause['fix']}")
+                    return False
+                self.recovered_by_fix |= not host
+            done += cause["subject"].split(", ")
+            if len(done) >= len(self.case.faulty(site.members)):
+                break
+            cause = self._cause()
+            if cause.get("code") != code:
+                break
+        return True
+
+    def _cause(self) -> dict:
+        return self.operator.ask("survey", "--verify").report.get("verdict", {}).get("cause") or {}
+
     def recover(self) -> bool:
         """Follow ``on-call``, and return whether every member serves when it ends."""
         site = self.site
@@ -139,11 +195,11 @@ class Trial:
             self.report.detours.append({"replay": self.case.replay, "why": story})
             if self.case.installer or any(result.code != Refused.exit_code for result in results[:-1]):
                 self._fail("other_failures", f"on-call alone did not recover the cluster: {story}")
-        elif "Done. The cluster is serving." not in results[0].screen:
+        elif not any(f"{outcome} The cluster is serving." in results[0].screen for outcome in self._outcomes):
             self._fail("false_alarms", f"on-call does not report a recovered cluster: {story}")
         if not ready:
             self._fail("other_failures", f"an API server was not ready when {story}")
-        if self.case.damage != "one-member" and samples[-1]:
+        if self.case.damage not in ("one-member", outage.INTACT) and samples[-1]:
             self._fail("other_failures", "the control plane was never stopped on all hosts")
         site.wait_plane()
         return True
