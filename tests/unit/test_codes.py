@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from requorum.deployments.config import Hazard, Setting
+from requorum.deployments.staticpod.values import CgroupMismatch, Daemon, KubeletEvidence
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.evidence.leftovers import (
     DisplacedFile,
@@ -36,12 +37,16 @@ from requorum.evidence.packing import Packing
 from requorum.evidence.salvage import SalvageSummary
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.evidence.stores import ArchivedWal, MissedBackup, StoreEvidence, StoreProblem
+from requorum.hosts.system.ending import Ending, Probe
+from requorum.hosts.system.hidden_data import HidingMount
 from requorum.verdict import codes
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.decide import decide
 from requorum.verdict.rules import RULES
 
+from . import test_start_checks
 from .backups import gap_after_backup, restored_over_a_wal, restored_shelf, wal_copy_ahead, wals_and_backup
+from .clusters import POD
 from .evidence import (
     CLUSTER,
     GONE,
@@ -60,6 +65,7 @@ from .evidence import (
     url,
     voters,
 )
+from .test_mount_findings import unmounted
 
 DAY = 86400
 DENIED = Unknown(code="denied", unknown="Permission denied")
@@ -67,6 +73,7 @@ OLD = LeftoverDir(path="/srv/old", member_id=1, cluster_id=CLUSTER, last_term=2,
 UNFINISHED_RUN = LeftoverRun(run="R-1", path="/w/R-1", cluster="demo", state="stopped or running", holds=("old",))
 REFUTED = WalAlignment(kind="refuted", index=0, why="no entry wrote it")
 ALTERED = WalAlignment(kind="altered", index=100, why="no entry wrote one record")
+TWO_DRIVERS = CgroupMismatch(kubelet="cgroupfs", runtime="systemd", runtime_unit="crio.service", runtime_config="/c")
 SINGLE_VOTER = voters((0, (1,)))
 
 
@@ -87,6 +94,10 @@ def with_sound_peers(first, **fields):
 def m1(**parts):
     """Return a survey of three sound members, of which the first is changed."""
     return with_sound_peers(changed(sound(1), **parts))
+
+
+def in_pod(**parts):
+    return m1(deployment=POD, tools=TOOLS, **parts)
 
 
 def with_leftovers(**fields):
@@ -522,6 +533,21 @@ CASES = [
         live_with(changed(serving(3, cluster_id=5), log={"cluster_id": 5})),
     ),
     ("no-start:no-electable-voter", unaware_of_promotion()),
+    *((code, evidence) for code, level, evidence in test_start_checks.CASES.values() if level),
+    ("volume-not-mounted rule:volume-not-mounted", survey(unmounted(sound(1, of=(1,))))),
+    (
+        "files-hidden-by-mount",
+        with_leftovers(hidden_by=HidingMount(point="/data", source="/dev/b", pid=1, paths=("/data/db",))),
+    ),
+    ("oom-killed restart-loop", m1(ending=Ending(result="out-of-memory", looping=True))),
+    ("start-timed-out", m1(ending=Ending(result="start-timeout"))),
+    ("etcd-failed", m1(ending=Ending(result="failed", exit_status=1))),
+    ("probe-killed", in_pod(ending=Ending(probes=(Probe(name="livenessProbe", patience=80, fault="uses port 1"),)))),
+    ("swap-enabled", in_pod(kubelet=KubeletEvidence(swaps=("/swap",)))),
+    ("kubelet-down", in_pod(kubelet=KubeletEvidence(kubelet=Daemon(unit="kubelet", state="failed", ending=Ending())))),
+    ("runtime-down", in_pod(kubelet=KubeletEvidence(runtime=Daemon(unit="crio", state="failed", ending=Ending())))),
+    ("cgroup-driver-mismatch", in_pod(kubelet=KubeletEvidence(cgroups=TWO_DRIVERS))),
+    ("must-not-start left:acknowledged-entries-lost", m1(acknowledged=500)),
 ]
 TABLES = {
     "": (codes.FindingCode, codes.FINDINGS),
@@ -573,7 +599,8 @@ def test_every_code_has_a_meaning(kind):
 def test_every_code_of_the_verdict_has_a_case():
     """Other packages test the codes of their own findings, and the cross-check has its own test module."""
     package = Path(codes.__file__).parent
-    source = "".join(path.read_text() for path in package.rglob("*.py") if path.stem not in ("codes", "refusals"))
+    lists = ("codes", "refusals", "cause")
+    source = "".join(path.read_text() for path in package.rglob("*.py") if path.stem not in lists)
     used = {kind + code for kind, (_, table) in TABLES.items() for code in table if kind or f'"{code}"' in source}
     tested = {code for expected, _ in CASES for code in expected.split()}
     assert used - tested == {
