@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from requorum.deployments.controlplane.values import Service as Service
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.hosts.ssh.address import HERE, Address
-from requorum.hosts.system.hidden_data import MissingMount
+from requorum.hosts.system.hidden_data import MissingMount as MissingMount
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from requorum.hosts.system.hidden_data import HidingMount
+from requorum.hosts.system.hidden_data import HidingMount as HidingMount
 
 CUT_OFF_LOG = "cut-off log"
 RECEIVED_DB = "received db"

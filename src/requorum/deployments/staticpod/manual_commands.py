@@ -1,12 +1,12 @@
 """Runbook commands for etcd running as a static pod."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
 
 from requorum.deployments import parked_manifests
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.staticpod.values import StaticPodDeployment
-from requorum.shellwords import PIPE, THEN, Line, Syntax, comment, line, matching, operands
+from requorum.shellwords import PIPE, THEN, Line, comment, line, matching, operands
 
 CTR = ("ctr", "-n", "k8s.io")
 
@@ -40,18 +40,6 @@ def _stop_containers(deployment: StaticPodDeployment) -> Line:
     selector = ",".join(f'labels."{key}"=={value}' for key, value in labels.items())
     stop = (*ctr, "containers", "list", "--quiet", selector, *for_each, *ctr, "tasks", "kill")
     return line(*stop, THEN, *ctr, "tasks", "list", note="ignore errors about containers that have already exited")
-
-
-def stop_pods(socket: str, names: Sequence[str]) -> Line:
-    """Return a command that stops the containers of the named pods, and succeeds even if they have exited."""
-    pattern = f"^({'|'.join(name.replace('.', '[.]') for name in names)})$"
-    if "containerd" not in socket:
-        crictl = ("crictl", f"--runtime-endpoint=unix://{socket}")
-        return line(*crictl, "pods", "--quiet", f"--name={pattern}", PIPE, "xargs", "-r", *crictl, "stopp")
-    ctr = (*CTR, f"--address={socket}")
-    selector = f'labels."io.kubernetes.pod.name"~="{pattern}",labels."io.cri-containerd.kind"==container'
-    kill = (*ctr, "containers", "list", "--quiet", selector, PIPE, "xargs", "-r", "-n1", *ctr, "tasks", "kill")
-    return line(Syntax("{"), *kill, THEN, "true", THEN, Syntax("}"))
 
 
 def lift_fence(

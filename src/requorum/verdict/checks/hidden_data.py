@@ -7,13 +7,13 @@ data.
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.deployments import restart_commands
-from requorum.deployments.restart_commands import Restart
+from requorum.evidence.host import MissingMount
+from requorum.evidence.leftovers import HidingMount
 from requorum.evidence.model import MemberEvidence, Survey, Unknown
 from requorum.grammar import join_names
-from requorum.hosts.system.hidden_data import HidingMount, MissingMount
 from requorum.shellwords import Line, chain, line, operands, requorum
 from requorum.verdict.codes import Reason
+from requorum.verdict.explain.restart import Restart, commands_for
 from requorum.verdict.model import Finding, Source
 from requorum.verdict.rules import TimelineState
 
@@ -198,13 +198,8 @@ def _has_rejoined(survey: Survey, member: MemberEvidence) -> bool:
 def _restart(survey: Survey, member: MemberEvidence) -> Restart:
     # Kubernetes caches what it read from the wrong data, and its watches do not survive the jump in revisions.
     may_have_served = member.readable_db or member.wal or hiding_mount(member)
-    hosts = [host for host in survey.hosts if host.name == member.host and may_have_served]
-    return restart_commands.of_member(
-        member.known_deployment,
-        member.known_process.pids if member.known_process else (),
-        [service for host in hosts for service in host.services],
-        [pod for host in hosts for pod in host.pods],
-    )
+    host = next((host for host in survey.hosts if host.name == member.host), None)
+    return commands_for(member, host if may_have_served else None)
 
 
 def _mount_commands(member: MemberEvidence) -> list[Line]:

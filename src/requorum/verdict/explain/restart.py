@@ -1,0 +1,71 @@
+"""Commands with which an operator stops a member, changes something on its host, and starts it again."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from requorum.evidence.model import HostEvidence, MemberEvidence
+from requorum.shellwords import BACKGROUND, PIPE, THEN, Line, Syntax, line, operands
+
+
+@dataclass(frozen=True, slots=True)
+class Restart:
+    """The commands to run before and after a change. Each can be chained with ``&&``. ``start`` is empty if unknown."""
+
+    stop: tuple[Line, ...]
+    start: tuple[Line, ...]
+
+
+def commands_for(member: MemberEvidence, control_plane: HostEvidence | None = None) -> Restart:
+    """Return the commands for a member. They also restart the Kubernetes components of the host ``control_plane``."""
+    services, pods = (control_plane.services, control_plane.pods) if control_plane else ((), ())
+    clients = [
+        line(service.engine or "systemctl", "restart", *operands(service.unit))
+        for service in services
+        if service.active == "active"
+    ]
+    deployment, names = member.known_deployment, [pod.pod for pod in pods]
+    if deployment and deployment.kind == "static-pod":
+        stop = line("systemctl", "stop", "kubelet"), _stop_pods(deployment.socket, [deployment.pod, *names])
+        return Restart(stop, (line("systemctl", "start", "kubelet"), *clients))
+    if pods:  # kubelet starts them again
+        clients.append(_stop_pods(pods[0].socket, names))
+    etcd = _without_kubelet(member)
+    return Restart(etcd.stop, (*etcd.start, *clients) if etcd.start else ())
+
+
+def _without_kubelet(member: MemberEvidence) -> Restart:
+    deployment = member.known_deployment
+    if deployment and deployment.units:
+        # The start does not wait, because etcd is ready only once it has a quorum. A unit that is not loaded has no
+        # failures to reset, and then reset-failed fails.
+        units = operands(*deployment.units)
+        start = _group("systemctl", "reset-failed", *units, THEN, "systemctl", "start", "--no-block", *units)
+        return Restart((line("systemctl", "stop", *units),), (start,))
+    if deployment and deployment.kind == "existing-container":
+        client, name = deployment.engine.rpartition("/")[2], operands(deployment.name)
+        return Restart((line(client, "stop", *name),), (line(client, "start", *name),))
+    stop: tuple[Line, ...] = ()
+    for pid in filter(None, member.known_process.pids if member.known_process else ()):
+        stop += (line("kill", str(pid)), line("tail", f"--pid={pid}", "-f", "/dev/null"))
+    if deployment and deployment.kind == "process":
+        start = line(
+            "etcd", "--config-file", deployment.config, Syntax(">>"), deployment.log, Syntax("2>&1"), BACKGROUND
+        )
+        return Restart(stop, (Line(f"({start})"),))  # a bare & would put the whole chain in the background
+    return Restart(stop, ())
+
+
+def _stop_pods(socket: str, names: Sequence[str]) -> Line:
+    """Return a command that stops the containers of the named pods, and succeeds even if they have exited."""
+    pattern = f"^({'|'.join(name.replace('.', '[.]') for name in names)})$"
+    if "containerd" not in socket:
+        crictl = ("crictl", f"--runtime-endpoint=unix://{socket}")
+        return line(*crictl, "pods", "--quiet", f"--name={pattern}", PIPE, "xargs", "-r", *crictl, "stopp")
+    ctr = ("ctr", "-n", "k8s.io", f"--address={socket}")
+    selector = f'labels."io.kubernetes.pod.name"~="{pattern}",labels."io.cri-containerd.kind"==container'
+    kill = (*ctr, "containers", "list", "--quiet", selector, PIPE, "xargs", "-r", "-n1", *ctr, "tasks", "kill")
+    return _group(*kill, THEN, "true")
+
+
+def _group(*words: str | Syntax) -> Line:
+    return line(Syntax("{"), *words, THEN, Syntax("}"))
