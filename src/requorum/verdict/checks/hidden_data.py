@@ -12,6 +12,7 @@ from requorum.evidence.leftovers import HidingMount
 from requorum.evidence.model import MemberEvidence, Survey, Unknown
 from requorum.grammar import join_names
 from requorum.shellwords import Line, chain, line, operands, requorum
+from requorum.verdict.cluster.wal_checks import is_running
 from requorum.verdict.codes import Reason
 from requorum.verdict.explain.restart import Restart, commands_for
 from requorum.verdict.model import Finding, Source
@@ -161,8 +162,13 @@ def _fix(survey: Survey, members: Sequence[MemberEvidence]) -> str:
     All of them stop before any starts. A cluster that was bootstrapped again has the old IDs, so its leader could
     overwrite the WAL of a member that returns with the real data.
     """
-    stops, starts, last = [], [], []
+    stops: list[tuple[str, tuple[Line, ...]]] = []
+    starts, last = [], []
     for member in members:
+        if member.known_deployment and member.known_deployment.fenced_by and not is_running(member):
+            stops.append((member.host, ()))  # whatever set the fence also starts the member
+            starts.append((member.host, tuple(_mount_commands(member))))
+            continue
         restart = _restart(survey, member)
         stops.append((member.host, restart.stop))
         if _has_rejoined(survey, member):
