@@ -267,9 +267,7 @@ def wait_healthy(member: Endpoint, exit_reason: ExitReason, seconds: float = HEA
     for _ in attempts(seconds, 0.1 if host.has_python else 0.3):
         probe = health.check(host, config, lambda: member.binaries)
         if not probe.serving and time.monotonic() > started + GRACE_SECONDS and (cause := exit_reason(config)):
-            raise RequorumError(
-                f"{member.name} is not running: {cause}", hint="check the member's server log, then resume the run"
-            )
+            raise RequorumError(f"{member.name} is not running: {cause}", hint="fix that cause, then resume the run")
         reason = probe.reason or health.read_fault(member)
         if not reason or (host.call(net.probe_port, config.endpoint) and _serves_despite_health(member)):
             return
