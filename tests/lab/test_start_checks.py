@@ -62,7 +62,7 @@ def test_every_obstacle_is_listed_at_once_and_its_command_removes_it(world):
 
     assert world.requorum("survey").out.startswith("cause: etcd1: etcd's port 2380 is in use by sshd")
     error = world.fails("start-blocked", "recover", *world.yes)
-    assert re.findall(r"(etcd\d): ", error["message"]) == ["etcd1", "etcd2", "etcd3"]
+    assert re.findall(r"(etcd\d): ", error.err.splitlines()[0]) == ["etcd1", "etcd2", "etcd3"]
     world.fails("start-blocked", "startup")
     assert world.host_states() == before
 
@@ -100,7 +100,7 @@ def test_an_overridden_check_lets_the_recovery_run(world):
         world.lab.ssh(name, f"ip rule add {rule}")
     world.fails("start-blocked", "recover", *world.yes)
     child = world.start("recover", *world.yes, "--ignore-check", "peer-connection", "-o", "json")
-    child.wait_for_step("look again", "end")
+    child.wait_for_step("look again", "done")
     for name in ALL:
         world.lab.ssh(name, f"ip rule delete {rule}")
     world.assert_recovered(world.end(child, codes=(0, 3)).answer)
