@@ -225,6 +225,13 @@ def start_hazard(host: Connection, deployment: Deployment) -> str:
     return _workload.start_hazard(host, deployment)
 
 
+def with_probes(host: Connection, deployment: Deployment, ending: Ending) -> Ending:
+    """Add a static pod's probes to an ending that lacks them, because the pod has not been stopped yet."""
+    if ending.probes or not isinstance(deployment, StaticPodDeployment):
+        return ending
+    return supervision.with_manifest(host, deployment, ending)
+
+
 def read_kubelet(host: Connection, deployment: Deployment, *, steady: bool) -> KubeletEvidence | None:
     """Return what keeps kubelet from running a static pod, or None for another deployment."""
     if not isinstance(deployment, StaticPodDeployment):

@@ -16,10 +16,12 @@ def with_ending(connection: Connection, member: MemberEvidence, deployment: Depl
         ending = kinds.driver_for(deployment).read_ending(connection, deployment, running)
         if member.status and not ending.looping:  # a successful start has followed
             ending = Ending(restarts=ending.restarts, probes=ending.probes, log_command=ending.log_command)
+        # A run restarts a member that has no leader, so whatever would stop it afterward matters as well.
+        steady = bool(member.status and member.status.leader) and not ending.looping
+        if running and not steady:
+            ending = kinds.with_probes(connection, deployment, ending)
         member = replace(member, ending=ending, hindrance="" if running else ending.hindrance)
-        return replace(
-            member, kubelet=kinds.read_kubelet(connection, deployment, steady=running and not ending.looping)
-        )
+        return replace(member, kubelet=kinds.read_kubelet(connection, deployment, steady=steady))
     except Unreachable:
         raise
     except (RequorumError, OSError):  # the member's disk was read, and a missing diagnosis must not discard that

@@ -56,11 +56,11 @@ def _swap(member: MemberEvidence, node: KubeletEvidence) -> Finding:
 
 
 def _down(code: FindingCode, member: MemberEvidence, daemon: Daemon) -> Finding:
-    unit, ending = quote(daemon.unit), daemon.ending
+    ending = daemon.ending
     failed = ending.result not in ("unknown", "stopped")
     if daemon.obstacle == "masked":
-        runtime = " --runtime" if daemon.path.startswith("/run/") else ""
-        text, fix = "is masked", f"run `systemctl unmask{runtime} {unit}`"
+        options = ["--runtime"] if daemon.path.startswith("/run/") else []
+        text, fix = "is masked", f"run `{shellwords.join(['systemctl', 'unmask', *options, daemon.unit])}`"
     elif daemon.obstacle == "no-program":
         text, fix = f"cannot start, because {daemon.path} is missing", f"install the package with {daemon.path} again"
     elif daemon.obstacle == "no-config":
@@ -75,7 +75,7 @@ def _down(code: FindingCode, member: MemberEvidence, daemon: Daemon) -> Finding:
     else:  # no command is printed, because starting it by hand could start an etcd that must stay down
         text, fix = f"is {daemon.state}", "nothing needs repair: a recovery starts it"
         if member.status:
-            fix = f"run `systemctl start {unit}`"
+            fix = f"run `systemctl start {quote(daemon.unit)}`"
     return Finding(
         code=code,
         level="danger" if daemon.obstacle else "warning",
