@@ -28,6 +28,7 @@ from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import precheck
 from requorum.run.state import journal
 from requorum.verdict import model
+from requorum.verdict.checks import hidden_data
 from requorum.verdict.explain.summary import summarize
 
 
@@ -267,7 +268,7 @@ def _choose_action(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
         return ["startup", *answers.host_args]
     if not gates.members_with_leader(judged.survey):
         judged = _resolve_missing_members(answers, judged)
-    if gates.is_down(judged.survey):
+    if gates.is_down(judged.survey) and not hidden_data.affected(judged.survey):
         judged = _ask_for_backup(answers, judged)
     verdict, args = judged.verdict, ["recover", *answers.recovery_args, *answers.repairs.args]
     if next_step.can_choose_source(judged.survey, verdict):

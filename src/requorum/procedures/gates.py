@@ -13,7 +13,7 @@ from requorum.procedures import names, obstacles
 from requorum.reasons import Reason
 from requorum.shellwords import join, operand, quote
 from requorum.verdict import model
-from requorum.verdict.checks import leftovers, members, packing, refusals
+from requorum.verdict.checks import hidden_data, leftovers, members, packing, refusals
 from requorum.verdict.checks.live_cluster import may_be_serving
 from requorum.verdict.checks.members import is_inaccessible, is_not_located
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
@@ -55,6 +55,8 @@ def check_all(
         _require_startable(survey, verdict, without, refused)
     if source_id and verdict.rebuild_refusal and not snapshot:
         raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
+    if hidden_data.affected(survey):  # every later refusal would ask for a backup, or call the wrong data live
+        _require_startable(survey, verdict, without)
     _refuse_live_cluster(survey, verdict)
     if may_be_serving(survey) and (verdict.sources or verdict.rule_code == "members-not-examined"):
         _check_members(

@@ -16,7 +16,7 @@ from requorum.procedures.choices import NO_CHOICES, Choices
 from requorum.proof import advice
 from requorum.suggestion import KEY_NEEDED, Need, Suggestion, on_host, suggest
 from requorum.verdict import model
-from requorum.verdict.checks import packing
+from requorum.verdict.checks import hidden_data, packing
 from requorum.verdict.checks.live_cluster import may_be_serving
 from requorum.verdict.checks.members import data_dirs_to_survey, is_inaccessible
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
@@ -26,6 +26,7 @@ from requorum.verdict.loss.quorum_proof import start_loss
 from requorum.verdict.model import Finding, Verdict
 from requorum.verdict.recovery import stores
 
+_AFTER_MOUNT = "after you have fixed the mount"
 _VERDICT_REFUSALS: tuple[ErrorCode, ...] = (
     "backup-not-unpacked",
     "cluster-live",
@@ -51,6 +52,8 @@ _REMEDIES: dict[tuple[str, ...], tuple[FindingCode, ...]] = {
 
 def after_verdict(survey: Survey, verdict: Verdict, choices: Choices = NO_CHOICES) -> Suggestion:
     """Return the command that addresses a verdict."""
+    if any(member.name not in choices.without for member in hidden_data.affected(survey)):
+        return _survey(choices, "repair", _AFTER_MOUNT)
     if gates.members_with_leader(survey):
         return _while_serving(survey, verdict, choices)
     if data_dirs := data_dirs_to_survey(survey):
@@ -99,6 +102,8 @@ def after_refusal(err: RequorumError, survey: Survey, verdict: Verdict, choices:
 
 def after_check(survey: Survey, verdict: Verdict, findings: Sequence[Finding], choices: Choices) -> list[Suggestion]:
     """Return the commands that address a check's findings, most urgent first."""
+    if hidden_data.affected(survey):  # no other remedy may touch or back up the wrong data
+        return [_survey(choices, "repair", _AFTER_MOUNT)]
     codes = {finding.code for finding in findings if finding.level != "info"}
     steps = [suggest(*args) for args, cleared in _REMEDIES.items() if codes.intersection(cleared)]
     hides_edit = any(finding.name == "old-drop-in" and finding.level != "info" for finding in findings)
@@ -196,4 +201,5 @@ def can_choose_source(survey: Survey, verdict: Verdict) -> bool:
 
     This requires at least one recovery source, and is not possible while the cluster may be serving.
     """
-    return verdict.kind == model.UNDECIDED and bool(verdict.sources) and gates.is_down(survey)
+    undecided = verdict.kind == model.UNDECIDED and verdict.rule_code != "volume-not-mounted"  # mounting decides that
+    return undecided and bool(verdict.sources) and gates.is_down(survey)
