@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import Refused
 from requorum.evidence.model import Certificate, Ending, OffHost, Unknown
 from requorum.evidence.start import FileSystem, PeerProbe, StartFacts, TakenPort
@@ -210,6 +211,11 @@ CAUSES = {
 def test_cause(code, subject, survey):
     cause = decide(survey).cause
     assert ((cause.code, cause.subject) if cause else (None, "")) == (code, subject)
+
+
+def test_a_disabled_unit_is_the_evidence_for_a_stopped_member():
+    members = [stopped(number, deployment=SystemdDeployment(wanted=number == 1)) for number in ALL]
+    assert decide(cluster(*members)).cause.evidence.startswith("etcd.service is not enabled on host2, host3,")
 
 
 def test_an_unknown_cause_shows_the_last_fatal_line():

@@ -7,6 +7,7 @@ ever evidence, and only the last fatal one.
 from collections.abc import Sequence
 from dataclasses import replace
 
+from requorum.abridge import group_subjects
 from requorum.evidence.member_state import state_of
 from requorum.evidence.model import MANUAL_FENCE_PREFIX, MemberEvidence, Survey
 from requorum.verdict.cluster import shutdown_record
@@ -151,8 +152,13 @@ def _without_known_fault(survey: Survey, intact: Sequence[MemberEvidence], findi
         evidence = "" if failed.evidence in failed.text else failed.evidence
         return replace(failed, code="unknown", text=f"{UNKNOWN}{failed.text}", evidence=evidence)
     examined = [member for member in intact if state_of(member).state == "down"]
-    if stopped := [member.name for member in examined if not is_running(member)]:
-        return Cause(code="stopped", subject=", ".join(stopped), text="etcd is not running, and no failure is recorded")
+    if stopped := [member for member in examined if not is_running(member)]:
+        return Cause(
+            code="stopped",
+            subject=", ".join(member.name for member in stopped),
+            text="etcd is not running, and no failure is recorded",
+            evidence=_describe_disabled(stopped),
+        )
     if not examined:
         return None
     subject = ", ".join(member.name for member in examined)
@@ -164,3 +170,15 @@ def _without_known_fault(survey: Survey, intact: Sequence[MemberEvidence], findi
         text = f"etcd runs, but too few of the {voters} voters are among these hosts to elect a leader"
         return Cause(code="quorum-lost", subject=subject, text=text)
     return Cause(code="unknown", subject=subject, text=f"{UNKNOWN}etcd runs, but has no leader")
+
+
+def _describe_disabled(stopped: Sequence[MemberEvidence]) -> str:
+    """Name the units that do not start at boot. Only a recovery may start them, because it knows the safe order."""
+    units = [
+        (it.host, it.known_deployment.units[0])
+        for it in stopped
+        if it.known_deployment and it.known_deployment.units and not it.known_deployment.wanted
+    ]
+    return "; ".join(
+        f"{unit} is not enabled on {hosts}, so a boot does not start it" for hosts, unit in group_subjects(units)
+    )
