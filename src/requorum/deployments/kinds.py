@@ -11,6 +11,7 @@ from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import discovery
 from requorum.deployments.container import driver as _container
 from requorum.deployments.container import manual_commands as _container_commands
+from requorum.deployments.container.restarts import EngineError
 from requorum.deployments.container.values import ContainerDeployment
 from requorum.deployments.existing import discovery as _existing_discovery
 from requorum.deployments.existing import driver as _existing
@@ -22,7 +23,7 @@ from requorum.deployments.process.values import ProcessDeployment
 from requorum.deployments.staticpod import driver as _staticpod
 from requorum.deployments.staticpod import manual_commands as _staticpod_commands
 from requorum.deployments.staticpod import supervision
-from requorum.deployments.staticpod.values import KubeletEvidence, StaticPodDeployment, StaticPodSpec
+from requorum.deployments.staticpod.values import Daemon, KubeletEvidence, StaticPodDeployment, StaticPodSpec
 from requorum.deployments.systemd import driver as _systemd
 from requorum.deployments.systemd import manual_commands as _systemd_commands
 from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
@@ -237,6 +238,11 @@ def read_kubelet(host: Connection, deployment: Deployment, *, steady: bool) -> K
     if not isinstance(deployment, StaticPodDeployment):
         return None
     return supervision.read_kubelet(host, deployment, steady=steady)
+
+
+def read_stopped_engine(host: Connection, failure: Exception) -> Daemon | None:
+    """Return the container engine if it is down, and if the ``failure`` of :func:`find` came from an engine."""
+    return supervision.read_stopped_docker(host) if isinstance(failure, EngineError) else None
 
 
 def container_stop_command(deployment: Deployment) -> tuple[str, ...]:

@@ -535,6 +535,8 @@ class MemberEvidence:
     """An entry that this stopped member has acknowledged to a leader of the serving cluster, or 0 if none is known."""
     ending: Ending | None = None
     kubelet: KubeletEvidence | None = None
+    engine: Daemon | None = None
+    """The container engine, if the member could not be looked for because the engine is down."""
 
     @property
     def wal(self) -> LogEvidence | None:

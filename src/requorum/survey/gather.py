@@ -289,7 +289,7 @@ def survey_member(
         except Unreachable:
             raise
         except (RequorumError, OSError) as err:
-            return _unlocated_member(host, connection, _reason_for(err))
+            return ending.with_engine(connection, _unlocated_member(host, connection, _reason_for(err)), err)
         if located is None:
             reason = Unknown(code="not-installed", unknown=kinds.not_found_message(host.etcd))
             return _unlocated_member(host, connection, reason)

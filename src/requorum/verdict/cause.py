@@ -77,7 +77,7 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
 
 def _is_down(member: MemberEvidence) -> bool:
     """Return whether a member needs a cause. One that is caught between two restarts does, and a copied disk does not."""
-    if member.reachable and member.known_config is None and not member.absent:
+    if member.reachable and member.known_config is None and not (member.absent or member.engine):
         return False
     return state_of(member).state != "serving" or bool(member.ending and member.ending.looping)
 

@@ -90,6 +90,14 @@ def read_kubelet(host: Connection, deployment: StaticPodDeployment, *, steady: b
     )
 
 
+def read_stopped_docker(host: Connection) -> Daemon | None:
+    """Return the state of Docker's unit, or None if it runs or is not installed."""
+    (unit,) = host.call(systemd.show_units, ["docker.service"])
+    if unit.load == "not-found" or unit.main_pid:
+        return None
+    return _read_daemon(host, unit, host.call(net.read_clock))
+
+
 def _read_text(host: Connection, path: Path) -> str:
     with contextlib.suppress(OSError):
         return host.call(files.read_file, path).decode(errors="replace")

@@ -26,3 +26,13 @@ def with_ending(connection: Connection, member: MemberEvidence, deployment: Depl
         raise
     except (RequorumError, OSError):  # the member's disk was read, and a missing diagnosis must not discard that
         return member
+
+
+def with_engine(connection: Connection, member: MemberEvidence, failure: Exception) -> MemberEvidence:
+    """Return a member whose search ended in ``failure``, with its ``engine`` if that is down. Raises Unreachable."""
+    try:
+        return replace(member, engine=kinds.read_stopped_engine(connection, failure))
+    except Unreachable:
+        raise
+    except (RequorumError, OSError):
+        return member

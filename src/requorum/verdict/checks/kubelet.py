@@ -21,7 +21,7 @@ def findings(member: MemberEvidence) -> list[Finding]:
     """Return the findings about a member's kubelet and container runtime."""
     node = member.kubelet
     if node is None:
-        return []
+        return [_engine_down(member, member.engine)] if member.engine else []
     results = [_swap(member, node)] if node.swaps else []
     # A run that fences kubelet may stop the runtime as well, and starts both again.
     if node.runtime and (node.runtime.obstacle or node.runtime.ending.result == "failed" or not node.fenced):
@@ -83,6 +83,28 @@ def _down(code: FindingCode, member: MemberEvidence, daemon: Daemon) -> Finding:
         text=f"etcd's pod needs {daemon.unit}, which {text}",
         evidence=ending.last_fatal_line or daemon.error or f"{daemon.unit} is {daemon.state}",
         fix=f"on {member.host}, {fix}",
+    )
+
+
+def _engine_down(member: MemberEvidence, engine: Daemon) -> Finding:
+    """Report an engine without which the member cannot be found. No run can start it, so the fix does."""
+    ending, start = engine.ending, ["systemctl", "start", engine.unit]
+    failed = ending.result not in ("unknown", "stopped")
+    if engine.obstacle == "masked":
+        unmask = ["systemctl", "unmask", *(["--runtime"] if engine.path.startswith("/run/") else []), engine.unit]
+        text, fix = "is masked", f"run `{shellwords.join([*unmask, AND, *start])}`"
+    elif failed:
+        text = "fails to start"
+        fix = f"run `{ending.log_command}` to read its log, correct the error, and run `{shellwords.join(start)}`"
+    else:
+        text, fix = f"is {engine.state}", f"run `{shellwords.join(start)}`"
+    return Finding(
+        code="runtime-down",
+        level="danger" if engine.obstacle or failed else "warning",
+        subject=member.name,
+        text=f"{engine.unit} {text}, so an etcd container can be neither started nor examined",
+        evidence=ending.last_fatal_line or f"{engine.unit} is {engine.state}",
+        fix=f"on {member.host}, {fix}, which may also start etcd",
     )
 
 
