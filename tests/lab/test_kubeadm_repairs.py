@@ -20,9 +20,9 @@ OWN_FLAG = "    - --event-ttl=3h  # the operator's own\n"
 KUBELET_LINK = "/var/lib/kubelet/pki/kubelet-client-current.pem"
 
 
-def start(up, hosts):
+def start(up, hosts, **options):
     """Start a cluster with kube-proxy and the operator's own settings, create objects, and cut the power."""
-    world = up(kubeadm=True, hosts=hosts)
+    world = up(kubeadm=True, hosts=hosts, **options)
     world.lab.ssh("node1", f"kubeadm init phase addon kube-proxy --config {kubeadm.CONFIG}")
     address = world.hosts[0].address
     world.lab.ssh(
@@ -127,7 +127,7 @@ def test_changed_address(up, hosts, moved):
 
 @pytest.mark.parametrize(("hosts", "names"), [(1, ()), (3, ()), (3, ("node1",))], ids=["one", "all", "one-of-three"])
 def test_both_with_a_torn_db(up, hosts, names):
-    world, objects = start(up, hosts)
+    world, objects = start(up, hosts, no_python=("node2",) if names else ())
     faults.expire_certificates(world)
     moves = faults.change_addresses(world, *names)
     faults.tear_dbs(world, *names)

@@ -15,6 +15,7 @@ from requorum.evidence.kubeadm import NO_REPAIR, Installation, Issued, Move, Set
 from requorum.evidence.model import Binaries, Certificate, HostEvidence
 from requorum.evidence.start import StartFacts
 from requorum.procedures import outage, recover, repair_advice, repaired_survey, repairs
+from requorum.procedures.choices import Choices
 from requorum.procedures.model import Plan
 from requorum.run.engine import runbook
 from requorum.run.support import kubeadm_phases
@@ -264,3 +265,12 @@ def test_files_and_hosts_that_are_out_of_reach_get_a_warning():
     hosts = [host(1, "10.0.0.9", others={"/etc/hosts": ("10.0.0.1",)}), host(2), host(3)]
     warnings = repairs.leftovers(survey_of(hosts), hosts[:2], choose(hosts, host1="10.0.0.9"))
     assert [warning.subject for warning in warnings] == ["host1:/etc/hosts", "host3"]
+
+
+def test_one_repair_of_several_leads_to_the_command_with_all():
+    hosts = [host(1, "10.0.0.8", days=-1), host(2, "10.0.0.9", days=-1), host(3, days=-1)]
+    after = repaired_survey.predict(survey_of(hosts), choose(hosts, host1="10.0.0.8"))
+    hint = repairs.combined_hint(after, decide(after), Choices(change_address=("host1=10.0.0.8",)))
+    assert suggested.commands(hint) == [
+        "requorum recover --change-address host1=10.0.0.8 --change-address host2=10.0.0.9 --renew-certificates"
+    ]

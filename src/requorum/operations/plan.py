@@ -147,17 +147,10 @@ def plan_from_verdict(
     off = expand_powered_off(world, judged.survey, powered_off)
     require_powered_off(world, judged.survey, off)
     search = recovery_stores.search_for(world.inventory, world.where.stores)
-    surveyed, choices = (
-        judged.survey,
-        Choices(
-            source=source,
-            powered_off=(*powered_off,),
-            without=(*without,),
-            renew_certificates=renew_certificates,
-            change_address=(*change_address,),
-        ),
-    )
-    judged, found = with_repairs(world, judged, choices)
+    choices = Choices(source=source, powered_off=(*powered_off,), without=(*without,))
+    choices = replace(choices, renew_certificates=renew_certificates, change_address=(*change_address,))
+    actual = judged
+    judged, found = with_repairs(world, actual, choices)
     try:
         is_down = judged.survey.stores.searched and not gates.members_with_leader(judged.survey)
         judged, repairs = with_key_files(world, judged, search if is_down else None, without)
@@ -171,6 +164,10 @@ def plan_from_verdict(
             source_id=surveys.resolve_source(judged.survey, source),
         )
     except RequorumError as err:
+        if isinstance(err, obstacles.Obstructed):
+            err.hint = "; ".join(
+                filter(None, [host_repairs.combined_hint(judged.survey, judged.verdict, choices), err.hint])
+            )
         err.next = next_step.after_refusal(err, judged.survey, judged.verdict, choices)
         for item in Blockers(world, judged).items() if err.next else ():
             if item.kind == "unfinished-run":  # any other command would be refused until the run has ended
@@ -183,7 +180,11 @@ def plan_from_verdict(
     planned = complete(world, judged, replace(plan, stores=search if judged.survey.stores.searched else None))
     if (renew_certificates or change_address) and not found.repair:
         planned = replace(planned, notes=(*planned.notes, "note: no host needs the repair"))
-    return replace(planned, survey=repaired_survey.with_states_of(surveyed, planned.survey))
+    if not found.repair:
+        return planned
+    # The verdict is for the repaired hosts, but the members' states and the cause of the outage are facts.
+    verdict = replace(planned.verdict, cause=actual.verdict.cause)
+    return replace(planned, survey=repaired_survey.with_states_of(actual.survey, planned.survey), verdict=verdict)
 
 
 def with_repairs(

@@ -126,7 +126,8 @@ def ca_expired(host: Installation, item: Issued) -> Problem:
     steps = [f"on {host.host}, run `{join(['cp', '-p', path, f'{path}.old', AND, *sign])}`"]
     if ca == host.setup.ca_of("apiserver"):
         embed = Syntax(f'"s|\\(certificate-authority-data:\\).*|\\1 $(base64 -w0 {quote(path)})|"')
-        steps.append(f"`{join(['sed', '-i', embed, shellwords.matching(ROOT, '*.conf')])}`")
+        command = join(["sed", "-i", embed, shellwords.matching(ROOT, "*.conf")])
+        steps.append(f"`{command}`; copy {path} to the workers, and run the second command there too")
     return Problem(
         host.host, f"the CA {path} has expired, and requorum never replaces a CA", f"{' and '.join(steps)}, {_RERUN}"
     )

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from requorum import shellwords
 from requorum.errors import Refused, UsageError
 from requorum.evidence.kubeadm import (
     KUBELET,
@@ -29,6 +30,7 @@ from requorum.evidence.kubeadm import (
 from requorum.evidence.model import MemberEvidence, Survey
 from requorum.grammar import format_count, join_names
 from requorum.procedures import gates, outlines, repair_advice
+from requorum.procedures.choices import Choices
 from requorum.procedures.model import Plan
 from requorum.procedures.repair_advice import Problem
 from requorum.reasons import Reason, add_warnings
@@ -279,6 +281,21 @@ def suggest_addresses(survey: Survey) -> dict[str, tuple[str, list[str]]]:
         if candidates:
             found[member.host] = (old, candidates)
     return found
+
+
+def combined_hint(survey: Survey, verdict: Verdict, choices: Choices) -> str:
+    """Return the command with every repair that is needed, if there are several. A finding's fix names only its own.
+
+    ``survey`` and ``verdict`` already reflect the repairs in ``choices``.
+    """
+    missing = {member.host for member in survey.members if member.start.missing_addresses}
+    moves = [f"{host}={new[0]}" for host, (_, new) in suggest_addresses(survey).items() if host in missing]
+    expired = reports_expiry(verdict) and any(member.start.kubeadm for member in survey.members)
+    renew, addresses = choices.renew_certificates or expired, (*choices.change_address, *moves)
+    needed = replace(choices, renew_certificates=renew, change_address=addresses)
+    if needed == choices or renew + len(addresses) < 2:
+        return ""
+    return f"the repairs must be made together: run `{shellwords.requorum('recover', *needed.args)}`"
 
 
 def _distance(old: str, new: str) -> int:

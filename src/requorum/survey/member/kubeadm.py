@@ -36,7 +36,13 @@ OLDEST_MINOR = 22
 """The first kubeadm that reads the v1beta3 configuration."""
 _ANNOTATION = b"kubeadm.kubernetes.io/"
 """kubeadm records the advertised address in such an annotation, in the manifests of etcd and the API server."""
-_KUBELET_SETTINGS = ("/etc/default/kubelet", "/etc/sysconfig/kubelet", f"{ROOT}/kubelet.env")
+_KUBELET_SETTINGS = (
+    "/etc/default/kubelet",
+    "/etc/sysconfig/kubelet",
+    f"{ROOT}/kubelet.env",
+    f"{ROOT}/kubelet-config.yaml",
+)
+"""The packages' files for extra flags, and Kubespray's."""
 _OTHERS = ("/etc/hosts", "/root/.kube/config", "/etc/haproxy/haproxy.cfg", "/etc/keepalived/keepalived.conf")
 _ALGORITHMS = {256: "ECDSA-P256", 384: "ECDSA-P384", 3072: "RSA-3072", 4096: "RSA-4096"}
 
