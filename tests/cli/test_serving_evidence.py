@@ -8,7 +8,7 @@ import pytest
 from requorum.rehearsal import cluster
 from tests.backup import recovery_site
 
-from .process import finding_codes
+from .process import finding_codes, wait_until
 from .terminal import dialogue
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
@@ -55,3 +55,17 @@ def test_a_member_on_an_old_copy_of_its_disk_is_offered_replacement(sites, evide
     assert code in (0, 3), shown
     assert "its disk is intact" not in shown
     assert site.served() == site.keys
+
+
+def test_the_survivor_of_two_is_rebuilt_unattended(sites):
+    """It runs without a leader until it is fenced, which must not make the outcome look worse."""
+    site = sites(size=2, start=False)
+    site.cluster.set(site.cluster.first, backend_batch_interval="3600000000000")  # only the stop saves the last writes
+    site.cluster.start()
+    keys = site.write()
+    cluster.kill_at_once([site.cluster.running.pop()])
+    inventory, gone = site.cluster.inventory, site.cluster.members.pop()
+    inventory.write_text(inventory.read_text().rpartition(f"  {gone.name}:")[0])
+    wait_until(lambda: site.json("survey")["verdict"]["kind"] == "rebuild", "the quorum is lost")
+    assert site.json("recover", "--powered-off", gone.name, *site.yes)["weaker"] == []
+    assert site.served() == keys

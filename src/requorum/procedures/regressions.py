@@ -12,7 +12,7 @@ from requorum.procedures.model import Plan
 from requorum.reasons import reasons_of, with_warnings
 from requorum.verdict.explain.rolled_back import format_writes
 from requorum.verdict.explain.text import format_since, loss_text
-from requorum.verdict.model import Finding
+from requorum.verdict.model import BARE_DB, OWN_LOG, Finding
 from requorum.warning_codes import WarningCode
 
 _RANK = {"start as is": 0, "rebuild": 1}
@@ -91,7 +91,9 @@ def _compare_source(approved: Plan, current: Plan) -> tuple[str, ...]:
         return ()
     if before.member in {member.name for member in approved.members if member.role == "left out"}:
         return ()  # The source was lost with its host. The new source's loss is compared separately.
-    if after.id != before.id:
+    # A running etcd saves its db when the fence stops it, which can leave nothing in its WAL to replay.
+    was_saved = (before.kind, after.kind) == (OWN_LOG, BARE_DB) and before.member == after.member and not after.salvage
+    if after.id != before.id and not was_saved:
         loses_less = current.loss_at_most >= 0 and (
             current.loss_at_most < approved.loss_at_most or approved.loss_at_most < 0
         )
