@@ -228,7 +228,14 @@ FAULTS: Mapping[str, Fault] = {
     "unmounted-fstab": Fault(inject=_miss_disk, settle=_attach_disk),
     "unmounted-unit": Fault(inject=partial(_miss_disk, unit=True), settle=_attach_disk),
     "late-mount": Fault(inject=_miss_disk, settle=_mount_over_etcd, fits=_starts_empty, spreads=("all",)),
-    "full-disk": Fault(inject=partial(_fill_disk, inodes=False), settle=_only_this_boot, undo=_free_disk),
+    "full-disk": Fault(
+        inject=partial(_fill_disk, inodes=False),
+        settle=_only_this_boot,
+        undo=_free_disk,
+        fits=lambda layout: (
+            not layout.separate_wal
+        ),  # etcd keeps serving while its WAL has space and its db does not grow
+    ),
     "no-inodes": Fault(inject=partial(_fill_disk, inodes=True), settle=_only_this_boot, undo=_free_disk),
     "removed-address": Fault(
         inject=_drop_address,
