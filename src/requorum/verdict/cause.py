@@ -7,6 +7,7 @@ ever evidence, and only the last fatal one.
 from collections.abc import Sequence
 from dataclasses import replace
 
+from requorum import shellwords
 from requorum.abridge import group_subjects
 from requorum.evidence.member_state import state_of
 from requorum.evidence.model import MANUAL_FENCE_PREFIX, MemberEvidence, Survey
@@ -153,11 +154,16 @@ def _without_known_fault(survey: Survey, intact: Sequence[MemberEvidence], findi
         return replace(failed, code="unknown", text=f"{UNKNOWN}{failed.text}", evidence=evidence)
     examined = [member for member in intact if state_of(member).state == "down"]
     if stopped := [member for member in examined if not is_running(member)]:
+        units = _disabled_units(stopped)
         return Cause(
             code="stopped",
             subject=", ".join(member.name for member in stopped),
             text="etcd is not running, and no failure is recorded",
-            evidence=_describe_disabled(stopped),
+            evidence="; ".join(
+                f"{unit} is not enabled on {hosts}, so a boot does not start it"
+                for hosts, unit in group_subjects(units)
+            ),
+            fix="; ".join(f"on {host}, run `{shellwords.join(['systemctl', 'enable', unit])}`" for host, unit in units),
         )
     if not examined:
         return None
@@ -172,13 +178,10 @@ def _without_known_fault(survey: Survey, intact: Sequence[MemberEvidence], findi
     return Cause(code="unknown", subject=subject, text=f"{UNKNOWN}etcd runs, but has no leader")
 
 
-def _describe_disabled(stopped: Sequence[MemberEvidence]) -> str:
-    """Name the units that do not start at boot. Only a recovery may start them, because it knows the safe order."""
-    units = [
+def _disabled_units(stopped: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
+    """Return the hosts and units that do not start at boot. Only a recovery may start them, in a safe order."""
+    return [
         (it.host, it.known_deployment.units[0])
         for it in stopped
         if it.known_deployment and it.known_deployment.units and not it.known_deployment.wanted
     ]
-    return "; ".join(
-        f"{unit} is not enabled on {hosts}, so a boot does not start it" for hosts, unit in group_subjects(units)
-    )
