@@ -97,7 +97,10 @@ def _stops_its_member(finding: Finding, down: Sequence[MemberEvidence]) -> bool:
 
 
 def _first(codes: Sequence[FindingCode], findings: Sequence[Finding]) -> Cause | None:
-    """Return the finding with the earliest code as a cause, together with the members that have the same one."""
+    """Return the finding with the earliest code as a cause, together with the members that have the same one.
+
+    The fix covers every finding with that code. A member may serve once the others are repaired, and keep its fault.
+    """
     for code in codes:
         if matching := [finding for finding in findings if finding.code == code]:
             same = [finding for finding in matching if finding.text == matching[0].text]
@@ -106,7 +109,7 @@ def _first(codes: Sequence[FindingCode], findings: Sequence[Finding]) -> Cause |
                 subject=", ".join(dict.fromkeys(finding.subject for finding in same)),
                 text=same[0].text,
                 evidence=same[0].evidence,
-                fix="; ".join(dict.fromkeys(finding.fix for finding in same if finding.fix)),
+                fix="; ".join(dict.fromkeys(finding.fix for finding in matching if finding.fix)),
             )
     return None
 
