@@ -171,7 +171,7 @@ def test_a_past_failure_refuses_nothing():
     assert plan(cluster(*(stopped(number, ending=killed) for number in ALL))).kind == "start as is"
 
 
-def test_replacement_checks_only_the_new_member():
+def test_replacement_checks_only_what_the_new_member_needs():
     def replace_third(first, last):
         survey = cluster(first, serving(2), last)
         return replace_plan(survey, decide(survey), "m3", run="r1", bin_dir="/opt/etcd")
@@ -179,6 +179,8 @@ def test_replacement_checks_only_the_new_member():
     assert replace_third(disk(serving(1), inodes=0), damaged(3)).kind == "replace member"
     with pytest.raises(Refused, match="port 2380 is in use by nginx"):
         replace_third(serving(1), damaged(3, start=PORT_TAKEN))
+    with pytest.raises(Refused, match="do not resolve on host1"):
+        replace_third(serving(1, unresolved=("10.0.0.3",)), damaged(3))
 
 
 TIMED_OUT = Ending(result="start-timeout", start_timeout="1min 30s")

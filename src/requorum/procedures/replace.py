@@ -98,8 +98,11 @@ def replace_plan(
         raise Refused(displaced_refusal([target.name]), code="open-files-displaced", changed="nothing was changed")
     if refusal := settings.coded_refusal(survey, [target]):
         raise Refused(refusal.text, code=refusal.code, hint=refusal.hint)
-    obstacles.require_none(survey, verdict, [target.name])
     assert target.known_config
+    # The serving members must dial the new one to send it a snapshot.
+    new_names = names.addresses_of(target.known_config.peer_urls)
+    unable = [member.name for member in live if not set(member.unresolved).isdisjoint(new_names)]
+    obstacles.require_none(survey, verdict, [target.name, *unable])
     remaining = [peer for peer in listed if peer is not old]
     urls = target.known_config.peer_urls
     initial_cluster = [f"{peer.name}={url}" for peer in remaining for url in peer.peer_urls if peer.name]
