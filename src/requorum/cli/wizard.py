@@ -327,12 +327,16 @@ def _can_replace(answers: _Answers, name: str) -> bool:
 def _resolve_missing_members(answers: _Answers, judged: SurveyAndVerdict) -> SurveyAndVerdict:
     """Ask the operator to confirm that each unsurveyed member is powered off, and return the new survey and verdict.
 
-    Ask about unreachable hosts first, then about voters that have no host in the inventory.
+    Ask about hosts that no longer have etcd first, then about unreachable ones, and then about voters that have no host
+    in the inventory.
     """
+    if reset := gates.reset_hosts(judged.survey):
+        answers.powered_off += _confirm_reset(reset)
+        judged = _survey(answers)
     while unconfirmed := [name for name in _missing_members(answers, judged) if name not in answers.powered_off]:
         all_reachable = all(member.reachable for member in judged.survey.members)
         answers.powered_off += (
-            _confirm_unlisted(unconfirmed) if all_reachable else _confirm_powered_off(answers, unconfirmed)
+            _confirm_unlisted(unconfirmed, reset) if all_reachable else _confirm_powered_off(answers, unconfirmed)
         )
         judged = _survey(answers)
     return judged
@@ -360,9 +364,29 @@ def _confirm_powered_off(answers: _Answers, unreachable: list[str]) -> list[str]
     return unreachable
 
 
-def _confirm_unlisted(voters: list[str]) -> list[str]:
-    """Return ``voters``, which have no listed host, once the operator confirms that each is off. Raises Refused."""
+def _confirm_reset(reset: list[str]) -> list[str]:
+    """Return ``reset`` once the operator confirms that etcd was removed from each of these hosts. Raises Refused."""
+    for name in reset:
+        _print(f"{name} answers, but neither etcd nor a data dir was found there, as after `kubeadm reset`.")
+        if not _ask_yes_no(f"Was etcd removed from {name}, so that the cluster must do without it?"):
+            raise Refused(
+                "canceled at your request",
+                code="not-confirmed",
+                changed="nothing was changed",
+                hint=f"install and configure etcd on {name}, or name its unit or container in an inventory; see "
+                "`requorum help inventory`",
+            )
+    return reset
+
+
+def _confirm_unlisted(voters: list[str], reset: list[str]) -> list[str]:
+    """Return ``voters``, which have no listed host, once the operator confirms that each is off. Raises Refused.
+
+    ``reset`` has the hosts from which etcd was removed.
+    """
     for name in voters:
+        if reset and _ask_yes_no(f"{name} is still a voting member. Did it run on {' or '.join(reset)}?"):
+            continue
         _print(f"{name} is a voting member, but is not listed. Add it if you can: its disk may have the newest writes.")
         if not _ask_yes_no(f"Are you sure that {name} is powered off and will stay off?"):
             raise Refused(

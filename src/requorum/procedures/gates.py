@@ -268,7 +268,7 @@ def _check_exclusions(survey: Survey, without: Sequence[str]) -> None:
 def _check_members(survey: Survey, verdict: Verdict, without: Sequence[str]) -> None:
     """Raise Refused unless every member, even one without data, can be fenced and started."""
     try:
-        _check_access(survey, without)
+        _check_access(survey, verdict, without)
     except Refused as err:
         _require_startable(survey, verdict, without, err)
     _require_startable(survey, verdict, without)
@@ -279,7 +279,7 @@ def _require_startable(survey: Survey, verdict: Verdict, without: Sequence[str],
     obstacles.require_none(survey, verdict, started, other=other, without=without)
 
 
-def _check_access(survey: Survey, without: Sequence[str]) -> None:
+def _check_access(survey: Survey, verdict: Verdict, without: Sequence[str]) -> None:
     """Raise Refused unless every member can be reached, its settings are known, and its files can be moved."""
     unreachable = {host.name: host.unreachable for host in survey.hosts if host.unreachable}
     for member in survey.members:
@@ -296,7 +296,9 @@ def _check_access(survey: Survey, without: Sequence[str]) -> None:
                 f"{member.name}: {member.config.unknown}",
                 code="config-unknown",
                 changed="nothing was changed",
-                hint=_data_dirs_hint(survey) + "fix the member's etcd configuration (an empty data dir is fine); if "
+                hint=_reset_hint(survey, verdict)
+                if member.host in reset_hosts(survey)
+                else _data_dirs_hint(survey) + "fix the member's etcd configuration (an empty data dir is fine); if "
                 "the host is not a member, use a requorum.yaml that omits it",
             )
         if isinstance(member.deployment, Unknown):
@@ -324,6 +326,25 @@ def _check_access(survey: Survey, without: Sequence[str]) -> None:
                 code="layout-obstacle",
                 hint=f"{member.place.remedy}{alternative if can_exclude else ''}",
             )
+
+
+def reset_hosts(survey: Survey) -> list[str]:
+    """Return the hosts that answer, but have neither etcd nor a data dir in a usual place, if another host has etcd."""
+    if not any(member.known_config for member in survey.members):
+        return []
+    return [member.host for member in survey.members if member.absent and not member.found_data_dirs]
+
+
+def _reset_hint(survey: Survey, verdict: Verdict) -> str:
+    hosts, known = reset_hosts(survey), names.from_survey(survey)
+    # A host that has no etcd cannot always be matched to its voter. If the counts allow it, the missing ones were there.
+    voters = [known.label(voter) for voter in verdict.unsurveyed] if len(verdict.unsurveyed) <= len(hosts) else []
+    off = dict.fromkeys((*(host.name for host in survey.powered_off), *hosts, *voters))
+    command = join(["requorum", "recover", *(word for name in off for word in ("--powered-off", name))])
+    return (
+        f"if etcd was removed from {', '.join(hosts)}, as by `kubeadm reset`, run `{command}` to recover without it "
+        "(the host can stay on); otherwise, install and configure etcd there (an empty data dir is fine)"
+    )
 
 
 def _data_dirs_hint(survey: Survey) -> str:
