@@ -94,10 +94,7 @@ def findings(survey: Survey) -> list[Finding]:
     """Return a danger for each member with either problem. ``survey`` must include the files on bare mount points."""
     members = [member for member in survey.members if missing_mounts(member) or hiding_mount(member)]
     fix = _fix(survey, members)
-    found = [_finding(member, fix) for member in members]
-    # Findings with the same text are shown as one. The others would each repeat the whole procedure.
-    same_steps = "follow the steps that `requorum survey` prints for {}, which include this member"
-    return [it if it.text == found[0].text else replace(it, fix=same_steps.format(found[0].subject)) for it in found]
+    return [_finding(member, fix) for member in members]
 
 
 def _finding(member: MemberEvidence, fix: str) -> Finding:
