@@ -3,7 +3,6 @@
 import datetime
 from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import PurePosixPath
 
 from requorum.evidence.model import Certificate, HostEvidence, MemberEvidence, Survey
 from requorum.verdict.checks.clocks import SET_CLOCK, format_skew
@@ -51,7 +50,7 @@ def _check(certificate: Certificate, member: MemberEvidence, clock: float) -> Fi
             code=code, level=level, subject=member.name, text=text, name="certificates", evidence=dates, fix=fix
         )
 
-    name, days = PurePosixPath(certificate.path).name, (certificate.not_after - clock) / 86400
+    name, days = renewal.file_name(certificate.path), (certificate.not_after - clock) / 86400
     if certificate.fault:
         text = f"certificate {certificate.path}: {certificate.fault}"
         return finding("certificate-unreadable", "danger", text, renewal.MISSING)
@@ -84,8 +83,8 @@ def kubernetes_findings(survey: Survey) -> Iterator[Finding]:
         kubelet = _kubelet_certificate(host)
         if kubelet is not None and kubelet in expired:
             yield _kubelet_finding(host, member, kubelet)
-        if others := [it for it in expired if PurePosixPath(it.path).name not in _KUBELET_FILES]:
-            names = ", ".join(PurePosixPath(it.path).name for it in others)
+        if others := [it for it in expired if renewal.file_name(it.path) not in _KUBELET_FILES]:
+            names = ", ".join(renewal.file_name(it.path) for it in others)
             advice = [renewal.kubernetes_advice(it.path) for it in others]
             can_repair = member is not None and member.start.kubeadm and renewal.AUTHORITY not in advice
             yield Finding(
@@ -101,7 +100,7 @@ def kubernetes_findings(survey: Survey) -> Iterator[Finding]:
 
 def _kubelet_certificate(host: HostEvidence) -> Certificate | None:
     """Return the certificate that kubelet checks when it starts: the one in its kubeconfig, or the one it links to."""
-    by_name = {PurePosixPath(certificate.path).name: certificate for certificate in host.certificates}
+    by_name = {renewal.file_name(certificate.path): certificate for certificate in host.certificates}
     return next((by_name[name] for name in _KUBELET_FILES if name in by_name), None)
 
 

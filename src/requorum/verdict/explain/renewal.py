@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Sequence
-from pathlib import PurePosixPath
 
 from requorum.evidence.model import Certificate, MemberEvidence
 from requorum.shellwords import AND, Syntax, join
@@ -31,9 +30,14 @@ _BY_NAME = {
 }
 
 
+def file_name(path: str) -> str:
+    """Return the last part of a path."""
+    return path.rpartition("/")[2]
+
+
 def kubernetes_advice(path: str) -> str:
     """Return renewal advice for a Kubernetes certificate, based on the file names that kubeadm and kubelet use."""
-    name = PurePosixPath(path).name
+    name = file_name(path)
     return next((advice for pattern, advice in _BY_NAME.items() if re.fullmatch(pattern, name)), OTHER)
 
 
