@@ -72,6 +72,20 @@ def test_every_obstacle_is_listed_at_once_and_its_command_removes_it(world):
     world.assert_recovered(world.recover())
 
 
+def test_closed_paths_and_a_proxy_directory_are_named_and_fixed(up):
+    world = up(user="etcd")
+    stop_after_writes(world, *ALL)
+    world.lab.ssh(
+        "node1", f"chown root:root {CERTIFICATES}/member-node1-key.pem; chmod 600 {CERTIFICATES}/member-node1-key.pem"
+    )
+    world.lab.ssh("node2", "chmod 700 /var/lib")
+    world.lab.ssh("node3", "mkdir /var/lib/etcd/proxy")
+    found = dangers(world)
+    assert [finding["code"] for finding in found] == ["path-denied", "path-denied", "proxy-dir"]
+    run_fixes(world, found)
+    world.assert_recovered(world.recover())
+
+
 def test_a_key_of_another_certificate_is_named(world):
     stop_after_writes(world, *ALL)
     world.lab.ssh("node2", f"cd {CERTIFICATES}; cp node-node2-key.pem member-node2-key.pem")

@@ -96,6 +96,8 @@ KUBELET_PEM = "/var/lib/kubelet/pki/kubelet-client-current.pem"
 CASES = {
     "address gone": ("address-not-local", "danger", third(stopped(3, start=NO_ADDRESS))),
     "port taken": ("port-in-use", "danger", third(stopped(3, start=PORT_TAKEN))),
+    "closed parent": ("path-denied", "danger", third(stopped(3, start=StartFacts(closed_paths=("/srv/",))))),
+    "former proxy": ("proxy-dir", "danger", third(stopped(3, start=StartFacts(has_proxy_dir=True)))),
     "no inodes": ("no-inodes", "danger", third(disk(stopped(3), inodes=0))),
     "inodes without a limit": ("no-inodes", None, third(disk(stopped(3), inodes=None))),
     "data disk full": ("disk-full", "danger", third(disk(stopped(3), free=5 << 20))),

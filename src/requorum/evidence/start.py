@@ -48,6 +48,9 @@ class StartFacts:
     - ``host_addresses``: the host's own addresses without the loopback ones, those of the default routes first.
     - ``file_systems``: those of the data dir and the WAL, followed by those that the supervisor writes to.
     - ``bad_keys``: the private keys that are empty, or do not belong to their certificates.
+    - ``closed_paths``: the TLS files that etcd's user cannot read, and the directories above those and the data that it
+      cannot enter. A directory ends with a slash.
+    - ``has_proxy_dir``: whether the data dir has the directory of etcd's former proxy mode.
     - ``peers``: the connections that this host tried to make to the other members.
     - ``listening``: the ports on which the member's etcd listened both before and after those attempts.
     - ``ca_keys``: each CA certificate of the member whose private key is next to it, and that key's path. It is empty
@@ -63,6 +66,8 @@ class StartFacts:
     taken_ports: tuple[TakenPort, ...] = ()
     file_systems: tuple[FileSystem, ...] = ()
     bad_keys: tuple[str, ...] = ()
+    closed_paths: tuple[str, ...] = ()
+    has_proxy_dir: bool = False
     peers: tuple[PeerProbe, ...] = ()
     listening: tuple[int, ...] = ()
     ca_keys: tuple[tuple[str, str], ...] = ()

@@ -52,6 +52,8 @@ FINDINGS: Mapping[str, str] = {
     "certificate-untrusted": "Another member's CA did not sign this member's peer certificate.",
     "kubernetes-certificate-expired": "A certificate of the Kubernetes control plane has expired.",
     "kubelet-certificate-expired": "kubelet's client certificate has expired.",
+    "path-denied": "The user that etcd runs as cannot enter a parent directory, or cannot read a TLS file.",
+    "proxy-dir": "The data dir has a `proxy` directory, with which etcd does not start as a member.",
     "disk-full": "The member's file system has too little free space for etcd to start.",
     "no-inodes": "The member's file system has too few free inodes for etcd to start.",
     "swap-enabled": "Swap is on, and kubelet is configured to exit if it is.",

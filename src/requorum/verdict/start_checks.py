@@ -28,6 +28,8 @@ START_CHECKS = (
     StartCheck("mount", "the volume that holds the data is mounted", ("volume-not-mounted", "files-hidden-by-mount")),
     StartCheck("space", "the file system has free space", ("disk-full",)),
     StartCheck("inodes", "the file system has free inodes", ("no-inodes",)),
+    StartCheck("permissions", "etcd's user can reach its data and read its TLS files", ("path-denied",)),
+    StartCheck("proxy-dir", "the data dir is not that of a proxy", ("proxy-dir",)),
     StartCheck("address", "the host has the addresses that etcd listens on", ("address-not-local",)),
     StartCheck("port", "etcd's ports are free", ("port-in-use",)),
     StartCheck("name-resolution", "the members' host names resolve", ("unresolved-name",)),

@@ -7,7 +7,7 @@ import grp
 import os
 import pwd
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -60,22 +60,40 @@ def find_denied(data_dir: Path, wal_dir: Path, user: str) -> list[str]:
     This errs on the side of access. An ACL, or a group other than root's, may admit the user, because a unit or a pod can
     add groups.
     """
+    needs = (
+        (path, _READ if path.suffix == ".snap" else _READ | _WRITE | (_ENTER * os.path.isdir(path)))
+        for path in _used_paths(data_dir, wal_dir)
+    )
+    return _denied(needs, user)[:MAX_REPORTED]
+
+
+def find_closed(directories: Sequence[str], files: Sequence[str], user: str) -> list[str]:
+    """Return the ``files`` that ``user`` cannot read, and the parents of all the paths that the user cannot enter.
+
+    A directory is returned with a slash at its end. Like :func:`find_denied`, this errs on the side of access.
+    """
+    paths = [Path(form) for path in (*directories, *files) for form in (path, os.path.realpath(path))]
+    parents = sorted({parent for path in paths for parent in path.parents})
+    closed = [f"{parent}/" for parent in _denied(((parent, _ENTER) for parent in parents), user)]
+    return [*closed, *_denied(((Path(path), _READ) for path in dict.fromkeys(files)), user)]
+
+
+def _denied(needs: Iterable[tuple[Path, int]], user: str) -> list[str]:
     account = _account(user)
     if account is None or account[0] == 0 or account[0] in _DYNAMIC_UIDS:
         return []
     uid, groups = account[0], account[1:]
     denied = []
-    for path in _used_paths(data_dir, wal_dir):
+    for path, needed in needs:
         with contextlib.suppress(OSError):
             info = path.stat()
-            needed = _READ if path.suffix == ".snap" else _READ | _WRITE | (_ENTER * stat.S_ISDIR(info.st_mode))
             if info.st_uid == uid:
                 granted = info.st_mode >> 6
             else:
                 granted = info.st_mode | (info.st_mode >> 3 if info.st_gid or 0 in groups else 0)
             if granted & needed != needed and "system.posix_acl_access" not in xattr_names(path):
                 denied.append(str(path))
-    return denied[:MAX_REPORTED]
+    return denied
 
 
 def give_to_user(data_dir: Path, wal_dir: Path, user: str) -> None:

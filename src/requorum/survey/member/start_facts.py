@@ -116,7 +116,12 @@ def _facts(member: MemberEvidence, peers: Sequence[Peer], connection: Connection
         listeners=tuple(dict.fromkeys((address, 0 if running else port) for address, port in _listeners(config))),
         directories=(member.data_dir, member.wal_dir, *kubelet),
         key_pairs=tuple(pair for pair in pairs if all(pair)),
-        authorities=tuple(dict.fromkeys(filter(None, (config.ca, config.peer.ca if config.peer else "")))),
+        authorities=tuple(
+            path
+            for path in dict.fromkeys((config.ca, config.peer.ca if config.peer else ""))
+            if path in config.certificates
+        ),
+        user="" if deployment.image or deployment.in_helper else deployment.user,
         peers=tuple(peer for peer in peers if peer.member != member.name and config.listen_urls),
     )
     try:
@@ -154,7 +159,7 @@ def _host_and_port(url: str) -> tuple[str, int] | None:
 
 
 def _measure_in_shell(host: Shell, needs: Needs) -> StartFacts:
-    """Measure a host that has no Python. Its private keys and its firewall tool are not examined."""
+    """Measure a host that has no Python. Only its addresses, ports, file systems and connections are examined."""
     arguments = [
         *(("bind", *listener) for listener in needs.listeners),
         *(("disk", directory, "-") for directory in needs.directories),

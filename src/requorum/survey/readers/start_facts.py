@@ -19,7 +19,7 @@ from pathlib import Path
 
 from requorum.evidence.start import FileSystem, Firewall, Outcome, PeerProbe, StartFacts, TakenPort
 from requorum.hosts.parallel import Task
-from requorum.hosts.system import commands, etcd_cmdline, processes, sockets
+from requorum.hosts.system import commands, etcd_cmdline, ownership, processes, sockets
 
 CONNECT_SECONDS = 4.0
 """The time for one connection. The kernel repeats a lost SYN after one and three seconds."""
@@ -47,13 +47,19 @@ class Peer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Needs:
-    """What to measure. ``listeners`` are addresses and ports; the port is 0 if etcd already holds it."""
+    """What to measure.
+
+    - ``listeners``: addresses and ports. The port is 0 if etcd already holds it.
+    - ``directories``: the data dir, the WAL directory, and any others that a start writes to.
+    - ``user``: the user that opens those two and the TLS files. Empty in a container, which has other parent directories.
+    """
 
     listeners: tuple[tuple[str, int], ...]
     directories: tuple[str, ...]
     key_pairs: tuple[tuple[str, str], ...]
     authorities: tuple[str, ...]
     peers: tuple[Peer, ...]
+    user: str
 
 
 def measure(needs: Needs) -> StartFacts:
@@ -64,6 +70,7 @@ def measure(needs: Needs) -> StartFacts:
     taken = {port: address for (address, port), error in errors.items() if error == errno.EADDRINUSE}
     file_systems = (_file_system(directory) for directory in needs.directories)
     authorities = needs.authorities if shutil.which("openssl", path=commands.PATH) else ()
+    tls_files = [*(path for pair in needs.key_pairs for path in pair), *needs.authorities]
     return StartFacts(
         hostname=socket.gethostname(),
         missing_addresses=tuple(dict.fromkeys(missing)),
@@ -71,6 +78,8 @@ def measure(needs: Needs) -> StartFacts:
         taken_ports=tuple(filter(None, (_taken_port(address, port) for port, address in taken.items()))),
         file_systems=tuple(filter(None, file_systems)),
         bad_keys=tuple(dict.fromkeys(key for certificate, key in needs.key_pairs if _is_bad_key(certificate, key))),
+        closed_paths=tuple(ownership.find_closed(needs.directories[:2], tls_files, needs.user) if needs.user else ()),
+        has_proxy_dir=os.path.isdir(os.path.join(needs.directories[0], "proxy")),  # a file of that name is a fence
         peers=tuple(filter(None, (probe.result() for probe in probes))),
         ca_keys=tuple((ca, key) for ca in authorities for key in _key_names(ca) if os.path.isfile(key)),
         firewall=_firewall(),

@@ -1,11 +1,11 @@
-"""Report what a member's host lacks for a start: its addresses, free ports, space and inodes."""
+"""Report what a member's host lacks for a start: its addresses, free ports, space, inodes and access to its files."""
 
 from collections.abc import Iterator
 
 from requorum.evidence.member_state import state_of
 from requorum.evidence.model import MemberEvidence, Survey
 from requorum.evidence.start import TakenPort
-from requorum.shellwords import join, quote
+from requorum.shellwords import AND, join, quote
 from requorum.verdict.checks import certificates, peer_connections
 from requorum.verdict.model import Finding
 
@@ -22,7 +22,7 @@ def findings(survey: Survey) -> list[Finding]:
     found = [*certificates.kubernetes_findings(survey), *peer_connections.findings(survey)]
     for member in survey.members:
         found += [*_missing_addresses(member), *(_taken_port(member, port) for port in member.start.taken_ports)]
-        found += _exhausted_file_systems(member)
+        found += [*_exhausted_file_systems(member), *_closed_paths(member), *_proxy_dir(member)]
     return found
 
 
@@ -95,3 +95,37 @@ def _exhausted_file_systems(member: MemberEvidence) -> Iterator[Finding]:
                 evidence=f"{free >> 20} MiB is free",
                 fix=f"on {member.host}, run `du -m {largest}` to find large files, and remove some{keep}",
             )
+
+
+def _closed_paths(member: MemberEvidence) -> Iterator[Finding]:
+    paths, user = member.start.closed_paths, member.known_deployment.user if member.known_deployment else ""
+    if not paths:
+        return
+    directories, files = (
+        [path for path in paths if path.endswith("/")],
+        [path for path in paths if not path.endswith("/")],
+    )
+    commands = [join(["chmod", "a+x", *directories])] if directories else []
+    commands += [join(["chown", user, *files, AND, "chmod", "u+r", *files])] if files else []
+    yield Finding(
+        code="path-denied",
+        level="warning" if state_of(member).state == "serving" else "danger",
+        subject=member.name,
+        text=f"etcd runs as user {user}, which is denied access to {', '.join(paths)}",
+        evidence="their owners and modes admit neither that user nor any group but root's",
+        fix=f"on {member.host}, run `{' && '.join(commands)}`",
+    )
+
+
+def _proxy_dir(member: MemberEvidence) -> Iterator[Finding]:
+    """Report the directory that etcd leaves if it once fell back to being a proxy. It holds no data."""
+    if member.start.has_proxy_dir:
+        path = f"{member.data_dir}/proxy"
+        yield Finding(
+            code="proxy-dir",
+            level="danger",
+            subject=member.name,
+            text="the data dir has a directory named proxy, so etcd does not start as a member",
+            evidence=f"{path} exists",
+            fix=f"on {member.host}, run `{join(['mv', '-T', path, f'{path}.old'])}`",
+        )
