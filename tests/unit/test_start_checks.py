@@ -186,6 +186,9 @@ def test_replacement_checks_only_what_the_new_member_needs():
 
 
 TIMED_OUT = Ending(result="start-timeout", start_timeout="1min 30s")
+CRASHED_ON_DB = cluster(
+    serving(1), serving(2), stopped(3, ending=replace(PANIC, last_fatal_line="page 3 already freed"))
+)
 CAUSES = {
     "healthy": (None, "", cluster(*map(serving, ALL))),
     "power cut": ("stopped", "m1, m2, m3", cluster(*map(stopped, ALL))),
@@ -205,6 +208,8 @@ CAUSES = {
     "obstacle before damage": ("port-in-use", "m3", cluster(damaged(1), damaged(2), stopped(3, start=PORT_TAKEN))),
     "timeout": ("start-timed-out", "m1, m2, m3", cluster(*(stopped(number, ending=TIMED_OUT) for number in ALL))),
     "old failure of a serving member": ("stopped", "m3", cluster(serving(1, ending=PANIC), serving(2), stopped(3))),
+    "crash on a db that was partly read": ("db-damaged", "m3", replace(CRASHED_ON_DB, verified=False)),
+    "crash on a db that is intact": ("unknown", "m3", CRASHED_ON_DB),
     "unexplained failure": ("unknown", "m3", third(stopped(3, ending=PANIC))),
     "no leader": ("unknown", "m1, m2, m3", cluster(*map(leaderless, ALL))),
     "not examined": (None, "", cluster(*(changed(serving(n), live=Unknown(code="failed", unknown="?")) for n in ALL))),

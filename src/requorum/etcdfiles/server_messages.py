@@ -92,6 +92,11 @@ def missing_commit_index(error: str) -> int:
     return int(match[1]) if match else 0
 
 
+def disaster_of(error: str) -> str:
+    """Return the value in :data:`PAGES` for an error, or an empty string if it is not a known one."""
+    return next((page for message, page in PAGES.items() if message in error), "")
+
+
 def was_told_to_stop(log: str) -> bool:
     """Return whether the last start in a server log ended with a request to shut down."""
     return bool(_TOLD_TO_STOP.search(_last_start(log)))

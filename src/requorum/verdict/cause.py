@@ -1,7 +1,7 @@
 """Choose the reason why members are down from a verdict's findings.
 
-Invariant: a cause is a finding about a member that is not serving, or about data that is hidden. A log line is only
-ever evidence, and only the last fatal one.
+Invariant: a cause is a finding about a member that is not serving, or about data that is hidden. Of a log, only the
+last fatal line counts, and only if no file that was read in full contradicts it.
 """
 
 from collections.abc import Sequence
@@ -61,6 +61,7 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
     hidden_data = [finding for finding in findings if check_of(finding.code) == "mount" and finding.level == "danger"]
     obstacles = [finding for finding in about_down if _prevents_start(finding, survey)]
     damage = [finding for finding in about_down if _stops_its_member(finding, down)]
+    damage += [] if survey.verified else _damage_in_logs(down)
     broken = {finding.subject for finding in damage}
     intact = [member for member in down if member.reachable and member.name not in broken]
     # A lost or damaged minority does not explain why the other members are down too.
@@ -94,6 +95,16 @@ def _stops_its_member(finding: Finding, down: Sequence[MemberEvidence]) -> bool:
     if finding.code not in _FILE_DAMAGE:
         return finding.code in _DAMAGE
     return any(member.name == finding.subject and member.reachable and disk_start_blocker(member) for member in down)
+
+
+def _damage_in_logs(down: Sequence[MemberEvidence]) -> list[Finding]:
+    """Return the damage on which etcd crashed. A quick survey does not read enough of a file to find all of it."""
+    codes: dict[str, FindingCode] = {"torn-db": "db-damaged", "corrupt-wal": "wal-damaged"}
+    return [
+        Finding(code=codes[member.ending.disaster], level="warning", subject=member.name, text="")
+        for member in down
+        if member.ending and member.ending.disaster in codes
+    ]
 
 
 def _first(codes: Sequence[FindingCode], findings: Sequence[Finding]) -> Cause | None:

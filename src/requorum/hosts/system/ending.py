@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
+from requorum.etcdfiles import server_messages
+
 Result = Literal["unknown", "stopped", "failed", "killed", "out-of-memory", "start-timeout"]
 MemoryScope = Literal["", "limit", "host"]
 SIGKILL, SIGTERM = 9, 15
@@ -68,6 +70,11 @@ class Ending:
     probes: tuple[Probe, ...] = ()
     hindrance: str = ""
     log_command: str = ""
+
+    @property
+    def disaster(self) -> str:
+        """The kind of damage that the last fatal line points to, such as ``torn-db``, or an empty string."""
+        return server_messages.disaster_of(self.last_fatal_line)
 
     @property
     def probably_out_of_memory(self) -> bool:
