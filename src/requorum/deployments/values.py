@@ -132,3 +132,25 @@ def has_fixed_settings(deployment: DeploymentInfo | None) -> bool:
 def is_plain_process(deployment: DeploymentInfo) -> bool:
     """Return whether only the operator or requorum starts the member, with the operator's binaries."""
     return not (deployment.supervised or deployment.in_helper)
+
+
+def as_static_pod(deployment: DeploymentInfo | None) -> StaticPodDeployment | None:
+    """Return the deployment if kubelet runs it from a manifest, for code about kubelet or kubeadm."""
+    return deployment if isinstance(deployment, StaticPodDeployment) else None
+
+
+def engine_and_container(deployment: DeploymentInfo | None) -> tuple[str, str] | None:
+    """Return the engine's client and the container's name, if the same container is stopped and started each time."""
+    return (deployment.engine, deployment.name) if isinstance(deployment, ExistingDeployment) else None
+
+
+def config_and_log(deployment: DeploymentInfo | None) -> tuple[str, str] | None:
+    """Return the config file and the server log with which an operator starts a plain process."""
+    return (deployment.config, deployment.log) if isinstance(deployment, ProcessDeployment) else None
+
+
+def container_definition(deployment: DeploymentInfo | None) -> str:
+    """Return the file on the member's host that defines its container, or an empty string if there is none."""
+    if isinstance(deployment, StaticPodDeployment):
+        return deployment.manifest
+    return deployment.run_at if isinstance(deployment, ContainerDeployment) else ""

@@ -22,6 +22,10 @@ from requorum.deployments.staticpod.values import Daemon as Daemon
 from requorum.deployments.staticpod.values import KubeletEvidence as KubeletEvidence
 from requorum.deployments.values import MANUAL_FENCE_PREFIX as MANUAL_FENCE_PREFIX
 from requorum.deployments.values import Deployment as Deployment
+from requorum.deployments.values import as_static_pod as as_static_pod
+from requorum.deployments.values import config_and_log as config_and_log
+from requorum.deployments.values import container_definition as container_definition
+from requorum.deployments.values import engine_and_container as engine_and_container
 from requorum.deployments.values import has_fixed_settings as has_fixed_settings
 from requorum.etcd.binaries import Binaries as Binaries
 from requorum.etcdfiles.wal import waldir

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from requorum.evidence.kubeadm import HostRepair, Repair, addresses_in, substitute
 from requorum.evidence.member_state import state_of
-from requorum.evidence.model import Certificate, MemberEvidence, Survey, Unknown
+from requorum.evidence.model import Certificate, MemberEvidence, Survey, Unknown, as_static_pod
 from requorum.procedures.repairs import VALIDITY_SECONDS
 
 _TO_BE_STOPPED = Unknown(code="not-running", unknown="etcd is stopped for the repair")
@@ -48,8 +48,8 @@ def _member(member: MemberEvidence, repair: Repair) -> MemberEvidence:
         peers=tuple(probe for probe in member.start.peers if moves.keys().isdisjoint(addresses_in(probe.url))),
     )
     member = replace(member, start=start, certificates=_certificates(member.certificates, own, member.clock))
-    config, deployment = member.known_config, member.known_deployment
-    if config is None or deployment is None or deployment.kind != "static-pod":
+    config, deployment = member.known_config, as_static_pod(member.known_deployment)
+    if config is None or deployment is None:
         return member
     edited = {old: moves[old] for edit in own.edits if edit.path == deployment.manifest for old in edit.old}
     config = replace(

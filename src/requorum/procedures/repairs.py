@@ -27,7 +27,7 @@ from requorum.evidence.kubeadm import (
     Repair,
     addresses_in,
 )
-from requorum.evidence.model import MemberEvidence, Survey
+from requorum.evidence.model import MemberEvidence, Survey, as_static_pod
 from requorum.grammar import format_count, join_names
 from requorum.procedures import gates, outlines, repair_advice
 from requorum.procedures.choices import Choices
@@ -177,7 +177,7 @@ def _address_problem(survey: Survey, host: Installation, addresses: Mapping[str,
 
 
 def _is_static_pod(member: MemberEvidence) -> bool:
-    return member.known_deployment is not None and member.known_deployment.kind == "static-pod"
+    return as_static_pod(member.known_deployment) is not None
 
 
 def _edits(host: Installation, moves: Sequence[Move]) -> Iterator[Edit]:

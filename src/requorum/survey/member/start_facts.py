@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 from requorum import shell_scripts
 from requorum.errors import RequorumError
 from requorum.evidence.member_state import state_of
-from requorum.evidence.model import Certificate, HostEvidence, MemberConfig, MemberEvidence
+from requorum.evidence.model import Certificate, HostEvidence, MemberConfig, MemberEvidence, as_static_pod
 from requorum.evidence.start import FileSystem, Outcome, PeerProbe, StartFacts, TakenPort
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import Task, parallel_map
@@ -107,7 +107,7 @@ def _facts(member: MemberEvidence, peers: Sequence[Peer], connection: Connection
     if config is None or deployment is None:
         return StartFacts()
     running = member.known_process is None or member.known_process.running
-    kubelet = _KUBELET_DIRECTORIES if "kubelet.service" in deployment.units else ()
+    kubelet = _KUBELET_DIRECTORIES if as_static_pod(deployment) else ()
     pairs = [
         (config.server_certificate, config.server_key),
         *([(config.peer.cert, config.peer.key)] if config.peer else []),

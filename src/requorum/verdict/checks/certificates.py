@@ -4,7 +4,7 @@ import datetime
 from collections.abc import Iterator
 from dataclasses import replace
 
-from requorum.evidence.model import Certificate, HostEvidence, MemberEvidence, Survey
+from requorum.evidence.model import Certificate, HostEvidence, MemberEvidence, Survey, as_static_pod
 from requorum.verdict.checks.clocks import SET_CLOCK, format_skew
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.explain import renewal
@@ -105,7 +105,7 @@ def _kubelet_certificate(host: HostEvidence) -> Certificate | None:
 
 
 def _kubelet_finding(host: HostEvidence, member: MemberEvidence | None, certificate: Certificate) -> Finding:
-    runs_etcd = bool(member and member.known_deployment and "kubelet.service" in member.known_deployment.units)
+    runs_etcd = member is not None and as_static_pod(member.known_deployment) is not None
     exits = member is not None and member.start.kubeadm and not member.start.kubelet_can_bootstrap
     return Finding(
         code="kubelet-certificate-expired",

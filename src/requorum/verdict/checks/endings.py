@@ -1,7 +1,14 @@
 """Report how each member's etcd last ended. All of this is known only from a past start, so none of it is a danger."""
 
 from requorum import shellwords
-from requorum.evidence.model import Ending, MemberEvidence, Survey
+from requorum.evidence.model import (
+    Ending,
+    MemberEvidence,
+    Survey,
+    as_static_pod,
+    container_definition,
+    engine_and_container,
+)
 from requorum.grammar import format_count, format_duration
 from requorum.shellwords import AND, INTO
 from requorum.verdict.checks import kubelet
@@ -37,8 +44,8 @@ def lasting_cause(member: MemberEvidence) -> Finding | None:
 
     A run only sees etcd serve for a few seconds. It repairs the data, but not a probe, a limit or a cgroup driver.
     """
-    deployment, ending = member.known_deployment, member.ending
-    if ending is None or deployment is None or deployment.kind != "static-pod":
+    ending = member.ending
+    if ending is None or not as_static_pod(member.known_deployment):
         return None
     if faults := _probe_faults(member, ending, in_place=True):
         return faults[0]
@@ -107,8 +114,6 @@ def _drop_in(member: MemberEvidence, topic: str, setting: str, purpose: str) -> 
 
 
 def _more_memory(member: MemberEvidence, ending: Ending) -> str:
-    deployment = member.known_deployment
-    assert deployment
     if ending.memory_scope == "host" or not ending.memory_limit:
         return f"on {member.host}, run `ps -eo rss,pid,comm --sort=-rss | head` to find what to stop, or add memory"
     if ending.memory_setting in ("MemoryMax", "MemoryLimit"):
@@ -116,20 +121,16 @@ def _more_memory(member: MemberEvidence, ending: Ending) -> str:
     # etcd maps its whole db, and needs about as much again for its index and for a snapshot.
     db_size = member.readable_db.file_size if member.readable_db else 0
     size = max(4 * ending.memory_limit, 2 * db_size, 1 << 30) >> 20
-    if deployment.kind == "existing-container":
-        words = [deployment.engine, "update", f"--memory={size}m", f"--memory-swap={2 * size}m", deployment.name]
+    if container := engine_and_container(member.known_deployment):
+        words = [container[0], "update", f"--memory={size}m", f"--memory-swap={2 * size}m", container[1]]
         return f"on {member.host}, run `{shellwords.join(words)}`, and raise the limit in the tool that created it"
     return f"raise {ending.memory_setting} to {size} MiB or more in {_definition(member)}"
 
 
 def _definition(member: MemberEvidence) -> str:
     """Return where the member's container is defined."""
-    deployment = member.known_deployment
-    if deployment and deployment.kind == "static-pod":
-        return f"{deployment.manifest} on {member.host}"
-    if deployment and deployment.kind == "container":
-        return f"{deployment.run_at} on {member.host}"
-    return "the chart or Compose file"
+    path = container_definition(member.known_deployment)
+    return f"{path} on {member.host}" if path else "the chart or Compose file"
 
 
 def _more_patience(member: MemberEvidence, ending: Ending) -> str:
@@ -142,8 +143,8 @@ def _probe_faults(member: MemberEvidence, ending: Ending, *, in_place: bool) -> 
 
     A command is offered only if the manifest is ``in_place``, because a fence moves it.
     """
-    deployment, faulty = member.known_deployment, [probe for probe in ending.probes if probe.fault]
-    if not faulty or deployment is None or deployment.kind != "static-pod":
+    deployment, faulty = as_static_pod(member.known_deployment), [probe for probe in ending.probes if probe.fault]
+    if not faulty or deployment is None:
         return []
     names = " and ".join(probe.name for probe in faulty)
     fix = f"correct {names} in {_definition(member)}"

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from requorum.evidence.member_state import state_of
-from requorum.evidence.model import MemberEvidence, Survey
+from requorum.evidence.model import MemberEvidence, Survey, as_static_pod
 from requorum.evidence.start import TakenPort
 from requorum.shellwords import AND, join, quote
 from requorum.verdict.checks import certificates, peer_connections
@@ -31,7 +31,7 @@ def _missing_addresses(member: MemberEvidence) -> Iterator[Finding]:
     if config is None or not facts.missing_addresses:
         return
     missing, current = " and ".join(facts.missing_addresses), (*facts.host_addresses, "NEW_ADDRESS")[0]
-    if facts.kubeadm and member.known_deployment and "kubelet.service" in member.known_deployment.units:
+    if facts.kubeadm and as_static_pod(member.known_deployment):
         change = f"run `{join(['requorum', 'recover', '--change-address', f'{member.host}={current}'])}`"
     else:
         places = dict.fromkeys(setting.where.partition(":")[0] for setting in config.settings if "urls" in setting.name)

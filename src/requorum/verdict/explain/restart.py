@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from requorum.evidence.model import HostEvidence, MemberEvidence
+from requorum.evidence.model import HostEvidence, MemberEvidence, as_static_pod, config_and_log, engine_and_container
 from requorum.shellwords import BACKGROUND, PIPE, THEN, Line, Syntax, line, operands
 
 
@@ -23,8 +23,8 @@ def commands_for(member: MemberEvidence, control_plane: HostEvidence | None = No
         for service in services
         if service.active == "active"
     ]
-    deployment, names = member.known_deployment, [pod.pod for pod in pods]
-    if deployment and deployment.kind == "static-pod":
+    names = [pod.pod for pod in pods]
+    if deployment := as_static_pod(member.known_deployment):
         stop = line("systemctl", "stop", "kubelet"), _stop_pods(deployment.socket, [deployment.pod, *names])
         return Restart(stop, (line("systemctl", "start", "kubelet"), *clients))
     if pods:  # kubelet starts them again
@@ -41,16 +41,14 @@ def _without_kubelet(member: MemberEvidence) -> Restart:
         units = operands(*deployment.units)
         start = _group("systemctl", "reset-failed", *units, THEN, "systemctl", "start", "--no-block", *units)
         return Restart((line("systemctl", "stop", *units),), (start,))
-    if deployment and deployment.kind == "existing-container":
-        client, name = deployment.engine.rpartition("/")[2], operands(deployment.name)
+    if container := engine_and_container(deployment):
+        client, name = container[0].rpartition("/")[2], operands(container[1])
         return Restart((line(client, "stop", *name),), (line(client, "start", *name),))
     stop: tuple[Line, ...] = ()
     for pid in filter(None, member.known_process.pids if member.known_process else ()):
         stop += (line("kill", str(pid)), line("tail", f"--pid={pid}", "-f", "/dev/null"))
-    if deployment and deployment.kind == "process":
-        start = line(
-            "etcd", "--config-file", deployment.config, Syntax(">>"), deployment.log, Syntax("2>&1"), BACKGROUND
-        )
+    if files := config_and_log(deployment):
+        start = line("etcd", "--config-file", files[0], Syntax(">>"), files[1], Syntax("2>&1"), BACKGROUND)
         return Restart(stop, (Line(f"({start})"),))  # a bare & would put the whole chain in the background
     return Restart(stop, ())
 
