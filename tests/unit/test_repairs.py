@@ -14,6 +14,7 @@ from requorum.errors import Refused, UsageError
 from requorum.evidence.kubeadm import NO_REPAIR, Installation, Issued, Move, Setup, substitute
 from requorum.evidence.model import Binaries, Certificate, HostEvidence
 from requorum.evidence.start import StartFacts
+from requorum.hosts.system.peer_transfer import PeerTls
 from requorum.procedures import outage, recover, repair_advice, repaired_survey, repairs
 from requorum.procedures.choices import Choices
 from requorum.procedures.model import Plan
@@ -161,7 +162,8 @@ def test_a_renewal_that_cannot_work_is_refused_with_the_commands(changes, comman
 def test_a_host_from_another_installer_is_refused_with_the_commands():
     survey = survey_of([host(1, "10.0.0.9", days=-1)])
     (member,) = survey.members
-    config = replace(member.config, ca="/ssl/ca.pem", certificates=(f"{PKI}/etcd/peer.crt",))
+    peer = PeerTls(ca="/ssl/ca.pem", cert=f"{PKI}/etcd/peer.crt", key=f"{PKI}/etcd/peer.key")
+    config = replace(member.config, peer=peer, certificates=(peer.cert,))
     survey = replace(survey, members=(replace(member, config=config),))
     with pytest.raises(Refused) as caught:
         choose(

@@ -9,6 +9,7 @@ from requorum.evidence.model import MemberEvidence
 from requorum.grammar import join_names
 from requorum.reasons import Reason
 from requorum.shellwords import AND, INTO, Syntax, join, quote
+from requorum.verdict.explain import renewal
 
 KUBECTL = ("kubectl", f"--kubeconfig={ROOT}/admin.conf")
 _RERUN = "then rerun this command"
@@ -53,39 +54,26 @@ def other_family(host: str, new: str) -> Problem:
 
 def address_without_kubeadm(host: str, member: MemberEvidence | None, old: Sequence[str], new: str) -> Problem:
     """Describe a new address on a host whose etcd or control plane comes from another installer."""
-    deployment, config = (member.known_deployment, member.known_config) if member else (None, None)
+    deployment = member.known_deployment if member else None
     steps = [f"put {new} in the installer's inventory"]
     if deployment and deployment.files and old:
         steps.append(f"on {host}, run `{_sed(dict.fromkeys(old, new), *deployment.files)}`")
-    for item in member.certificates if member and config else ():
-        if config and {*item.names} & {*old} and new not in item.names:
-            names = ",".join(f"{'DNS' if _is_name(name) else 'IP'}:{name}" for name in (*item.names, new))
-            extensions = Syntax(f"<(echo {quote(f'subjectAltName={names}')})")
-            steps.append(f"run `{_reissue(item.path, config.ca, '-extfile', extensions)}` with the CA's key as CA_KEY")
+    for item in member.certificates if member else ():
+        if member and {*item.names} & {*old} and new not in item.names:
+            steps.append(renewal.signing_advice(item, member, (*item.names, new), template=True))
     steps.append(f"then run `{shellwords.requorum('recover')}`")
     return Problem(host, "kubeadm did not install it", "; ".join(steps))
 
 
-def _is_name(name: str) -> bool:
-    return ":" not in name and not name.replace(".", "").isdecimal()
-
-
-def _reissue(path: str, ca: str, *options: str | Syntax) -> str:
-    """Return a command that signs a certificate again, with its key and names, and keeps the old file."""
-    sign = ["openssl", "x509", "-in", f"{path}.old", "-CA", ca, "-CAkey", "CA_KEY", "-CAcreateserial", "-days", "365"]
-    return join(["cp", "-p", path, f"{path}.old", AND, *sign, *options, "-out", path])
-
-
 def renewal_without_kubeadm(host: str, member: MemberEvidence | None, paths: Sequence[str]) -> Problem:
     """Describe expired certificates that kubeadm did not issue."""
-    config = member.known_config if member else None
-    own = [path for path in paths if config and path in config.certificates and path != config.ca]
-    steps = [f"on {host}, run `{_reissue(path, config.ca)}` with the CA's key as CA_KEY" for path in own if config]
-    if any(path.startswith("/etc/ssl/etcd/ssl/") for path in paths):
-        steps = [
-            "run Kubespray's `ansible-playbook -b cluster.yml --tags etcd-secrets -e force_etcd_cert_refresh=true`"
-        ]
-    elif rest := [path for path in paths if path not in own]:
+    own = (
+        {it.path: renewal.etcd_advice(it, member, template=True) for it in member.certificates if it.path in paths}
+        if member
+        else {}
+    )
+    steps = [*dict.fromkeys(own.values())]
+    if rest := [path for path in paths if path not in own]:
         steps.append(f"renew {join_names(rest)} with the tool that issued it")
     steps.append(f"then run `{shellwords.requorum('recover')}`")
     return Problem(host, f"kubeadm did not issue {join_names(paths)}", "; ".join(steps))

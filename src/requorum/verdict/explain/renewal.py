@@ -3,11 +3,11 @@
 import re
 from collections.abc import Sequence
 
-from requorum.evidence.model import Certificate, MemberEvidence
-from requorum.shellwords import AND, Syntax, join
+from requorum.evidence.model import Certificate, MemberConfig, MemberEvidence
+from requorum.shellwords import AND, PIPE, join
 
 KUBEADM = "run `kubeadm certs renew all`, then restart the control-plane pods"
-KUBESPRAY = "run Kubespray's cluster.yml with `-e force_etcd_cert_refresh=true`"
+KUBESPRAY = "run Kubespray's `ansible-playbook -b cluster.yml --tags etcd-secrets -e force_etcd_cert_refresh=true`"
 AUTHORITY = "kubeadm does not renew a CA: issue a new CA certificate and distribute it to all servers and clients"
 KUBELET = (
     "kubelet renews this certificate itself if rotateCertificates is enabled, so check its log and pending "
@@ -20,6 +20,7 @@ OTHER = "kubeadm does not manage this certificate; renew it with the tool that i
 REPAIR = "run `requorum recover --renew-certificates`"
 MISSING = "put the file back; a backup that was taken with `include_secrets` has it"
 
+_CA_KEY = "CA_KEY"
 _KUBEADM_DIRECTORY = "/etc/kubernetes/pki/"
 _KUBESPRAY_DIRECTORY = "/etc/ssl/etcd/ssl/"
 _BY_NAME = {
@@ -41,8 +42,8 @@ def kubernetes_advice(path: str) -> str:
     return next((advice for pattern, advice in _BY_NAME.items() if re.fullmatch(pattern, name)), OTHER)
 
 
-def etcd_advice(certificate: Certificate, member: MemberEvidence) -> str:
-    """Return renewal advice for one of an etcd member's certificates."""
+def etcd_advice(certificate: Certificate, member: MemberEvidence, *, template: bool = False) -> str:
+    """Return renewal advice for one of an etcd member's certificates. See :func:`signing_advice` for ``template``."""
     config = member.known_config
     is_ca = config is not None and certificate.path in (config.ca, config.peer and config.peer.ca)
     if is_ca or kubernetes_advice(certificate.path) is AUTHORITY:
@@ -50,55 +51,46 @@ def etcd_advice(certificate: Certificate, member: MemberEvidence) -> str:
     if member.start.kubeadm and certificate.path.startswith(_KUBEADM_DIRECTORY):
         is_serving = member.status and member.status.leader
         return f"on {member.host}, {KUBEADM}" if is_serving else REPAIR
-    return _signing_advice(certificate, member, certificate.names)
+    return signing_advice(certificate, member, certificate.names, template=template)
 
 
 def reissue_advice(certificate: Certificate, member: MemberEvidence, missing: Sequence[str]) -> str:
     """Return how to get a certificate that also covers the ``missing`` names and addresses."""
     if member.start.kubeadm and certificate.path.startswith(_KUBEADM_DIRECTORY):
         return f"run `{join(['requorum', 'recover', '--change-address', f'{member.host}={missing[0]}'])}`"
-    return _signing_advice(certificate, member, [*certificate.names, *missing])
+    return signing_advice(certificate, member, [*certificate.names, *missing])
 
 
-def _signing_advice(certificate: Certificate, member: MemberEvidence, names: Sequence[str]) -> str:
-    """Return the OpenSSL commands that sign a certificate again, if its key and its CA's key are on the host."""
-    config, path = member.known_config, certificate.path
-    signed_by = (
-        {}
-        if config is None
-        else {
-            config.cert: (config.key, config.ca),
-            config.server_certificate: (config.server_key, config.ca),
-            **({config.peer.cert: (config.peer.key, config.peer.ca)} if config.peer else {}),
-        }
-    )
-    key, ca = signed_by.get(path, ("", ""))
-    ca_key = dict(member.start.ca_keys).get(ca)
-    if not (key and ca_key):
-        issuer = KUBESPRAY if path.startswith(_KUBESPRAY_DIRECTORY) else "use the tool that issued it"
+def signing_advice(
+    certificate: Certificate, member: MemberEvidence, names: Sequence[str], *, template: bool = False
+) -> str:
+    """Return how to sign a certificate again for ``names``.
+
+    With OpenSSL and the CA's key on the host, that is a command. Otherwise, it is one with a blank only as a ``template``.
+    """
+    path = certificate.path
+    key, ca = _key_and_ca(member.known_config, path)
+    from_kubespray = path.startswith(_KUBESPRAY_DIRECTORY)
+    ca_key = dict(member.start.ca_keys).get(ca, _CA_KEY if template and not from_kubespray else "")
+    if not (key and ca and ca_key):
+        issuer = KUBESPRAY if from_kubespray else "use the tool that issued it"
         return f"replace {path} on {member.host} with one for {', '.join(names) or certificate.subject}: {issuer}"
     alternatives = ",".join(f"{'IP' if re.fullmatch(r'[0-9.]+|.*:.*', name) else 'DNS'}:{name}" for name in names)
     extensions = ["extendedKeyUsage=serverAuth,clientAuth", *([f"subjectAltName={alternatives}"] if names else [])]
     request, new = f"{path}.csr", f"{path}.new"
-    signer = ["-CA", ca, "-CAkey", ca_key, "-CAcreateserial", "-days", "365", "-extfile", "/dev/stdin"]
-    commands = (
-        join(["openssl", "x509", "-x509toreq", "-in", path, "-signkey", key, "-out", request]),
-        join(
-            [
-                "printf",
-                r"%s\n",
-                *extensions,
-                Syntax("|"),
-                "openssl",
-                "x509",
-                "-req",
-                "-in",
-                request,
-                *signer,
-                "-out",
-                new,
-            ]
-        ),
-        join(["cp", "-p", path, f"{path}.old", AND, "cp", new, path]),
-    )
-    return f"on {member.host}, run `{' && '.join(commands)}`"
+    # OpenSSL signs only a request or a self-signed certificate, and a request made this way has no extensions.
+    make_request = join(["openssl", "x509", "-x509toreq", "-in", path, "-signkey", key, "-out", request])
+    sign = ["openssl", "x509", "-req", "-in", request, "-CA", ca, "-CAkey", ca_key, "-CAcreateserial", "-days", "365"]
+    sign_request = join(["printf", r"%s\n", *extensions, PIPE, *sign, "-extfile", "/dev/stdin", "-out", new])
+    install = join(["cp", "-p", path, f"{path}.old", AND, "cp", new, path])
+    blank = f", with the path of the CA's private key as {_CA_KEY}" if ca_key == _CA_KEY else ""
+    return f"on {member.host}, run `{make_request} && {sign_request} && {install}`{blank}"
+
+
+def _key_and_ca(config: MemberConfig | None, path: str) -> tuple[str, str]:
+    """Return the paths of a certificate's key and of the CA that must sign it, or empty strings."""
+    if config is None:
+        return "", ""
+    if config.peer and path == config.peer.cert:
+        return config.peer.key, config.peer.ca
+    return {config.cert: config.key, config.server_certificate: config.server_key}.get(path, ""), config.ca
