@@ -63,7 +63,7 @@ def test_every_obstacle_is_listed_at_once_and_its_command_removes_it(world):
     assert world.requorum("survey").out.startswith("cause: etcd1: etcd's port 2380 is in use by sshd")
     error = world.fails("start-blocked", "recover", *world.yes)
     assert re.findall(r"(etcd\d): ", error.err.splitlines()[0]) == ["etcd1", "etcd2", "etcd3"]
-    world.fails("start-blocked", "startup")
+    world.fails("start-blocked", "startup", *world.yes)
     assert world.host_states() == before
 
     found = dangers(world)
