@@ -93,7 +93,7 @@ def follow_on_call(world: World, args: Sequence[str] = ()) -> tuple[int, str]:
     Without ``args``, the hosts come from the lab's inventory.
     """
     argv = [sys.executable, "-m", "requorum", "on-call", *(args or ("-i", str(world.inventory)))]
-    with Terminal(network.enter(world.lab.name, argv), world.env, term="dumb", columns=400) as terminal:
+    with Terminal(network.enter(world.lab.name, argv), world.env, term="dumb", columns=2000) as terminal:
         answered = 0
         while terminal.read(scaled_timeout(300)):
             if terminal.raw.endswith(": ") and (prompt := _PROMPT.search(terminal.raw, answered)):

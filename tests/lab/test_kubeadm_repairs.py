@@ -195,30 +195,33 @@ def test_rollback_and_resume(up, fault):
     faults.assert_kubernetes_works(world, objects)
 
 
-def test_the_printed_commands_repair_an_expired_ca_and_a_worker(up):
-    world = up(kubeadm=True, hosts=2)
+def test_the_printed_commands_repair_an_expired_ca_and_the_workers(up):
+    world = up(kubeadm=True)
+    first, *workers = world.hosts
     join = world.lab.ssh("node1", "kubeadm token create --print-join-command").strip()
-    world.lab.ssh("node2", "kubeadm reset --force", timeout=300)
-    kubectl(world, "delete", "node", "node2")
-    world.lab.ssh("node2", f"{join} --ignore-preflight-errors=SystemVerification", timeout=300)
+    for worker in workers:
+        world.lab.ssh(worker.name, "kubeadm reset --force", timeout=300)
+        kubectl(world, "delete", "node", worker.name)
+        world.lab.ssh(worker.name, f"{join} --ignore-preflight-errors=SystemVerification", timeout=300)
     objects = faults.create_objects(world)
     world.lab.cut()
     faults.expire_certificates(world, "node1")
-    faults.expire_file(world.hosts[0].root, "etc/kubernetes/pki/front-proxy-ca.crt", "front-proxy-ca")
-    faults.expire_file(world.hosts[1].root, faults.KUBELET_PEM, world.hosts[0].root / "etc/kubernetes/pki/ca")
+    faults.expire_file(first.root, "etc/kubernetes/pki/front-proxy-ca.crt", "front-proxy-ca")
+    faults.expire_file(workers[0].root, faults.KUBELET_PEM, first.root / "etc/kubernetes/pki/ca")
+    shutil.copy("/usr/bin/openssl", first.root / "usr/bin")  # the lab's hosts have only its libraries
     moves = faults.change_addresses(world, "node1")
     world.lab.boot()
     world.install_ssh_wrapper()
     before, hosts = files(world), ("--hosts", "node1")
     code, screen = faults.follow_on_call(world, hosts)
     assert (code, files(world)) == (4, before), screen
-    (command,) = re.findall("`(cp [^`]+)`", screen)
-    world.lab.ssh("node1", command)
+    world.lab.ssh("node1", re.findall("`(cp [^`]+)`", screen)[-1])
 
     screen = repair(world, "--renew-certificates", *options_for(world, moves), args=hosts)
-    world.lab.ssh("node2", re.search("on node2, run `([^`]+)`", screen)[1])
+    for worker in workers:
+        world.lab.ssh(worker.name, re.search(r"on node2 and node3, run\s+`([^`]+)`", screen)[1])
     world.lab.ssh("node1", re.search("`(umask [^`]+)`", screen)[1].replace("NODE", "node2"))
-    target = re.search(r"move NODE.conf to (\S+)", screen)[1]
-    shutil.move(world.hosts[0].root / "root/node2.conf", world.hosts[1].root / target[1:])
+    target = re.search(r"move\s+NODE.conf\s+to\s+(\S+)", screen)[1]
+    shutil.move(first.root / "root/node2.conf", workers[0].root / target[1:])
     world.lab.ssh("node2", "systemctl restart kubelet")
     faults.assert_kubernetes_works(world, objects, ["node1"])

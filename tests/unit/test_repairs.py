@@ -9,6 +9,7 @@ import pytest
 import yaml
 
 from requorum import decoding
+from requorum.cli.terminal import wrapping
 from requorum.deployments.staticpod.values import ControlPod, StaticPodDeployment
 from requorum.errors import Refused, UsageError
 from requorum.evidence.kubeadm import NO_REPAIR, Installation, Issued, Move, Setup, substitute
@@ -276,3 +277,13 @@ def test_one_repair_of_several_leads_to_the_command_with_all():
     assert suggested.commands(hint) == [
         "requorum recover --change-address host1=10.0.0.8 --change-address host2=10.0.0.9 --renew-certificates"
     ]
+
+
+def test_long_commands_are_recognized_so_that_a_narrow_terminal_does_not_break_them():
+    texts = [
+        repair_advice.workers_expired(["w1"], "cp1").text,
+        repair_advice.workers_moved(["w1"], {"10.0.0.1": "10.0.0.9"}).text,
+        repair_advice.ca_expired(host(1), issued("apiserver", -1)).remedy,
+    ]
+    for text in texts:
+        assert [text[span.start : span.end] for span in wrapping.find_commands(text)] == text.split("`")[1::2]

@@ -111,7 +111,7 @@ def ca_expired(host: Installation, item: Issued) -> Problem:
     """Describe an expired CA. Signing it again with its own key keeps everything that it has issued valid."""
     ca, path = host.setup.ca_of(item.name), item.ca.path
     sign = ["openssl", "x509", "-in", f"{path}.old", "-signkey", f"{ca}.key", "-days", "3650", "-out", path]
-    steps = [f"on {host.host}, run `{join(['cp', '-p', path, f'{path}.old', AND, *sign])}`"]
+    steps = [f"on {host.host}, with OpenSSL installed, run `{join(['cp', '-p', path, f'{path}.old', AND, *sign])}`"]
     if ca == host.setup.ca_of("apiserver"):
         embed = Syntax(f'"s|\\(certificate-authority-data:\\).*|\\1 $(base64 -w0 {quote(path)})|"')
         command = join(["sed", "-i", embed, shellwords.matching(ROOT, "*.conf")])

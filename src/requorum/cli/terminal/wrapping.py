@@ -24,7 +24,8 @@ PLACEHOLDERS = {"A,B,C", "COMMAND", "DATA-DIR", "DIR", "FILE", "HOST", "ID", "IN
 """Words that the operator replaces with a value. Each may be followed by an ellipsis."""
 _PROGRAMS = (
     "ansible-inventory|ansible-playbook|chattr|chmod|chown|cp|crictl|ctr|docker|etcd|etcdctl|etcdutl|journalctl|kill|"
-    "kubeadm|kubectl|ln|mkdir|mount|mv|nerdctl|nohup|podman|requorum|rm|scp|setsid|ssh|ssh-add|ssh-keygen|sudo|systemctl|umount"
+    "kubeadm|kubectl|ln|mkdir|mount|mv|nerdctl|nohup|podman|requorum|rm|scp|sed|setsid|ssh|ssh-add|ssh-keygen|sudo|"
+    "systemctl|umask|umount"
 )
 _PREFIX = r"(?:[A-Z_0-9]+=\S+\s)*(?:/[\w./-]*/)?"
 _WORD = r"""(?!#)(?:'[^']*'|"[^"]*"|\\.|[^\s'"`\\])+"""
