@@ -320,3 +320,8 @@ def test_cgroup_driver_is_that_of_the_default_runtime(plugin):
 def test_run_warns_only_of_a_loop_that_it_does_not_end(ending, code):
     cause = endings.lasting_cause(replace(sound(1), deployment=POD, ending=ending))
     assert (cause and cause.code) == code
+
+
+@pytest.mark.parametrize(("status", "result"), [(137, "out-of-memory"), (255, "unknown"), (0, "stopped")])
+def test_an_oom_mark_counts_only_if_the_container_died_of_it(status, result):
+    assert container_endings.with_runtime_status(Ending(), status, "OOMKilled").result == result

@@ -43,10 +43,11 @@ def with_container_status(ending: Ending, status: int, *, out_of_memory: bool = 
     """Add a container's exit status, which is 128 plus the number of a fatal signal."""
     signal = status - 128 if 128 < status <= 128 + 64 else 0
     ending = replace(ending, exit_status=None if signal else status, signal=signal)
-    if out_of_memory:
-        return replace(ending, result="out-of-memory")
     if status in (255, -1):  # what runtimes record for a container that they find dead after a power cut
         return replace(ending, result="unknown", exit_status=None)
+    # A runtime keeps its mark from any OOM event in the container's life, even if etcd survived it.
+    if out_of_memory and status != 0:
+        return replace(ending, result="out-of-memory")
     # As PID 1, a Go program exits with 2 on a SIGTERM that it does not handle yet. A panic, which also exits with 2,
     # shows in the log. An engine sends SIGKILL if a stop takes too long, and reports an OOM kill separately.
     if status in (0, 2) or signal in (SIGTERM, SIGKILL):
