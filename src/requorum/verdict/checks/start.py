@@ -53,7 +53,7 @@ def _taken_port(member: MemberEvidence, taken: TakenPort) -> Finding:
     elif taken.pid:  # the units above hold other programs' processes too
         fix = f"run `kill {taken.pid}`, and keep {taken.program} from taking the port again"
     else:
-        fix = f"run `ss -tanp sport = :{taken.port}` to find the process, and stop it"
+        fix = f"run `ss -tanp sport = :{taken.port:d}` to find the process, and stop it"
     owner = f"{taken.program} (pid {taken.pid}{f', {taken.unit}' if taken.unit else ''})" if taken.pid else ""
     return Finding(
         code="port-in-use",
@@ -74,7 +74,7 @@ def _exhausted_file_systems(member: MemberEvidence) -> Iterator[Finding]:
         holds_data = disk.path in (member.data_dir, member.wal_dir)
         where = f"the file system at {disk.mount_point}, which holds {disk.path},"
         keep = f"; delete nothing in {member.data_dir}" if holds_data else ""
-        largest = f"-x --max-depth=3 {quote(disk.mount_point)} | sort -n | tail"
+        du_flags = f"-x --max-depth=3 {quote(disk.mount_point)} | sort -n | tail"
         if disk.free_inodes is not None and disk.free_inodes < MIN_INODES:
             yield Finding(
                 code="no-inodes",
@@ -82,7 +82,7 @@ def _exhausted_file_systems(member: MemberEvidence) -> Iterator[Finding]:
                 subject=member.name,
                 text=f"{where} has run out of inodes",
                 evidence=f"{disk.free_inodes} inodes and {disk.free >> 20} MiB are free",
-                fix=f"on {member.host}, run `du --inodes {largest}` to find the files, and remove some{keep}",
+                fix=f"on {member.host}, run `du --inodes {du_flags}` to find the files, and remove some{keep}",
             )
         # The layout counts only the space that any user can take, and etcd may not run as root.
         free = min(disk.free, member.layout.wal_free) if disk.path == member.wal_dir and member.layout else disk.free
@@ -93,7 +93,7 @@ def _exhausted_file_systems(member: MemberEvidence) -> Iterator[Finding]:
                 subject=member.name,
                 text=f"{where} is full",
                 evidence=f"{free >> 20} MiB is free",
-                fix=f"on {member.host}, run `du -m {largest}` to find large files, and remove some{keep}",
+                fix=f"on {member.host}, run `du -m {du_flags}` to find large files, and remove some{keep}",
             )
 
 
