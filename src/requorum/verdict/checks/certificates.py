@@ -1,8 +1,8 @@
 """Check the dates of TLS certificates against their hosts' clocks."""
 
-import datetime
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import UTC, datetime
 
 from requorum.evidence.model import Certificate, HostEvidence, MemberEvidence, Survey, as_static_pod
 from requorum.verdict.checks.clocks import SET_CLOCK, format_skew
@@ -68,15 +68,19 @@ def _check(certificate: Certificate, member: MemberEvidence, clock: float) -> Fi
 
 
 def _describe_dates(certificate: Certificate) -> str:
-    first, last = (
-        datetime.datetime.fromtimestamp(it, datetime.UTC) for it in (certificate.not_before, certificate.not_after)
-    )
+    try:
+        first, last = (datetime.fromtimestamp(it, UTC) for it in (certificate.not_before, certificate.not_after))
+    except (OverflowError, OSError, ValueError):  # only in a saved survey that was edited
+        return ""
     return f"{certificate.path} is valid from {first:%Y-%m-%d %H:%M} to {last:%Y-%m-%d %H:%M} UTC"
 
 
 def kubernetes_findings(survey: Survey) -> Iterator[Finding]:
     """Yield findings for the expired certificates of kubelet and the control plane."""
-    taken_at = datetime.datetime.fromisoformat(survey.at).timestamp() if survey.at else 0.0
+    try:
+        taken_at = datetime.fromisoformat(survey.at).timestamp()
+    except (OverflowError, ValueError):
+        return
     for host in survey.hosts:
         member = next((member for member in survey.members if member.host == host.name), None)
         expired = [it for it in host.certificates if not it.fault and it.not_after < taken_at + host.clock_ahead]

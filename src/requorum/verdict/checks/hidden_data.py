@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from requorum.evidence.host import MissingMount
 from requorum.evidence.leftovers import HidingMount
+from requorum.abridge import abridged
 from requorum.evidence.model import MemberEvidence, Survey, Unknown
 from requorum.grammar import join_names
 from requorum.shellwords import Line, chain, line, operands, requorum
@@ -124,7 +125,9 @@ def _finding(member: MemberEvidence, fix: str) -> Finding:
 
 def _hidden_finding(member: MemberEvidence, hiding: HidingMount, fix: str) -> Finding:
     served = f" and serves revision {member.status.revision}" if member.status else ""
-    evidence = f"etcd (pid {hiding.pid}) has {hiding.paths[0]} open underneath the mount of {hiding.source}{served}"
+    evidence = (
+        f"etcd (pid {hiding.pid}) has {abridged(hiding.paths)} open underneath the mount of {hiding.source}{served}"
+    )
     if _is_volume_empty(member):
         evidence += "; the volume has no etcd data, so a restart with the mount in place would start empty"
         fix += f". Move the data to the volume before {hiding.point} is mounted again, as it may be at the next boot"
