@@ -489,7 +489,7 @@ def build_report(journal: Journal, verification: Proof) -> Recovery:
         warnings.append(Reason(code="alarm-active", text=verification.refuses_writes))
     warnings += [*service_warnings(journal), *pin_images.warnings(journal), *hand_back.warnings(journal)]
     if updated := update_cluster.STEP.result_in(journal):
-        warnings += updated.warnings
+        warnings += reasons_of(updated)
     if saved and saved.failed:
         text = f"a snapshot of the recovered cluster could not be saved: {saved.failed}"
         warnings.append(Reason(code="snapshot-not-saved", text=text))

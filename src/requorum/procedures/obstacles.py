@@ -22,6 +22,7 @@ _RELEASED_CODES: dict[str, ErrorCode] = {
 class Obstructed(Refused):
     """A refusal whose reasons and fixes are all among the verdict's findings. The hint is ``fixes``, then ``ways_past``."""
 
+    default_code = "start-blocked"
     fixes = ""
     ways_past = ""
 

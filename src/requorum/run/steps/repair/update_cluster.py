@@ -18,7 +18,7 @@ from requorum.polling import attempts
 from requorum.procedures import repair_advice
 from requorum.procedures.model import Plan, PlanHost
 from requorum.procedures.repair_advice import KUBECTL
-from requorum.reasons import Reason
+from requorum.reasons import Reason, with_warnings
 from requorum.run.support import kubeadm_phases
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
@@ -38,7 +38,8 @@ class UpdatedCluster:
     """The ConfigMaps that have the new addresses, and the warnings about what is left to do."""
 
     config_maps: tuple[str, ...] = ()
-    warnings: tuple[Reason, ...] = ()
+    warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()
 
 
 def _servers(plan: Plan) -> list[PlanHost]:
@@ -92,7 +93,7 @@ def do(context: Context, _: None) -> UpdatedCluster:
     if commands := " and ".join(f"`{command}`" for command in _config_map_lines(plan)):
         text = f"the ConfigMaps may still have the old address ({failure}); on a control plane host, run {commands}"
         warnings.insert(0, repair_advice.incomplete("ConfigMaps", text))
-    return UpdatedCluster(warnings=tuple(warnings))
+    return with_warnings(UpdatedCluster(), warnings)
 
 
 def _update(context: Context, host: PlanHost) -> UpdatedCluster:
@@ -109,7 +110,7 @@ def _update(context: Context, host: PlanHost) -> UpdatedCluster:
         workers = kubectl.run(*own, *_WORKERS).split()
     # A worker connects to the address that cluster-info had when it joined.
     warnings = _worker_warnings(plan, workers, endpoint_moved="cluster-info" in changed)
-    return UpdatedCluster(config_maps=tuple(changed), warnings=tuple(warnings))
+    return with_warnings(UpdatedCluster(config_maps=tuple(changed)), warnings)
 
 
 def _update_config_map(kubectl: Kubectl, options: tuple[str, ...], plan: Plan, name: str) -> bool:
