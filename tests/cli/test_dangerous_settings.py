@@ -45,6 +45,6 @@ def test_unresolvable_name_blocks_recovery_before_fencing(requorum: Requorum, th
     three.replace_in_config(victim, victim.client_url, "http://etcd-c.invalid:2379")
     configs = three.configs()
     ended = requorum.fails("unresolved-name", "recover", "-i", three.inventory, *three.yes)
-    assert "cannot resolve etcd-c.invalid" in ended.err
+    assert "do not resolve on m3: etcd-c.invalid" in ended.err
     assert "/etc/hosts" in ended.hint
     assert three.configs() == configs

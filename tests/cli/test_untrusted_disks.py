@@ -178,7 +178,7 @@ def _write_to_lone_member(grown: Cluster, entries: int) -> None:
 def test_plan_ends_with_the_verdict_and_loss(requorum: Requorum, one: Cluster) -> None:
     output = requorum("plan", "-i", one.inventory, code=0).out
     lines = output.splitlines()
-    assert lines[-6:-2] == lines[:4]
+    assert lines[-7:-2] == lines[:5]
     assert "excludes rule" not in output
 
 

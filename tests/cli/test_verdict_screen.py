@@ -45,6 +45,10 @@ class Terminal(io.StringIO):
         return True
 
 
+def after_cause(screen):
+    return re.sub(r"\Acause: .*\n(?:  .*\n)*", "", screen)
+
+
 @pytest.fixture(autouse=True)
 def standard_terminal(monkeypatch):
     for name, value in {"COLUMNS": "80", "LINES": "24", "TERM": "xterm"}.items():
@@ -76,7 +80,7 @@ def shows(screen, text):
 
 def assert_essentials(screen, survey, verdict):
     headline = summarize(survey, verdict)
-    assert screen.startswith(f"verdict: {verdict.kind}\n")
+    assert after_cause(screen).startswith(f"verdict: {verdict.kind}\n")
     required = [
         headline.description,
         verdict.refusal or next_step.after_verdict(survey, verdict).line,
@@ -144,7 +148,7 @@ def test_stored_disks_fit(cluster, harm, options):
     for seed, member in enumerate(cluster.members):
         harm(member.data_dir, Random(seed))
     screen = run_survey(cluster, *options)
-    assert screen.startswith("verdict: ")
+    assert after_cause(screen).startswith("verdict: ")
     assert height(screen) <= ROWS, screen
 
 
@@ -219,7 +223,7 @@ def test_only_an_absent_file_is_reported_as_missing(code, label, field, name):
 def test_a_member_with_the_same_loss_is_named(index, tied):
     survey = evidence.survey(evidence.sound(1), evidence.member(2, evidence.db(index), evidence.GONE), evidence.lost(3))
     screen = screen_of(survey, decide(survey))
-    assert screen.startswith("verdict: rebuild")
+    assert after_cause(screen).startswith("verdict: rebuild")
     assert ("  tie: " in screen) == tied, screen
 
 

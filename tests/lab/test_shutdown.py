@@ -238,7 +238,7 @@ class TestFailuresAndUnusualSetups:
         environment = world.lab.host("node1").root / "etc/etcd.env"
         text, listen = environment.read_text(), "ETCD_LISTEN_PEER_URLS=https://"
         environment.write_text(text.replace(f"{listen}10.88.", f"{listen}10.87."))
-        assert "node1 no longer has the address" in world.requorum("startup", *yes, codes=(REFUSED,)).err
+        assert "its host no longer has that address" in world.requorum("startup", *yes, codes=(REFUSED,)).err
         environment.write_text(text)
         world.lab.cut()
         disk_damage.wipe(world.disk("node2"))
