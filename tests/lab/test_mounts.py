@@ -141,7 +141,8 @@ def test_declarations_are_read_as_systemd_reads_them(up):
         return "volume-not-mounted" in finding_codes(world.survey())
 
     needs = "/etc/systemd/system/etcd.service.d"
-    assert not is_reported(f"echo 'LABEL=gone {DATA} ext4 noauto 0 0' >/etc/fstab")
+    # In a container, systemd makes no unit for an entry that names a device.
+    assert not is_reported(f"echo '/srv/gone {DATA} none bind,noauto 0 0' >/etc/fstab")
     assert is_reported(f"mkdir -p {needs}; printf '[Unit]\\nRequiresMountsFor={DATA}\\n' >{needs}/disk.conf")
     assert not is_reported(f"rm {needs}/disk.conf; sed -i s/noauto/nofail/ /etc/fstab; systemctl mask {UNIT}")
     assert is_reported(f"systemctl unmask {UNIT}; ln -s lib /var/link; sed -i s,/var/lib,/var/link, /etc/fstab")
