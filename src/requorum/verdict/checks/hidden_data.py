@@ -7,9 +7,9 @@ data.
 from collections.abc import Sequence
 from dataclasses import replace
 
+from requorum.abridge import abridged
 from requorum.evidence.host import MissingMount
 from requorum.evidence.leftovers import HidingMount
-from requorum.abridge import abridged
 from requorum.evidence.model import MemberEvidence, Survey, Unknown
 from requorum.grammar import join_names
 from requorum.shellwords import Line, chain, line, operands, requorum
