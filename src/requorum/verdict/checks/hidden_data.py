@@ -59,7 +59,7 @@ def without_bare_disks(survey: Survey) -> Survey:
     ]
     return replace(
         survey,
-        members=tuple(_as_unread(member) if member.name in names else member for member in survey.members),
+        members=tuple(_as_unread(it) if is_unmounted(survey, it) else it for it in survey.members),
         forks=tuple(fork for fork in forks if len(fork.groups) > 1),
         compared=tuple(comparison for comparison in compared if len(comparison.stands) > 1),
         untied=tuple(it for it in survey.untied if names.isdisjoint(value.member for value in it.stands)),
