@@ -47,7 +47,7 @@ def findings(survey: Survey) -> Iterator[Finding]:
             yield _mismatch(member, names, _level(member, members, by_certificates))
         # Each side of a split rejects the other. The member to repair is the one that most of the others reject.
         if 2 * len(set(member.start.untrusted_by) - {member.name}) >= len(members) > 1:
-            yield _untrusted(member, _level(member, members, by_issuers))
+            yield from _untrusted(member, _level(member, members, by_issuers))
         if state_of(member).state != "serving":
             yield from _client_mismatch(member)
 
@@ -191,12 +191,12 @@ def _client_mismatch(member: MemberEvidence) -> Iterator[Finding]:
             )
 
 
-def _untrusted(member: MemberEvidence, level: Level) -> Finding:
-    assert member.known_config
-    assert member.known_config.peer
+def _untrusted(member: MemberEvidence, level: Level) -> Iterator[Finding]:
+    if member.known_config is None or member.known_config.peer is None:
+        return
     files, others = member.known_config.peer, [name for name in member.start.untrusted_by if name != member.name]
     own_ca = "" if member.name in member.start.untrusted_by else f", and replace {files.ca} with that CA's certificate"
-    return Finding(
+    yield Finding(
         code="certificate-untrusted",
         level=level,
         subject=member.name,
