@@ -33,7 +33,7 @@ IDENTIFIERS = re.compile(
     r"(\w+_)?codes?|kind|id|rule|role|level|state|name|member|subject|first|unsurveyed|startable|source_on"
 )
 """The JSON fields whose strings are compared. Other strings are only checked for being empty."""
-VOLATILE = ("clock", "clock_ahead", "free", "wal_free")
+VOLATILE = ("clock", "clock_ahead", "free", "free_inodes", "wal_free")
 
 
 def without_prose(value, field=""):
