@@ -31,6 +31,8 @@ CROSS_CHECKS = {"start-cross-check-failed", "rebuild-cross-check-failed"}
 """The rules that match only if one of the two loss computations has a bug. Unit tests cover them directly."""
 STORE_RULES = {"stored-backup-conflicts"}
 """The simulation has no stores. tests/backup covers these rules on real etcd."""
+MOUNT_RULES = {"volume-not-mounted"}
+"""The simulator has no hosts. tests/unit/test_mount_findings.py reaches this rule."""
 PAGE_RULES = {"db-not-salvaged", "salvage-incomplete", "live-db-damaged"}
 """The simulation has no pages. tests/salvage and tests/backup cover these rules on real etcd."""
 
@@ -100,7 +102,9 @@ def test_backups_do_not_disturb_a_plain_power_cut():
 def test_every_rule_is_reached_and_the_loss_computations_agree():
     reached = Counter(judge_seed(seed)[0] for seed in (*FIXED_SEEDS, *RARE_RULE_SEEDS))
     reached.update(judge_seed(seed, generate_backed_up)[0] for seed in FIXED_SEEDS[:500])
-    assert {rule.code for rule in RULES if not reached[rule.code]} == CROSS_CHECKS | STORE_RULES | PAGE_RULES
+    assert {
+        rule.code for rule in RULES if not reached[rule.code]
+    } == CROSS_CHECKS | STORE_RULES | PAGE_RULES | MOUNT_RULES
 
 
 def test_two_leaders_in_one_term_are_reported_as_diverged():
