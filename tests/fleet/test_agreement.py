@@ -83,11 +83,20 @@ def test_a_fleet_backup_takes_the_options_that_its_hints_name(sites, tmp_path):
     assert row["exit_code"] == 0
 
 
+def test_a_fleet_ignores_a_named_start_check(sites, tmp_path):
+    site = sites()
+    fleet = fleet_of(site, tmp_path, prod=site.cluster.inventory)
+    (site.cluster.members[0].data_dir / "proxy").mkdir()
+    assert [row["state"] for row in fleet("check")] == ["critical"]
+    assert [row["state"] for row in fleet("check", "--ignore-check", "proxy-dir")] == ["warning"]
+
+
 SINGLE_ONLY = {
     *("--inventory", "--hosts", "--cluster"),  # the fleet file selects the hosts
     *("--statefulset", "--compose", "--container", "--helper-image"),  # each cluster's inventory has these as keys
     *("--explain", "--nagios", "--ready"),  # other reports
     *("--from", "--wal-dir", "--plan"),  # files instead of a cluster
+    *("--renew-certificates", "--change-address"),  # repairs of one cluster's hosts, which a fleet does not make
 }
 
 

@@ -399,6 +399,17 @@ def snapshots(func: F) -> F:
     )(func)
 
 
+_CHECK_NAMES = [check.name for check in START_CHECKS]
+ignore_check = click.option(
+    "--ignore-check",
+    "ignored_checks",
+    metavar="NAME",
+    type=click.Choice(_CHECK_NAMES),
+    multiple=True,
+    help=f"Treat a failure of this start check as a warning. Can be repeated. The checks: {', '.join(_CHECK_NAMES)}.",
+)
+
+
 def ignored_checks(func: F) -> F:
     """Add ``--ignore-check`` below :func:`cluster_selection`. The command receives the names in ``where``."""
 
@@ -407,15 +418,7 @@ def ignored_checks(func: F) -> F:
         return func(*args, where=replace(where, ignored_checks=ignored_checks), **kwargs)
 
     command: Any = wrapped
-    names = [check.name for check in START_CHECKS]
-    result: F = click.option(
-        "--ignore-check",
-        "ignored_checks",
-        metavar="NAME",
-        type=click.Choice(names),
-        multiple=True,
-        help=f"Treat a failure of this start check as a warning. Can be repeated. The checks: {', '.join(names)}.",
-    )(command)
+    result: F = ignore_check(command)
     return result
 
 

@@ -106,9 +106,8 @@ def management_cluster(func: F) -> F:
 def engine(func: F) -> F:
     """Add the options of both engines, and those of the report."""
     report = (options.output("prometheus", "html"), _textfile)
-    return options.stack(
-        *report, _engine, management_cluster, options.login, *auth_options.OPTIONS, options.identities, _stores
-    )(func)
+    local = (options.login, *auth_options.OPTIONS, options.identities, _stores, options.ignore_check)
+    return options.stack(*report, _engine, management_cluster, *local)(func)
 
 
 def batch(work: str, timeout: str) -> Callable[[F], F]:

@@ -36,6 +36,7 @@ _LOCAL_ONLY = (
     "--etcd-dir",
     "--identity",
     "--store",
+    "--ignore-check",
     "--logins",
     *auth_options.NAMES,
 )
@@ -105,7 +106,8 @@ def open_scope(values: Values, *, runs_tasks: bool = True) -> Iterator[Scope]:
 
             _reject(_KUBERNETES_ONLY, "Kubernetes", "add `--engine kubernetes`")
             where = _connection(values)
-            login_args = (*options.selection_args(where), *options.source_args(stores=where.stores))
+            repeated = options.source_args(stores=where.stores, ignored_checks=where.ignored_checks)
+            login_args = (*options.selection_args(where), *repeated)
             if not runs_tasks:
                 where, fleet = HostSelection(), replace(fleet, notes=(*fleet.notes, *records.moved_notes(fleet)))
             engine = LocalEngine(fleet, where, parallel=values.get("parallel"), logins=values.get("logins"))
@@ -158,4 +160,5 @@ def _connection(values: Values) -> HostSelection:
         etcd_auth=auth_options.pop_credentials(dict(values)),
         identities=values["identities"],
         stores=values["stores"],
+        ignored_checks=values["ignored_checks"],
     )
