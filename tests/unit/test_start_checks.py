@@ -227,6 +227,12 @@ def test_a_disabled_unit_is_the_evidence_for_a_stopped_member():
     assert decide(cluster(*members)).cause.evidence.startswith("etcd.service is not enabled on host2, host3,")
 
 
+@pytest.mark.parametrize(("ending", "claimed"), [(Ending(), True), (None, False)])
+def test_no_failure_is_claimed_only_if_the_ending_was_read(ending, claimed):
+    cause = decide(cluster(*(stopped(number, ending=ending) for number in ALL))).cause
+    assert ("no failure is recorded" in cause.text) is claimed
+
+
 def test_an_unknown_cause_shows_the_last_fatal_line():
     assert PANIC.last_fatal_line in decide(third(stopped(3, ending=PANIC))).cause.text
 

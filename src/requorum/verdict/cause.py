@@ -169,10 +169,11 @@ def _without_known_fault(survey: Survey, intact: Sequence[MemberEvidence], findi
     examined = [member for member in intact if state_of(member).state == "down"]
     if stopped := [member for member in examined if not is_running(member)]:
         units = _disabled_units(stopped)
+        record = "no failure is recorded" if all(member.ending for member in stopped) else "its last exit was not read"
         return Cause(
             code="stopped",
             subject=", ".join(member.name for member in stopped),
-            text="etcd is not running, and no failure is recorded",
+            text=f"etcd is not running, and {record}",
             evidence="; ".join(
                 f"{unit} is not enabled on {hosts}, so a boot does not start it"
                 for hosts, unit in group_subjects(units)
