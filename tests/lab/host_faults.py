@@ -140,7 +140,7 @@ def assert_kubernetes_works(world: World, objects: dict[str, object], servers: S
             return False
 
     for host in servers or [host.name for host in world.hosts]:
-        world.wait(lambda host=host: answers(host), f"the API server is ready for {host}", seconds=150)  # type: ignore[misc]
+        world.wait(lambda host=host: answers(host), f"the API server is ready for {host}", seconds=150)
     (pause,) = (name for name in world.lab.ssh("node1", "ctr -n k8s.io images list -q").split() if "/pause:" in name)
     labels = {"app": "new"}
     pod = {

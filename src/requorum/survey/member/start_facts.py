@@ -194,7 +194,7 @@ def _taken_in_shell(output: str) -> Iterator[TakenPort]:
     pattern = r'^listener (\S+) (\d+) \[?(\S+?)\]?:\d+ users:\(\("(.*?)",pid=(\d+)'
     for address, port, bound, program, pid in re.findall(pattern, output, re.MULTILINE):
         # An etcd may be the member itself, in the first moment of a restart.
-        if program != "etcd" and (bound == address or {bound, address} & {"*", "0.0.0.0", "::"}):  # noqa: S104
+        if program != "etcd" and (bound == address or {bound, address} & {"*", "0.0.0.0", "::"}):  # noqa: S104 - not bound
             yield TakenPort(address=address, port=int(port), pid=int(pid), program=program)
 
 
