@@ -1,7 +1,7 @@
 """Evaluate the survey of a live cluster for health and recoverability."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.backups.freshness import BackupFreshness
@@ -113,8 +113,11 @@ def evaluate(
     for member in survey.members:
         findings += _member_findings(member, survey)
     findings += _minor_bug_findings(survey)
-    # Changing the setting recreates a container, which deletes data that is on no volume.
+    # A new image or setting recreates a container, which deletes data that is on no volume.
     lacks_volume = any(finding.name == "no-volume" for finding in findings)
+    if lacks_volume:
+        caution = ". Move the data to a volume before any upgrade"
+        findings = [replace(it, text=it.text + caution) if it.name == "known-faults" else it for it in findings]
     if (bootstrapping := bootstrapping_members(survey)) and not lacks_volume:
         is_fixed = any(has_fixed_settings(member.known_deployment) for member in bootstrapping)
         place = advice_for(bootstrapping[0], survey).settings_in or "the script or tool that starts etcd" * is_fixed
