@@ -138,15 +138,18 @@ def _search_in(client: Engine, places: list[str], image: str, splits: int) -> Se
         first, second = (_search_in(client, half, image, splits - 1) for half in (places[:middle], places[middle:]))
         return Search({**first.found, **second.found}, {**first.unsearched, **second.unsearched})
     found: dict[str, str] = {}
+    unread: dict[str, str] = {}
     for number, inside in re.findall(rf"(?m)^{helper.FOUND}/(\d+)(/.*?|)/member/(?:wal|snap)$", output):
         if int(number) < len(places) and inside.isprintable():
             place = places[int(number)]
             # A project's directory may have the data dirs of several members, so each is mounted by itself.
-            is_mountable = place.startswith("/") and ":" not in inside
-            found.setdefault(*((place + inside, "") if is_mountable else (place, inside)))
-    if output.split()[-1:] == ["complete"]:
-        return Search(found)
-    return Search(found, {f"all of {abridged(places)}": "the search timed out, or a directory denied it"})
+            if place.startswith("/") and ":" not in inside:
+                found[place + inside] = ""
+            elif found.setdefault(place, inside) != inside:
+                unread[f"{inside or '/'} in {place}"] = "it has etcd data, but only one data dir of a volume is read"
+    if output.split()[-1:] != ["complete"]:
+        unread[f"all of {abridged(places)}"] = "the search timed out, or a directory denied it"
+    return Search(found, unread)
 
 
 def _project_paths(client: Engine, container: Inspected) -> list[str]:
