@@ -16,6 +16,8 @@ retention: "0"
 bareNames: false
 # Empty for the default class.
 storageClass: ""
+# The command of a stop hook, for the layouts other than Bitnami's.
+stopHook: []
 podLabels: {}
 resources: {}
 # More variables for the ConfigMap.

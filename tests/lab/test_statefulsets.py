@@ -201,6 +201,25 @@ def test_two_members_were_removed_by_stop_hooks(install):
         assert {path: entry[0] for path, entry in new.items()} == {path: entry[0] for path, entry in old.items()}
 
 
+def test_a_stop_hook_that_may_erase_the_data_is_not_run(install):
+    site = install(hosts=1, replicas=1, stopHook=["/usr/local/bin/etcd", "--version"])
+    before = site.release.pods()["etcd-0"]["metadata"]["uid"]
+    site.selection += ("--store", site.folder / "store")
+    site.json("backup", "create")
+    refusal = site.requorum("restore", "latest", *site.yes, codes=(4,)).err
+    assert "runs /usr/local/bin/etcd, which requorum cannot read" in " ".join(refusal.split())
+    assert site.release.pods()["etcd-0"]["metadata"]["uid"] == before
+    assert_back(site)
+
+
+def test_a_stop_hook_that_erases_only_with_a_quorum(install):
+    site = install(hosts=1, stopHook=["sh", "-c", "etcdctl member remove $ID && rm -r /var/lib/etcd/*"])
+    assert "while the cluster has a leader" in " ".join(site.critical("--ready").split())
+    crash_and(site, tear(site, 1, 2))
+    site.json("recover", *site.yes)
+    assert_back(site)
+
+
 def test_a_stale_member_id(install):
     site = install(layout="bitnami", older=True)
 

@@ -120,11 +120,42 @@ def test_only_a_server_counts_as_etcd(command, image, variables, expected):
         ("etcdctl member remove $id\nif [ $? -eq 0 ]; then\n rm -rf /data/*\nfi", (True, True, True)),
         ("etcdctl member remove $id && rm -f -r /data/member", (True, True, True)),
         ("etcdctl member remove $id || true\nrm -rf /data/*", (True, True, False)),
+        ("if etcdctl member remove $id; then echo ok; else rm -rf /data; fi", (True, True, False)),
+        ("etcdctl member remove $id && rm -r /a\nrm -r /data", (True, True, False)),
+        ("find /data -mindepth 1 -delete", (False, True, False)),
+        ("/bin/rm /data/member/wal/*", (False, True, False)),
+        ('rm -f /tmp/ready "$DIR/member_id"; sleep 5', (False, False, False)),
         ("rm -rf /data/* && etcdctl member remove $id", (True, True, False)),
     ],
 )
 def test_a_stop_hook_is_judged_by_its_text(text, expected):
     assert stop_hooks.judge(text) == stop_hooks.StopHook(*expected)
+
+
+@pytest.mark.parametrize(
+    ("command", "erases", "unread"),
+    [
+        ([], False, ""),
+        (["/bin/sh", "-c", "/bin/sleep 5 >/dev/null; etcdctl --cacert \\\n  /pki/ca.pem endpoint health"], False, ""),
+        (["/hooks/quiet"], False, ""),
+        (["/opt/bitnami/scripts/etcd/prestop.sh"], False, ""),
+        (["/bin/bash", "-eu", "/hooks/outer"], True, ""),
+        (["/bin/sh", "-c", "sleep 1 && /hooks/missing"], True, "/hooks/missing"),
+        (["sh", "-c", "timeout 5 /hooks/missing.sh"], True, "/hooks/missing.sh"),
+        (["sh", "-c", "cd /hooks; ./quiet"], True, "./quiet"),
+        (["/hooks/binary", "leave"], True, "/hooks/binary"),
+        (["manager", "leave"], True, "manager"),
+    ],
+)
+def test_a_stop_hook_that_cannot_be_read_may_erase(command, erases, unread):
+    files = {
+        "/hooks/quiet": "#!/bin/sh\n. /opt/bitnami/scripts/libetcd.sh\nsleep $((10/2))\n",
+        "/hooks/outer": ". /hooks/inner\n",
+        "/hooks/inner": "/hooks/outer\nrm -r /data\n",
+        "/hooks/binary": "\x7fELF\0",
+    }
+    hook = stop_hooks.judge_command(command, lambda path: files.get(path, ""))
+    assert (hook.erases_files, hook.unread) == (erases, unread)
 
 
 APPARMOR = "container.apparmor.security.beta.kubernetes.io/"

@@ -148,6 +148,9 @@ spec:
           {{- if eq $layout "plain" }}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
           {{- end }}
+          {{- with .Values.stopHook }}
+          lifecycle: {preStop: {exec: {command: {{ toJson . }}}}}
+          {{- end }}
           command:
             - etcd
             - --name=$(POD)

@@ -178,7 +178,11 @@ def prepare_fence(_: Connection, __: WorkloadDeployment) -> None:
 
 def fence(host: Connection, deployment: WorkloadDeployment, run: str) -> None:
     """Write the fence, and take the pod or container over. A stop hook may change the cluster's membership."""
-    if refusal := _refusal([it for it in _helper(host).workload.obstacles() if it.blocks_fence]):
+    obstacles = [it for it in _helper(host).workload.obstacles() if it.blocks_fence]
+    if _helper(host).describe().stop_hook:  # the pod may have started, or found a leader, since the run's first checks
+        _helper(host).describe(fresh=True)
+        obstacles += stop_hooks.obstacles(_helper(host), launch.read(_helper(host)), read_config(host, deployment))
+    if refusal := _refusal(obstacles):
         raise refusal
     _helper(host).provide_storage()
     content = _Fence(run=run, wanted=deployment.wanted, replicas=deployment.replicas)

@@ -152,14 +152,31 @@ def fetch_page(url: str, path: str, ca: str, cert: str, key: str) -> str:
         raise probe_error(f"{url}{path}", f"{type(err).__name__}: {err}") from err
 
 
-def may_have_leader(url: str, ca: str, cert: str, key: str) -> bool:
-    """Return False if a member does not listen, does not answer, or says that it has no leader."""
+def may_have_leader(url: str, ca: str, cert: str, key: str, peer_url: str = "") -> bool:
+    """Return False if a member does not listen, says that it has no leader, or still waits for its first one."""
+    for _ in range(2):  # the member may have been stalled only during the first request
+        try:
+            return "\netcd_server_has_leader 0" not in _get(url, "/metrics", ca, cert, key)
+        except ConnectionRefusedError:
+            return False
+        except socket.timeout:
+            # Until it first has a leader, etcd answers only its peers. An overloaded member is silent to both.
+            if not (peer_url and _reacts(peer_url)):
+                return True
+        except (OSError, ValueError, http.client.HTTPException):
+            return True
+    return False
+
+
+def _reacts(url: str) -> bool:
+    """Return whether a server answers or rejects a request without a certificate in time."""
     try:
-        return "\netcd_server_has_leader 0" not in _get(url, "/metrics", ca, cert, key)
-    except (ConnectionRefusedError, socket.timeout):  # etcd answers no client until it first has a leader
-        return False
-    except (OSError, ValueError, http.client.HTTPException):
+        _get(url, "/version", UNVERIFIED, "", "")
+    except (ssl.SSLError, ConnectionError, http.client.HTTPException):
         return True
+    except (OSError, ValueError):
+        return False
+    return True
 
 
 def probe_error(url: str, reason: str) -> OSError:

@@ -54,6 +54,7 @@ class Kubectl:
                 input=text,
                 capture_output=True,
                 text=True,
+                errors="replace",
                 timeout=SECONDS,
                 check=False,
                 start_new_session=True,

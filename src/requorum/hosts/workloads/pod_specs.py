@@ -8,7 +8,14 @@ from typing import Any
 
 from requorum import shell_scripts
 from requorum.hosts.system import helper
-from requorum.hosts.workloads.base import BINARY_DIRECTORIES, BITNAMI_SETTINGS, Reference, runs_etcd, text_files_in
+from requorum.hosts.workloads.base import (
+    BINARY_DIRECTORIES,
+    BITNAMI_SETTINGS,
+    Reference,
+    files_run_by,
+    runs_etcd,
+    text_files_in,
+)
 from requorum.hosts.workloads.inheritance import Member, with_overlay
 from requorum.hosts.workloads.kubectl import Object
 
@@ -66,7 +73,8 @@ def stop_hook_of(container: Object) -> tuple[str, ...]:
 def image_files(container: Object) -> list[str]:
     """Return the scripts and config files that a helper copies from the member's image, if it has them."""
     values = (it.get("value", "") for it in container.get("env", ()) if it["name"] == "ETCD_CONFIG_FILE")
-    return text_files_in([BITNAMI_SETTINGS, *command_of(container), *stop_hook_of(container), *values])
+    named = text_files_in([BITNAMI_SETTINGS, *command_of(container), *stop_hook_of(container), *values])
+    return [*named, *(path for path in files_run_by(stop_hook_of(container)) if path[:1] == "/" and path not in named)]
 
 
 def index_of(statefulset: Object, pod: str) -> int:
