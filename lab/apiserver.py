@@ -14,8 +14,8 @@ from typing import Any
 
 from lab import certificates, kubernetes
 from lab.programs import LabError
-from requorum.polling import attempts
 from requorum.rehearsal import cluster
+from requorum.runtime.polling import attempts
 
 START_SECONDS = 300.0
 NODES = "/api/v1/nodes"

@@ -29,9 +29,9 @@ from requorum.backups.archive import layout, shipments
 from requorum.backups.stores.directory import DirectoryStore
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.protowire import bytes_field, int_field
-from requorum.polling import attempts
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
+from requorum.runtime.polling import attempts
 
 _TURN_SECONDS = 9.0
 _KEYS = 20_000

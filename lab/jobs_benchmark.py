@@ -8,10 +8,10 @@ from pathlib import Path
 
 from lab import apiserver, etcds
 from lab.programs import LabError, run
-from requorum import yaml_writer
 from requorum.fleet.jobs.client import Api, Target
 from requorum.fleet.model import JobSettings
 from requorum.inventory.inventory import SCHEMA
+from requorum.serialization import yaml_writer
 
 _AUDIT_POLICY = {
     "apiVersion": "audit.k8s.io/v1",

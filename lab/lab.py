@@ -18,7 +18,7 @@ from lab.kubespray import CERTIFICATES, MAIN, Cluster
 from lab.options import CONTROL, JUMP, Options
 from lab.programs import LabError, run
 from requorum.hosts.parallel import parallel_map
-from requorum.polling import attempts
+from requorum.runtime.polling import attempts
 
 ROOT = Path(__file__).resolve().parent.parent
 BOOT_SECONDS = 60.0

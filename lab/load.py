@@ -24,11 +24,11 @@ from lab import network
 from lab.field.site import Site
 from lab.lab import Lab
 from lab.programs import LabError
-from requorum.polling import attempts
 from requorum.rehearsal import audit as auditor
 from requorum.rehearsal.audit import Audit
 from requorum.rehearsal.gateway import RequestFailed
 from requorum.rehearsal.load import Load, Operation
+from requorum.runtime.polling import attempts
 
 TICK_SECONDS = 0.1
 AUDIT_SECONDS = 300

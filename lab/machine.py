@@ -14,7 +14,7 @@ from pathlib import Path
 
 from lab import network
 from lab.programs import LabError, run
-from requorum.polling import attempts
+from requorum.runtime.polling import attempts
 
 DATA_DIR = "var/lib/etcd"
 DATA_BYTES = 4 << 30

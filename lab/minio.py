@@ -18,8 +18,8 @@ from lab import certificates, conda
 from lab.programs import LabError, run
 from requorum.hosts.system import commands
 from requorum.inventory.backups import StoreSettings
-from requorum.polling import wait_until
 from requorum.rehearsal.cluster import free_ports
+from requorum.runtime.polling import wait_until
 
 ACCESS_KEY, SECRET_KEY = "lab-admin", "lab-admin-secret"
 KMS_KEY = "lab-key"

@@ -24,7 +24,7 @@ from lab.lab import Lab
 from lab.programs import LabError, run
 from lab.releases import NAME, Release
 from requorum.hosts.parallel import Task
-from requorum.polling import wait_until
+from requorum.runtime.polling import wait_until
 
 _SECONDS = 900.0
 _DATA = "/var/lib/etcd"

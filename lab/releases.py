@@ -11,7 +11,7 @@ from typing import Any
 from lab import certificates, network, workloads
 from lab.lab import Lab
 from lab.programs import LabError, run
-from requorum.polling import wait_until
+from requorum.runtime.polling import wait_until
 
 NAME = "etcd"
 READY_SECONDS = 240.0

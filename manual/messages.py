@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from manual import errors, pages, templates
-from requorum import error_codes, warning_codes
 from requorum.evidence import codes as survey
+from requorum.messages import error_codes, warning_codes
 from requorum.run.engine import registry
 from requorum.verdict import codes as verdict
 from requorum.verdict.rules import RULES

@@ -15,9 +15,9 @@ from pathlib import Path
 from lab.programs import run
 from manual import terminal
 from manual.pages import Bilingual
-from requorum.polling import attempts
 from requorum.rehearsal import cluster, wreck
 from requorum.rehearsal.gateway import Gateway, b64
+from requorum.runtime.polling import attempts
 
 
 @dataclass(frozen=True, slots=True)

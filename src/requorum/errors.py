@@ -16,10 +16,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, ClassVar, Literal
 
-from requorum.error_codes import ErrorCode
+from requorum.messages.error_codes import ErrorCode
 
 if TYPE_CHECKING:
-    from requorum.suggestion import Need, Suggestion
+    from requorum.messages.suggestion import Need, Suggestion
 
 __all__ = [
     "BUG",

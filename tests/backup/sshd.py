@@ -14,9 +14,9 @@ from lab import rootfs
 from lab.programs import run
 from requorum.hosts.system import commands
 from requorum.inventory.backups import StoreSettings
-from requorum.polling import wait_until
 from requorum.rehearsal import debian
 from requorum.rehearsal.cluster import free_ports
+from requorum.runtime.polling import wait_until
 from tests import unprivileged
 
 PACKAGES = ("openssh-server", "libwrap0", "libnsl2", "libnss-wrapper", "busybox")

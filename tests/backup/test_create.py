@@ -16,7 +16,7 @@ from lab import rootfs
 from requorum.backups import catalog
 from requorum.backups.stores.opening import open_stores
 from requorum.hosts.connection import LocalConnection
-from requorum.polling import wait_until
+from requorum.runtime.polling import wait_until
 from requorum.workbench import trial
 from tests.backup import proxy as faults
 from tests.backup.creating import finish, running, warning_codes

@@ -19,7 +19,7 @@ from requorum.hosts.connection import Connections
 from requorum.hosts.rpc.codec import ProtocolError
 from requorum.hosts.ssh.address import HERE, Address
 from requorum.inventory.backups import StoreSettings
-from requorum.polling import wait_until
+from requorum.runtime.polling import wait_until
 
 MIB = bytes(1 << 20)
 

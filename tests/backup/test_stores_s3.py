@@ -15,7 +15,7 @@ from lab.minio import KMS_KEY, SECRET_KEY
 from requorum.backups.stores.base import FULL_HINT, Denied, StoreError, put_retrying
 from requorum.backups.stores.s3 import PART_BYTES, S3Store
 from requorum.hosts.parallel import parallel_map
-from requorum.polling import wait_until
+from requorum.runtime.polling import wait_until
 from tests.backup.proxy import FULL, STALL, UNAVAILABLE, Fault
 
 LARGE = random.Random(1).randbytes(PART_BYTES + 1)

@@ -18,9 +18,9 @@ from lab import packers
 from requorum.backups import catalog, freshness
 from requorum.backups.stores.opening import open_stores
 from requorum.inventory.backups import StoreSettings
-from requorum.polling import attempts
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway
+from requorum.runtime.polling import attempts
 from tests.backup import single_etcd
 from tests.backup.proxy import Fault
 from tests.backup.single_etcd import backup_command, wrapped_tools

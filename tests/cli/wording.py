@@ -10,7 +10,7 @@ import requorum
 def _source() -> str:
     """Return requorum's source without the modules that only describe messages."""
     paths = Path(requorum.__file__).parent.rglob("*.py")
-    return "".join(path.read_text() for path in paths if not path.name.endswith(("codes.py", "legacy.py")))
+    return "".join(path.read_text() for path in paths if not path.name.endswith(("codes.py", "json_upgrade.py")))
 
 
 def lacks(text: str, phrase: str) -> bool:

@@ -7,9 +7,9 @@ import pytest
 
 from requorum.deployments import settings
 from requorum.hosts.connection import LocalConnection
-from requorum.polling import wait_until
 from requorum.rehearsal import cluster
 from requorum.run.support import joining_etcd, joining_wal
+from requorum.runtime.polling import wait_until
 from tests.limits import scaled_timeout
 
 pytestmark = pytest.mark.etcd

@@ -8,7 +8,7 @@ from lab import apiserver
 from requorum.deployments.controlplane import readiness
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.hosts.system import processes
-from requorum.polling import wait_until
+from requorum.runtime.polling import wait_until
 from tests.contract.test_hosts import host as host
 
 pytestmark = pytest.mark.slow

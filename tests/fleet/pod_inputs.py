@@ -3,11 +3,11 @@
 import os
 from dataclasses import replace
 
-from requorum import yaml_writer
 from requorum.fleet.engine import Task
 from requorum.fleet.jobs import pod_setup, portable, protocol
 from requorum.fleet.model import Cluster, Fleet, JobSettings
 from requorum.inventory.inventory import SCHEMA
+from requorum.serialization import yaml_writer
 
 SSH = {"ssh-privatekey": "-----BEGIN PRIVATE KEY-----", "known_hosts": "# none"}
 STORES = {"stores": ["vault:/backups"]}

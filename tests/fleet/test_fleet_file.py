@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from requorum.errors import Refused, UsageError
 from requorum.fleet.definition import fleet_file, selection
 from requorum.fleet.model import Cluster, JobSettings
-from requorum.input_files import LimitError
+from requorum.user_input.input_files import LimitError
 
 LABELED = """\
 clusters:

@@ -10,8 +10,8 @@ from ruamel.yaml import YAML
 
 from lab import etcds, packers
 from lab.programs import run
-from requorum import yaml_writer
 from requorum.rehearsal import wreck
+from requorum.serialization import yaml_writer
 from tests.cli.process import Requorum
 from tests.fixtures import kubernetes
 

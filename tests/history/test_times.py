@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from requorum import typed
 from requorum.history import reading
 from requorum.history.objects import times
 from requorum.history.objects.catalog import Catalog
 from requorum.rehearsal.gateway import b64
+from requorum.user_input import times_and_names
 from tests.backup import recovery_site
 
 pytestmark = pytest.mark.etcd
@@ -93,11 +93,11 @@ def test_data_without_timestamps_has_no_times(sites):
     [("2023-11-14T22:13:20Z", START), ("2023-11-14 23:13:20+01:00", START), ("2023-11-14 22:13:20 UTC", START)],
 )
 def test_times_as_people_type_them(text, expected):
-    assert typed.parse_time(text) == expected
-    assert abs(typed.parse_time("30m ago") - (time.time() - 1800)) < 600
-    assert 0 <= time.time() - typed.parse_time("3:14") < 25 * 3600
+    assert times_and_names.parse_time(text) == expected
+    assert abs(times_and_names.parse_time("30m ago") - (time.time() - 1800)) < 600
+    assert 0 <= time.time() - times_and_names.parse_time("3:14") < 25 * 3600
     with pytest.raises(ValueError, match="invalid time"):
-        typed.parse_time("Tuesday")
+        times_and_names.parse_time("Tuesday")
 
 
 def test_backups_date_data_without_timestamps(sites, tmp_path):

@@ -10,7 +10,7 @@ from lab.management import SETTINGS
 from lab.programs import LabError
 from requorum import __version__
 from requorum.fleet.jobs import protocol
-from requorum.polling import attempts
+from requorum.runtime.polling import attempts
 from tests.limits import scaled_timeout
 
 from .world import World, journal_lines

@@ -18,7 +18,6 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from requorum import legacy
 from requorum.errors import RequorumError
 from requorum.evidence import codec
 from requorum.evidence.merge_plan import MergePlan, plan_merges
@@ -44,6 +43,7 @@ from requorum.evidence.model import (
 )
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import make_plan
+from requorum.serialization import json_upgrade
 from requorum.verdict import model
 from requorum.verdict.decide import decide
 from requorum.verdict.model import BARE_DB, OWN_LOG, Source, Verdict
@@ -302,7 +302,7 @@ def _wal(
 ) -> LogEvidence | Unknown:
     """Return a WAL in which entry ``hole`` is unreadable. If the WAL is cut or broken, so are all later entries.
 
-    The refusals use the wording of earlier releases, from which ``legacy.upgrade`` derives their codes.
+    The refusals use the wording of earlier releases, from which ``json_upgrade.upgrade`` derives their codes.
     """
     end = damage if damage in ("cut", "broken") else "clean"
     upto = hole - 1 if end != "clean" else len(voter.log)
@@ -328,7 +328,7 @@ def _wal(
         end=end,
         reads_from=0,
         refusals=tuple(reasons),
-        refusal_codes=tuple(legacy.upgrade("LogEvidence", {"refusals": reasons})["refusal_codes"]),
+        refusal_codes=tuple(json_upgrade.upgrade("LogEvidence", {"refusals": reasons})["refusal_codes"]),
         voter_sets=(VoterSet(index=0, voters=ids, learners=()),),
         possible_writes=tuple(IndexRange(first=n, last=n) for n in readable if voter.log[n - 1].writes),
         unreadable=(IndexRange(first=hole, last=hole),) if damage == "hole" else (),

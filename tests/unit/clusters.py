@@ -6,7 +6,7 @@ from requorum.deployments.config import Hazard
 from requorum.deployments.staticpod.values import ControlPod, StaticPodDeployment
 from requorum.evidence.model import Certificate, HostEvidence, Service, Unknown
 from requorum.evidence.shutdown_record import ShutdownRecord
-from requorum.reasons import reasons_of
+from requorum.messages.reasons import reasons_of
 from requorum.verdict.cluster import shutdown_record
 
 from .evidence import CLUSTER, IDLE, TOOLS, alive, db, log, member, peers, sound, survey

@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 
-from requorum import legacy
 from requorum.evidence.model import (
     Binaries,
     DbEvidence,
@@ -24,6 +23,7 @@ from requorum.evidence.model import (
     Unknown,
     VoterSet,
 )
+from requorum.serialization import json_upgrade
 
 CLUSTER = 0xC0FFEE00C0FFEE00
 GONE = Unknown(code="absent", unknown="the directory does not exist")
@@ -115,7 +115,7 @@ def log(
     - ``terms``: (first index, term) pairs. By default, every entry is in term 2.
     - ``hole``: the index of an unreadable entry, or 0.
     - ``near``: the first entry that may be a write.
-    - ``refusals``: why etcd would reject the WAL, in the old wording that ``legacy.upgrade`` maps to codes.
+    - ``refusals``: why etcd would reject the WAL, in the old wording that ``json_upgrade.upgrade`` maps to codes.
     """
     terms = list(terms) or [(first, 2)]
     runs: list[TermRange] = []
@@ -141,7 +141,7 @@ def log(
         end=end,
         reads_from=0,
         refusals=tuple(reasons),
-        refusal_codes=tuple(legacy.upgrade("LogEvidence", {"refusals": reasons})["refusal_codes"]),
+        refusal_codes=tuple(json_upgrade.upgrade("LogEvidence", {"refusals": reasons})["refusal_codes"]),
         voter_sets=sets or voters((0, THREE)),
         possible_writes=tuple(
             IndexRange(first=max(run.first, near), last=run.last) for run in runs if run.last >= near

@@ -10,7 +10,6 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from requorum.errors import UsageError
-from requorum.input_files import Malformed
 from requorum.inventory.ansible import document as ansible_document
 from requorum.inventory.ansible import ini as ansible_ini
 from requorum.inventory.ansible import inventory as ansible
@@ -20,6 +19,7 @@ from requorum.inventory.ansible.groups import Groups
 from requorum.inventory.ansible.templates import failure, resolve
 from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, Vaulted
 from requorum.inventory.kubespray import KubesprayHost, kubespray_hosts
+from requorum.user_input.input_files import Malformed
 
 pytestmark = pytest.mark.timeout(60)
 DATA = Path(__file__).parents[1] / "data" / "inventories"

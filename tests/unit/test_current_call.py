@@ -3,7 +3,7 @@
 import pytest
 
 from requorum.cli.terminal import current_call
-from requorum.suggestion import suggest
+from requorum.messages.suggestion import suggest
 
 EVENTS = ["-i", "my hosts.yaml", "--cluster", "events", "-K"]
 KEYED = ["-i", "a", "--identity", "k", "--store", "/s", "--snapshot", "b"]

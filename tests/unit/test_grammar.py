@@ -1,6 +1,6 @@
 """Counts and lists in messages."""
 
-from requorum.grammar import format_count, join_names
+from requorum.messages.phrases import format_count, join_names
 
 
 def test_only_one_takes_the_singular():

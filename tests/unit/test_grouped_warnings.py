@@ -2,8 +2,8 @@
 
 import pytest
 
-from requorum.abridge import group_subjects, grouped_warnings
-from requorum.reasons import Reason
+from requorum.messages.long_lists import group_subjects, grouped_warnings
+from requorum.messages.reasons import Reason
 
 
 def test_equal_findings_are_merged_in_order() -> None:

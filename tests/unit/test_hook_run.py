@@ -9,8 +9,8 @@ import pytest
 from requorum.evidence.model import ControlPod
 from requorum.hosts.connection import Connections
 from requorum.hosts.ssh.address import HERE
+from requorum.messages.reasons import Reason, with_warnings
 from requorum.procedures.model import PlanHook, PlanHost
-from requorum.reasons import Reason, with_warnings
 from requorum.run.engine import runbook
 from requorum.run.hooks import preparation
 from requorum.run.state.journal import Journal

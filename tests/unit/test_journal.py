@@ -15,10 +15,10 @@ from requorum.etcd.binaries import Binaries
 from requorum.hosts.connection import Connections
 from requorum.hosts.ssh.address import HERE
 from requorum.hosts.system import append_only
+from requorum.messages.reasons import Reason, with_warnings
 from requorum.procedures import effective_plan
 from requorum.procedures.model import Plan, Step
 from requorum.procedures.recover import make_plan
-from requorum.reasons import Reason, with_warnings
 from requorum.run.engine import execute, runbook
 from requorum.run.state import journal, lock
 from requorum.run.state.journal import BEGIN, DONE, FAILED, FINISHED, ROLLED_BACK, ROLLING_BACK, UNDONE, Journal

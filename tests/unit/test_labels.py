@@ -2,17 +2,17 @@
 
 from typing import get_args
 
-from requorum import labels
+from requorum.messages import display_names
 from requorum.proof.readiness import CheckName
 
 
 def test_every_labeled_readiness_check_exists() -> None:
-    assert set(labels.READINESS_CHECKS) <= set(get_args(CheckName))
+    assert set(display_names.READINESS_CHECKS) <= set(get_args(CheckName))
 
 
 def test_stored_value_is_shown_by_its_label() -> None:
-    assert labels.label(labels.RUN_STATES, "not begun") == "not started"
+    assert display_names.label(display_names.RUN_STATES, "not begun") == "not started"
 
 
 def test_values_without_a_label_are_unchanged() -> None:
-    assert labels.label(labels.RUN_STATES, "finished") == "finished"
+    assert display_names.label(display_names.RUN_STATES, "finished") == "finished"

@@ -17,9 +17,9 @@ from requorum.hosts.ssh.address import Address
 from requorum.hosts.sweep import sweep
 from requorum.kubernetes import calls
 from requorum.kubernetes.objects import Object, fields_of
+from requorum.messages.reasons import Reason, with_warnings
 from requorum.procedures import shutdown
 from requorum.procedures.model import PlanHost
-from requorum.reasons import Reason, with_warnings
 from requorum.reports.power import Shutdown
 from requorum.run.state import journal
 from requorum.run.steps.power import uncordon

@@ -7,11 +7,11 @@ import msgspec
 import pytest
 
 from requorum.evidence.model import MergedWal, Survey, WalSlice
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.procedures import effective_plan
 from requorum.procedures.model import Plan, Step
 from requorum.procedures.recover import make_plan
 from requorum.procedures.regressions import find_regressions
-from requorum.reasons import Reason, add_warnings
 from requorum.run.engine import runbook
 from requorum.run.steps.common import resurvey
 from requorum.verdict.decide import decide

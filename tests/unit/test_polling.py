@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from requorum.hosts.parallel import Task, in_background
-from requorum.polling import attempts, wait_until
+from requorum.runtime.polling import attempts, wait_until
 
 
 def test_wait_until_returns_the_first_true_result():

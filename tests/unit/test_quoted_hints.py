@@ -9,7 +9,7 @@ from requorum.cli.terminal import wrapping
 
 SOURCE = Path(requorum.__file__).parent
 QUOTED = re.compile(r"(?<![\w.])(shellwords\.)?(quote|join|operand)\(|(\b|_)(quoted|flags)$")
-"""A call of requorum.shellwords, or a variable that is named for holding its result."""
+"""A call of requorum.shell.shellwords, or a variable that is named for holding its result."""
 HARMLESS = re.compile(r"(\b|_)(run|pid|fd|seed|bump|revision|writes|seconds|[A-Z_]{2,})\b[^.]*$")
 """Numbers, constants, and run names, which are validated where they enter."""
 OPTION = re.compile(r"(?<![\w-])(--(without|with|powered-off|source|snapshot|cluster|confirm|hosts)|-i) $")

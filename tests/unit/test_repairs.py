@@ -8,7 +8,6 @@ import msgspec
 import pytest
 import yaml
 
-from requorum import decoding
 from requorum.cli.terminal import wrapping
 from requorum.deployments.staticpod.values import ControlPod, StaticPodDeployment
 from requorum.errors import Refused, UsageError
@@ -21,6 +20,7 @@ from requorum.procedures.choices import Choices
 from requorum.procedures.model import Plan
 from requorum.run.engine import runbook
 from requorum.run.support import kubeadm_phases
+from requorum.serialization import decoding
 from requorum.verdict.cluster.addresses import suggest_addresses
 from requorum.verdict.decide import decide
 from tests import suggested

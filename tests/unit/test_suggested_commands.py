@@ -92,7 +92,7 @@ def test_every_command_in_the_source_is_valid():
     problems, count = [], 0
     for path in sorted(SOURCE.rglob("*.py")):
         source = path.read_text()
-        if path.name == "legacy.py" or "requorum " not in source:  # legacy.py recognizes what old versions wrote
+        if path.name == "json_upgrade.py" or "requorum " not in source:  # it recognizes what old versions wrote
             continue
         for number, literal in literals(ast.parse(source)):
             for line in literal.split("\n"):

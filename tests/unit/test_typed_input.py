@@ -13,7 +13,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from hypothesis import given
 from hypothesis import strategies as st
 
-from requorum import input_files, typed
 from requorum.backups.packing import parse_recipients
 from requorum.datafiles.failures import CannotUnpack
 from requorum.datafiles.unpacking import age
@@ -21,6 +20,7 @@ from requorum.errors import UsageError
 from requorum.fleet.definition import fleet_file
 from requorum.inventory import find
 from requorum.inventory.backups import parse_store
+from requorum.user_input import input_files, times_and_names
 from tests.cli.process import Requorum
 
 AGE_KEY, SSH_KEY = pyrage.x25519.Identity.generate(), Ed25519PrivateKey.generate()
@@ -48,16 +48,16 @@ def test_every_setting_reads_the_same_durations(tmp_path, text, seconds):
 @given(st.text("0123456789._+-eE smhdwy\u0661", max_size=12))
 def test_any_text_is_a_duration_or_a_value_error(text):
     try:
-        assert typed.parse_duration(text, bare_unit="s") >= 0
+        assert times_and_names.parse_duration(text, bare_unit="s") >= 0
     except ValueError as err:
         assert "invalid duration" in str(err)  # noqa: PT017 - either outcome is right
 
 
 def test_dates_must_be_unambiguous():
-    assert {*map(typed.parse_date, ("2027-01-02", "2027-1-2", " 20270102"))} == {datetime.date(2027, 1, 2)}
+    assert {*map(times_and_names.parse_date, ("2027-01-02", "2027-1-2", " 20270102"))} == {datetime.date(2027, 1, 2)}
     for text in ("01/02/2027", "2027-02-30", ""):
         with pytest.raises(ValueError, match="YYYY-MM-DD"):
-            typed.parse_date(text)
+            times_and_names.parse_date(text)
 
 
 @pytest.mark.parametrize(

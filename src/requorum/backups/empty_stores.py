@@ -10,12 +10,12 @@ import posixpath
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
-from requorum import shellwords
 from requorum.backups import catalog, readme
 from requorum.backups.stores.base import Store, StoreError
 from requorum.hosts.system import files
-from requorum.reasons import Reason
-from requorum.state import default_store_directory, file_key, state_directory
+from requorum.messages.reasons import Reason
+from requorum.runtime.state import default_store_directory, file_key, state_directory
+from requorum.shell import shellwords
 
 _MAX_CANDIDATES = 5
 _GONE = " gone"

@@ -13,7 +13,7 @@ from requorum.backups.selection import SKEW
 from requorum.backups.stores.base import Store, StoreError
 from requorum.errors import RequorumError
 from requorum.hosts.system import files
-from requorum.state import file_key, state_directory
+from requorum.runtime.state import file_key, state_directory
 
 
 def record(cluster: str, stores: Sequence[Store], errors: Sequence[RequorumError | None]) -> None:

@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from requorum.inventory.inventory import Inventory, other_clusters, select_cluster
-from requorum.state import file_key
+from requorum.runtime.state import file_key
 
 _USUAL_STEMS = ("requorum", "hosts", "inventory")
 USUAL_DIRECTORIES = (*_USUAL_STEMS, "inventories", "ansible", "kubespray", "mycluster", "sample", "etcd")

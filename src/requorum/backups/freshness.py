@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from requorum import decoding
 from requorum.backups import catalog, empty_stores, manifest
 from requorum.backups.archive import layout
 from requorum.backups.archive.layout import Span
@@ -19,6 +18,7 @@ from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import Manifest, format_time, timestamp
 from requorum.backups.selection import SKEW
 from requorum.backups.stores.base import Archived, Denied, Missing, Store, take
+from requorum.serialization import decoding
 
 MAX_MANIFESTS = 25
 

@@ -9,8 +9,8 @@ import re
 from dataclasses import dataclass
 from typing import Any, Literal, TypeVar
 
-from requorum import decoding
 from requorum.backups.identity import ClusterIdentity, parse_id
+from requorum.serialization import decoding
 
 SCHEMA = "requorum/Backup/v1"
 VERIFICATION_SCHEMA = "requorum/BackupVerification/v1"

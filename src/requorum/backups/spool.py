@@ -9,10 +9,10 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
-from requorum import private_dirs
 from requorum.errors import RequorumError
 from requorum.hosts.system import files
-from requorum.state import state_directory
+from requorum.runtime import private_dirs
+from requorum.runtime.state import state_directory
 
 RESERVE_BYTES = 256 << 20
 """The space to leave free, because etcd may use the same disk. It preallocates 64 MB for each WAL segment."""

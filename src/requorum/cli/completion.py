@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from requorum.errors import RequorumError
-from requorum.state import cache_names, cached_names, state_directory
+from requorum.runtime.state import cache_names, cached_names, state_directory
 
 if TYPE_CHECKING:
     from requorum.evidence.model import Survey

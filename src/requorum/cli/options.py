@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from requorum import typed
 from requorum.cli import auth_options, completion
+from requorum.user_input import times_and_names
 from requorum.verdict.start_checks import START_CHECKS
 
 if TYPE_CHECKING:
@@ -124,7 +124,7 @@ def _parse_seconds(
     if value is None:
         return None
     try:
-        seconds = typed.parse_duration(value, bare_unit=bare_unit)
+        seconds = times_and_names.parse_duration(value, bare_unit=bare_unit)
     except ValueError:
         seconds = math.nan
     if not 0 <= seconds < below:
@@ -135,7 +135,7 @@ def _parse_seconds(
 def parse_time(_ctx: click.Context, _param: click.Parameter, text: str | None) -> float | None:
     """Convert an option's value to a Unix time in the past."""
     try:
-        moment = None if text is None else typed.parse_time(text)
+        moment = None if text is None else times_and_names.parse_time(text)
     except ValueError as err:
         raise click.BadParameter(str(err)) from None
     if moment and moment > time.time():

@@ -9,8 +9,9 @@ from typing import Any
 import click
 from click.shell_completion import CompletionItem
 
-from requorum import __version__, errors, typed
+from requorum import __version__, errors
 from requorum.cli import log
+from requorum.user_input import times_and_names
 
 _FORMER_NAMES = {"--source": "source-id"}
 """Maps an option to its name in earlier releases, so that its old environment variable still works."""
@@ -197,7 +198,7 @@ class _Option(click.Option):
         """Expand ``~``, which a shell leaves alone after ``=``, and reject pasted quotes. An existing file wins."""
         if not isinstance(path, str) or os.path.lexists(path):
             return path
-        if (problem := typed.pasting_problem(path)) and not os.path.isdir(os.path.dirname(path)):
+        if (problem := times_and_names.pasting_problem(path)) and not os.path.isdir(os.path.dirname(path)):
             raise click.BadParameter(problem, ctx, self)
         return os.path.expanduser(path)
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from requorum import errors, shellwords
+from requorum import errors
 from requorum.cli import confirm, options
 from requorum.cli.render.verdict import print_verdict, without_repeats
 from requorum.cli.terminal import console
@@ -27,6 +27,7 @@ from requorum.proof import access, advice, next_step
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import precheck
 from requorum.run.state import journal
+from requorum.shell import shellwords
 from requorum.verdict import model
 from requorum.verdict.checks import found_data, hidden_data
 from requorum.verdict.cluster.addresses import suggest_addresses

@@ -20,7 +20,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any, ParamSpec, TypeVar
 
-from requorum import shell_scripts
 from requorum.errors import RequorumError
 from requorum.etcdfiles.mvcc import live_db
 from requorum.hosts import timeouts
@@ -28,7 +27,8 @@ from requorum.hosts.connection import Connection
 from requorum.hosts.rpc import codec
 from requorum.hosts.system import capabilities, commands, files
 from requorum.hosts.transfer import BLOCK_BYTES, ProgressCallback
-from requorum.polling import attempts
+from requorum.runtime.polling import attempts
+from requorum.shell import shell_scripts
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -31,7 +31,7 @@ from requorum.hosts import activity
 from requorum.hosts.connection import Connections
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.inventory.backups import StoreSettings
-from requorum.state import state_directory
+from requorum.runtime.state import state_directory
 
 if TYPE_CHECKING:
     from requorum.backups.archive.shipments import Header

@@ -12,14 +12,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import IO, ParamSpec, TypeVar
 
-from requorum import private_dirs
 from requorum.datafiles import copies, failures, formats
 from requorum.datafiles.copies import map_strings
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.rpc import codec
 from requorum.hosts.system import files
-from requorum.state import state_directory
+from requorum.runtime import private_dirs
+from requorum.runtime.state import state_directory
 
 BLOCK_BYTES = 1 << 20
 LIMIT_VARIABLE = "REQUORUM_UNPACK_LIMIT_MIB"

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from requorum.hosts.workload_target import Target
 from requorum.hosts.workloads.kubectl import Kubectl
-from requorum.shellwords import join
+from requorum.shell.shellwords import join
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

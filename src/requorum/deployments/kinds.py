@@ -36,7 +36,7 @@ from requorum.errors import Refused, RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import ownership
 from requorum.hosts.system.ending import Ending
-from requorum.shellwords import Line
+from requorum.shell.shellwords import Line
 
 D = TypeVar("D", bound=Deployment)
 D_contra = TypeVar("D_contra", bound=Deployment, contravariant=True)

@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum import shell_scripts
 from requorum.distributions.values import DEFAULT_ROOTS, Installation
 from requorum.errors import UsageError
 from requorum.etcdfiles import datadir
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import commands, files
+from requorum.shell import shell_scripts
 
 UNITS = {"k3s": "k3s", "rke2": "rke2-server", "k0s": "k0scontroller"}
 SEARCH_SECONDS = 10.0

@@ -14,7 +14,7 @@ from typing import IO
 
 from requorum.distributions.values import Inputs, Output, RestoreStep, if_exists, require, require_intact, set_aside
 from requorum.errors import RequorumError
-from requorum.shellwords import Line, line, quote
+from requorum.shell.shellwords import Line, line, quote
 
 UNIT = "k0scontroller"
 JOIN_FILE = "/etc/k0s/rejoin-token"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from requorum.distributions.values import Inputs, Output, RestoreStep, require_intact, set_aside
 from requorum.hosts.system import files
-from requorum.shellwords import Line, line, quote
+from requorum.shell.shellwords import Line, line, quote
 
 
 def package(snapshot: Path, target: Path, inputs: Inputs) -> Path:

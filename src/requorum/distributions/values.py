@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.shellwords import Line, quote
+from requorum.shell.shellwords import Line, quote
 
 TITLES = {"k3s": "k3s", "rke2": "RKE2", "k0s": "k0s", "talos": "Talos", "openshift": "OpenShift"}
 """The display name for each value of ``rebuild --for``."""

@@ -6,11 +6,11 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
-from requorum import shell_scripts
 from requorum.etcd.binaries import Binaries
 from requorum.hosts import timeouts
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.system import commands, net
+from requorum.shell import shell_scripts
 
 DIAL_SECONDS = 3.0
 LOGIN_SECONDS = 10.0

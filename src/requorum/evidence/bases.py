@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from requorum.evidence.backup_order import parse_time
 from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, SnapshotEvidence, Survey, Unknown
 from requorum.evidence.packing import Packing
-from requorum.reasons import Reason
+from requorum.messages.reasons import Reason
 
 SINCE_RESTORE = " + WAL since restore"
 """The suffix of the source ID that replays a whole WAL onto the snapshot with whose restore that WAL begins."""

@@ -3,8 +3,9 @@
 from pathlib import Path
 from typing import TypeVar
 
-from requorum import decoding, input_files
 from requorum.errors import UsageError
+from requorum.serialization import decoding
+from requorum.user_input import input_files
 
 T = TypeVar("T")
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from requorum.code_tables import codes_of
+from requorum.messages.code_tables import codes_of
 
 UNKNOWN: Mapping[str, str] = {
     "absent": "The file or directory does not exist, or the WAL directory has no WAL file.",

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 
 from requorum.evidence.leftovers import LeftoverRun
 from requorum.evidence.model import MemberEvidence
-from requorum.grammar import format_count
+from requorum.messages.phrases import format_count
 
 MIN_BUMP = 1_000_000
 """The smallest revision bump that requorum applies."""

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from requorum.errors import RequorumError
-from requorum.state import file_key
+from requorum.runtime.state import file_key
 
 DAY_SECONDS = 86400
 

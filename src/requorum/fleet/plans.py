@@ -11,10 +11,10 @@ from requorum.evidence import codec
 from requorum.fleet import results
 from requorum.fleet.engine import Records
 from requorum.fleet.fingerprint import Fingerprint
+from requorum.messages.suggestion import KEY_NEEDED
 from requorum.procedures.choices import NO_CHOICES, Choices
 from requorum.procedures.model import Plan
 from requorum.reports.fleet import Approval, PlanSummary
-from requorum.suggestion import KEY_NEEDED
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import loss_text
 from requorum.verdict.model import Loss

@@ -7,11 +7,12 @@ from typing import Any
 
 import msgspec
 
-from requorum import decoding, errors
+from requorum import errors
 from requorum.backups.manifest import timestamp
 from requorum.fleet.engine import Records, Task
-from requorum.grammar import format_duration
+from requorum.messages.phrases import format_duration
 from requorum.reports.fleet import ClusterResult, ClusterState, Operation
+from requorum.serialization import decoding
 
 MAX_TEXT = 1000
 MAX_DETAILS = 20

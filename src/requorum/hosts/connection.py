@@ -10,7 +10,6 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import IO, ParamSpec, Protocol, Self, TypeVar
 
-from requorum import shell_scripts
 from requorum.errors import Unreachable
 from requorum.hosts import activity, trace
 from requorum.hosts.credentials import Credentials
@@ -24,6 +23,7 @@ from requorum.hosts.ssh import client, logins
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import capabilities, files, flock
 from requorum.hosts.workloads import reuse
+from requorum.shell import shell_scripts
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -7,8 +7,8 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum import typed
 from requorum.inventory.fields import CONTROL_CHARS
+from requorum.user_input import times_and_names
 
 URL_CREDENTIALS = re.compile(r"://[^/]*@|://[^/:]*:.*@|^[^/:@]*:(?!/).*@|://.*\?.*=", re.DOTALL)
 """A pattern for a password or a query in a URL. An AWS secret key can contain slashes."""
@@ -156,7 +156,7 @@ def parse_store(text: str, directory: Path) -> StoreSettings:
         raise ValueError("a store's URL cannot contain credentials or a query; use AWS's variables or an ssh key")
     if not text or CONTROL_CHARS.search(text):
         raise ValueError(f"a store cannot be empty or contain control characters; {STORE_FORMS}")
-    if problem := typed.pasting_problem(text, from_disk=os.path.isdir(directory / text)):
+    if problem := times_and_names.pasting_problem(text, from_disk=os.path.isdir(directory / text)):
         raise ValueError(problem)
     if re.search(r",\s+(?:/|~/|\S+:/)", text):
         raise ValueError(f"{text[:80]!r} names several stores; list each one separately")
@@ -180,7 +180,7 @@ def parse_store(text: str, directory: Path) -> StoreSettings:
 def parse_period(text: str) -> float:
     """Convert a positive duration such as ``30m``, ``1d12h`` or ``daily`` to seconds. Raises ValueError."""
     with contextlib.suppress(ValueError):
-        if seconds := typed.parse_duration(text):
+        if seconds := times_and_names.parse_duration(text):
             return seconds
     raise ValueError(f"invalid duration {text[:80]!r}; use a value such as 6h, 1d or 2w")
 
@@ -188,7 +188,7 @@ def parse_period(text: str) -> float:
 def parse_archive_interval(text: str) -> float:
     """Convert the time between two shipments to seconds. Raises ValueError."""
     with contextlib.suppress(ValueError):
-        if 1 <= (seconds := typed.parse_duration(text)) <= 3600:
+        if 1 <= (seconds := times_and_names.parse_duration(text)) <= 3600:
             return seconds
     raise ValueError(f"invalid interval {text[:80]!r}; use a value from 1s to 1h, such as 5s or 1m")
 
@@ -229,5 +229,5 @@ def parse_retention_period(text: str) -> float:
 
 def format_period(seconds: float) -> str:
     """Format a duration in the largest unit that divides it."""
-    unit = next((unit for unit in "dhm" if seconds % typed.UNIT_SECONDS[unit] == 0), "s")
-    return f"{seconds / typed.UNIT_SECONDS[unit]:.12g}{unit}"
+    unit = next((unit for unit in "dhm" if seconds % times_and_names.UNIT_SECONDS[unit] == 0), "s")
+    return f"{seconds / times_and_names.UNIT_SECONDS[unit]:.12g}{unit}"

@@ -7,7 +7,7 @@ import re
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from requorum import typed
+from requorum.user_input import times_and_names
 
 Keys = tuple[str | int, ...]
 CONTROL_CHARS = re.compile("[\0-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
@@ -98,7 +98,7 @@ class Field:
         for name, entry in entries.items():
             if not name.strip() or CONTROL_CHARS.search(name):
                 raise entry.invalid("a name cannot be empty or contain control characters")
-            if problem := typed.pasting_problem(name):
+            if problem := times_and_names.pasting_problem(name):
                 raise entry.invalid(problem)
         return entries
 
@@ -126,7 +126,7 @@ class Field:
             raise self.wrong_type("a string", "put the value in quotes, or remove the key to use the default")
         if CONTROL_CHARS.search(text):
             raise self.invalid(f"{text[:80]!r} contains a control character")
-        if problem := typed.pasting_problem(text, from_disk=True):
+        if problem := times_and_names.pasting_problem(text, from_disk=True):
             raise self.invalid(problem)
         return text
 

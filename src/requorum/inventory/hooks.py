@@ -6,8 +6,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum import typed
 from requorum.inventory.fields import Field, Unquoted
+from requorum.user_input import times_and_names
 
 KEY = "after_recovery"
 ANSIBLE_VARIABLE = "requorum_after_recovery"
@@ -124,7 +124,7 @@ def _seconds(timeout: Field) -> int:
     if timeout.unset:
         return DEFAULT_SECONDS
     try:
-        seconds = typed.parse_duration(timeout.text(), bare_unit="s")
+        seconds = times_and_names.parse_duration(timeout.text(), bare_unit="s")
     except ValueError:
         seconds = timeout.integer() if isinstance(timeout.value, Unquoted) else 0
     if not 1 <= seconds <= MAX_SECONDS:

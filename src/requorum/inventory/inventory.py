@@ -26,7 +26,6 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from requorum import input_files, typed
 from requorum.deployments.values import SPEC_TYPES, AnySpec
 from requorum.deployments.workload.values import WorkloadSpec
 from requorum.errors import Refused, UsageError
@@ -36,6 +35,7 @@ from requorum.inventory import backup_section, hooks, limits, workloads, yaml_tr
 from requorum.inventory.backups import BackupSettings
 from requorum.inventory.fields import Field, Invalid, WrongType
 from requorum.inventory.yaml_tree import Node
+from requorum.user_input import input_files, times_and_names
 
 SCHEMA = "requorum/Inventory/v1"
 BACKUPS_ONLY = "backups_only"
@@ -199,7 +199,7 @@ def parse_accepted(accepted: Field) -> tuple[Accepted, ...]:
         raw_date, reason = entry["date"].text(), entry["reason"].text()
         entry.allow("date", "reason")
         try:
-            date = typed.parse_date(raw_date)
+            date = times_and_names.parse_date(raw_date)
         except ValueError as err:
             raise entry["date"].invalid("expected a date in the form YYYY-MM-DD") from err
         if not reason:

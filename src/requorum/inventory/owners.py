@@ -11,7 +11,7 @@ import stat
 from pathlib import Path
 
 from requorum.errors import Refused
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 
 
 def require_trusted(path: Path, option: str = "-i") -> None:

@@ -13,10 +13,10 @@ from typing import Any
 
 import yaml
 
-from requorum import typed
-from requorum.input_files import MAX_DEPTH, TOO_DEEP, Malformed, OverLimit
 from requorum.inventory import limits
 from requorum.inventory.fields import Keys, Unquoted, describe
+from requorum.user_input import times_and_names
+from requorum.user_input.input_files import MAX_DEPTH, TOO_DEEP, Malformed, OverLimit
 
 CORE = "tag:yaml.org,2002:"
 _LOADER = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
@@ -218,7 +218,9 @@ def _odd_space(text: str) -> Malformed | None:
     """Return an error for a character that only looks like a space, in an indentation or after a colon or hyphen."""
     for number, line in enumerate(text.split("\n"), 1):
         if match := _ODD_SPACE.search(line.partition("#")[0]):
-            return Malformed(f"invalid YAML: replace {typed.name_of(match[1])} with an ordinary space", number)
+            return Malformed(
+                f"invalid YAML: replace {times_and_names.name_of(match[1])} with an ordinary space", number
+            )
     return None
 
 

@@ -8,9 +8,9 @@ server whose ``masterleases`` key has no lease stays in the endpoints of the ``k
 from collections.abc import Sequence
 from typing import Any
 
-from requorum import shellwords
 from requorum.etcdfiles import protowire
-from requorum.shellwords import quote
+from requorum.shell import shellwords
+from requorum.shell.shellwords import quote
 
 REGISTRY = "/registry/"
 MASTER_LEASES = "/registry/masterleases/"

@@ -6,10 +6,10 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from requorum import shell_scripts
 from requorum.errors import RequorumError
 from requorum.hosts.system import commands
 from requorum.hosts.timeouts import composite, time_limit
+from requorum.shell import shell_scripts
 
 
 @time_limit(600.0)

@@ -12,13 +12,13 @@ from urllib.parse import urlencode, urlsplit
 
 import msgspec
 
-from requorum import decoding
 from requorum.errors import RequorumError
 from requorum.hosts import trace
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import commands, cri, files
 from requorum.kubernetes import calls
 from requorum.kubernetes.objects import MANAGER, Object, Page, fields_of
+from requorum.serialization import decoding
 
 T = TypeVar("T")
 ADMIN_KUBECONFIG = "/etc/kubernetes/admin.conf"

@@ -5,7 +5,7 @@ from typing import Any, get_args
 
 from msgspec import Struct, field, structs
 
-from requorum.reasons import Reason
+from requorum.messages.reasons import Reason
 
 MANAGER = "requorum"
 """The field manager name that requorum uses to cordon nodes.

@@ -19,13 +19,13 @@ from requorum.hosts.connection import Connections
 from requorum.inventory import find
 from requorum.inventory.hooks import CONTROL_PLANE, LOCAL, Hook
 from requorum.inventory.inventory import Inventory
+from requorum.messages.reasons import Reason, add_warnings, reasons_of
+from requorum.messages.warning_codes import WarningCode
 from requorum.operations import hosts
 from requorum.operations.backup import after_run
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator, ProgressObserver
-from requorum.polling import attempts
 from requorum.procedures.model import Plan, Step, StepKind
-from requorum.reasons import Reason, add_warnings, reasons_of
 from requorum.reports.hooks import HookResult, Hooks, HookState
 from requorum.reports.power import Startup
 from requorum.reports.runs import Recovery
@@ -33,7 +33,7 @@ from requorum.run.hooks import journal as hooks_journal
 from requorum.run.hooks import preparation
 from requorum.run.state import journal as journals
 from requorum.run.state.journal import Journal
-from requorum.warning_codes import WarningCode
+from requorum.runtime.polling import attempts
 
 R = TypeVar("R", Recovery, Startup)
 READY_SECONDS = 120.0

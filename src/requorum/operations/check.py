@@ -11,12 +11,12 @@ from requorum.datafiles.files import files_of
 from requorum.errors import RequorumError
 from requorum.evidence.model import Certificate, MemberEvidence, Survey, is_power_run
 from requorum.evidence.stores import StoreEvidence
-from requorum.grammar import join_names
 from requorum.hosts import launchers
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.system import commands
 from requorum.inventory import hooks
+from requorum.messages.phrases import join_names
 from requorum.operations import ready, recovery_stores
 from requorum.operations import survey as surveys
 from requorum.operations.backup import monitor

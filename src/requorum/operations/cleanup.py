@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum import labels, shellwords
 from requorum.deployments import kinds
 from requorum.deployments.controlplane import components
 from requorum.deployments.run_names import is_power_run
 from requorum.errors import Refused, RequorumError, Unreachable, UsageError
 from requorum.evidence.model import Survey
 from requorum.hosts.system import cleanup, files
+from requorum.messages import display_names
 from requorum.operations import cleanup_remains, hosts, recover
 from requorum.operations import survey as surveys
 from requorum.operations.cleanup_remains import NOT_REMOVED, Remains
@@ -38,7 +38,8 @@ from requorum.run.steps.common import pin_images, put_back_keys
 from requorum.run.steps.repair import change_address, renew_certificates
 from requorum.run.support import leftover_fences, mirrors, other_clusters
 from requorum.run.support.context import Context
-from requorum.shellwords import quote
+from requorum.shell import shellwords
+from requorum.shell.shellwords import quote
 
 __all__ = ["DELETE_NEWER_FLAG", "clean_up", "clean_up_all"]
 
@@ -359,7 +360,8 @@ def _check_state(
             f"; if you have permanently lost {', '.join(pending_hosts)}, run `{_cleanup_command(run, pending_hosts)}`"
         )
     raise Refused(
-        f"run {run} cannot be cleaned up yet (state: {labels.label(labels.RUN_STATES, records.run_state(journal))})",
+        f"run {run} cannot be cleaned up yet "
+        f"(state: {display_names.label(display_names.RUN_STATES, records.run_state(journal))})",
         code="run-unfinished",
         changed=NOT_REMOVED,
         hint=hint,

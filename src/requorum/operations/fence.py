@@ -27,7 +27,7 @@ from requorum.reports.runs import FenceRow, Fences
 from requorum.run.state import journal, lock, traces
 from requorum.run.steps.common import pin_images, start
 from requorum.run.support import leftover_fences
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 from requorum.verdict.checks import refusals
 from requorum.verdict.checks.live_cluster import may_be_serving
 from requorum.verdict.cluster.wal_checks import is_running

@@ -17,13 +17,13 @@ from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
-from requorum.polling import attempts
 from requorum.procedures import recover
 from requorum.procedures.model import PlanMember
 from requorum.proof import check, prove, readiness
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import lock
 from requorum.run.support.context import member_directories
+from requorum.runtime.polling import attempts
 from requorum.survey.member import binaries, health
 from requorum.verdict.checks import refusals, settings
 

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from requorum.abridge import abridged
 from requorum.backups import file_names
 from requorum.datafiles.files import DataFiles, files_of
 from requorum.datafiles.unpacking.names import without_suffix
@@ -27,9 +26,10 @@ from requorum.hosts.system.commands import PATH
 from requorum.inventory import find
 from requorum.inventory.inventory import BACKUPS_ONLY, Inventory
 from requorum.inventory.workloads import WorkloadSelection
+from requorum.messages.long_lists import abridged
 from requorum.operations import recovery_stores
 from requorum.operations.credentials import EtcdAuth, resolve
-from requorum.polling import attempts
+from requorum.runtime.polling import attempts
 
 if TYPE_CHECKING:  # deferred, so that connecting to the hosts can start sooner
     from requorum.procedures.model import Plan

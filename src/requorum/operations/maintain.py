@@ -12,7 +12,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from requorum import shellwords
 from requorum.deployments import kinds, probes
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway
 from requorum.etcd import versions
@@ -23,22 +22,23 @@ from requorum.evidence.model import Survey
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files, flock, processes
 from requorum.hosts.timeouts import timeout_for_size
+from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.operations import check
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
-from requorum.polling import attempts, wait_until
 from requorum.procedures import recover, shutdown
 from requorum.procedures.model import PlanMember
 from requorum.proof import alarms, prove
 from requorum.proof.prove import Proof
-from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.reports.power import DbSize, Maintenance, MaintenanceAction
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import lock, traces
 from requorum.run.support import nospace
 from requorum.run.support.context import member_directories
-from requorum.shellwords import operand
+from requorum.runtime.polling import attempts, wait_until
+from requorum.shell import shellwords
+from requorum.shell.shellwords import operand
 from requorum.survey.member import binaries, health
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import data_dir

@@ -16,7 +16,7 @@ from requorum.procedures.gates import NothingToRecover
 from requorum.reports.runs import Recovery
 from requorum.run.engine import hints
 from requorum.run.state.journal import Journal
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 
 
 def recover_all(

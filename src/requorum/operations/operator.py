@@ -12,7 +12,7 @@ from requorum.errors import Refused
 from requorum.procedures import outage
 from requorum.procedures.model import Plan, Step
 from requorum.reports.plan import PlanReport
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 
 __all__ = ["NullObserver", "Operator", "ProgressObserver"]
 

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import msgspec
 
-from requorum import shellwords
 from requorum.datafiles.files import files_of
 from requorum.deployments import kinds
 from requorum.errors import Refused, RequorumError, UsageError
@@ -18,19 +17,19 @@ from requorum.evidence.store_search import StoreSearch
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
+from requorum.messages.reasons import add_warnings
+from requorum.messages.suggestion import suggest
 from requorum.operations import recovery_stores
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.support import unused_snapshots
 from requorum.operations.support.blockers import Blockers
-from requorum.output_files import exists_error, require_new_file
 from requorum.procedures import gates, key_files, names, obstacles, recover, repaired_survey, stored_backups
 from requorum.procedures import repairs as host_repairs
 from requorum.procedures.choices import Choices
 from requorum.procedures.gates import NothingToRecover
 from requorum.procedures.model import Plan
 from requorum.proof import access, next_step
-from requorum.reasons import add_warnings
 from requorum.reports.plan import PlanReport
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import runbook
@@ -38,10 +37,11 @@ from requorum.run.hooks import journal
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import resurvey
 from requorum.run.support import disk_probe, lost_writes
-from requorum.shellwords import quote
-from requorum.suggestion import suggest
+from requorum.shell import shellwords
+from requorum.shell.shellwords import quote
 from requorum.survey.member import status
 from requorum.survey.snapshots.disks import Disks
+from requorum.user_input.output_files import exists_error, require_new_file
 from requorum.verdict.model import REBUILD, START_AS_IS
 
 __all__ = [

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import msgspec
 
-from requorum import decoding
 from requorum.datafiles.copies import NO_SPACE_HINT
 from requorum.deployments import kinds, kubelet, surroundings
 from requorum.deployments.workload.driver import NotPaused
@@ -35,8 +34,9 @@ from requorum.reports.ready import Ready, ReadyHost
 from requorum.run import manual_recovery
 from requorum.run.state.journal import current_operator
 from requorum.run.support import disk_probe
-from requorum.shellwords import quote
-from requorum.state import state_directory
+from requorum.runtime.state import state_directory
+from requorum.serialization import decoding
+from requorum.shell.shellwords import quote
 from requorum.survey import gather
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Finding

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum import output_files, private_dirs
 from requorum.datafiles.files import DataFiles
 from requorum.distributions import detect
 from requorum.errors import Refused, RequorumError, UsageError
@@ -14,18 +13,20 @@ from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.evidence.model import Survey
 from requorum.hosts.connection import LocalConnection
+from requorum.messages.reasons import Reason, with_warnings
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import HostSelection, find_binaries
 from requorum.operations.support import rebuild_for
 from requorum.operations.support.inputs import exists, open_inputs
 from requorum.procedures import gates
 from requorum.procedures.recover import seen_revision_warning, unproven_warning
-from requorum.reasons import Reason, with_warnings
 from requorum.reports.rebuild import Rebuild, RebuildResult
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.steps.common.resurvey import reference_members
-from requorum.shellwords import quote
+from requorum.runtime import private_dirs
+from requorum.shell.shellwords import quote
 from requorum.survey.compare import merge
+from requorum.user_input import output_files
 from requorum.verdict import codes, model
 from requorum.verdict.checks import leftovers
 from requorum.verdict.decide import decide

@@ -16,6 +16,7 @@ from requorum.evidence.model import Survey
 from requorum.evidence.stores import is_stored
 from requorum.hosts.connection import Connections, LocalConnection
 from requorum.hosts.system import files
+from requorum.messages.reasons import Reason, merged, reasons_of, with_warnings
 from requorum.operations import after_recovery, hosts
 from requorum.operations import plan as plans
 from requorum.operations.hosts import ClusterAccess, HostSelection
@@ -28,7 +29,6 @@ from requorum.procedures.names import from_plan
 from requorum.procedures.regressions import find_regressions
 from requorum.proof import access
 from requorum.proof.prove import Proof
-from requorum.reasons import Reason, merged, reasons_of, with_warnings
 from requorum.reports.plan import PlanReport
 from requorum.reports.runs import LeftFenced, Recovery, Snapshot
 from requorum.reports.survey import SurveyAndVerdict
@@ -45,7 +45,7 @@ from requorum.run.steps.replace import rejoin
 from requorum.run.steps.restore import stage
 from requorum.run.support import disk_probe, live_guard, member_api
 from requorum.run.support.context import Context
-from requorum.state import state_directory
+from requorum.runtime.state import state_directory
 from requorum.verdict.checks import refusals
 
 __all__ = [

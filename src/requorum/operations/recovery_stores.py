@@ -10,7 +10,7 @@ from requorum.errors import UsageError
 from requorum.evidence.store_search import StoreSearch
 from requorum.inventory.backups import StoreSettings, parse_store
 from requorum.inventory.inventory import Inventory, other_clusters
-from requorum.state import default_store_directory
+from requorum.runtime.state import default_store_directory
 
 if TYPE_CHECKING:
     from requorum.evidence.model import Survey

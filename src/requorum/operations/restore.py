@@ -6,7 +6,6 @@ from dataclasses import replace
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from requorum.abridge import abridged
 from requorum.datafiles import layouts
 from requorum.datafiles.files import files_of, label
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
@@ -17,6 +16,8 @@ from requorum.history.rewind.finder import FIRST_WRITE, out_of_reach
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.location import Location, parse_location
 from requorum.hosts.system import files
+from requorum.messages.long_lists import abridged
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.operations import after_recovery, hosts, recover, recovery_stores, restore_backup
 from requorum.operations import plan as plans
 from requorum.operations.hosts import ClusterAccess
@@ -26,13 +27,12 @@ from requorum.procedures import key_files
 from requorum.procedures import restore as procedure
 from requorum.procedures.model import Plan
 from requorum.proof import access
-from requorum.reasons import Reason, add_warnings
 from requorum.reports.plan import PlanReport
 from requorum.reports.runs import Recovery
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import resurvey
 from requorum.run.support import rewind
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 from requorum.survey.readers import bases
 from requorum.survey.snapshots.places import on_this_machine
 from requorum.verdict.checks import refusals

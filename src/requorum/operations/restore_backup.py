@@ -6,8 +6,6 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from requorum import shellwords
-from requorum.abridge import abridged
 from requorum.backups import selection
 from requorum.backups.manifest import format_time
 from requorum.backups.selection import LATEST, Backup
@@ -15,15 +13,17 @@ from requorum.datafiles.files import files_of
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import BACKUP_NAME, is_stored
+from requorum.messages.long_lists import abridged
+from requorum.messages.reasons import Reason
 from requorum.operations import recovery_stores
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.procedures.restore import UNCHANGED
-from requorum.reasons import Reason
 from requorum.reports.plan import PlanReport
 from requorum.run import archive_points, backup_names
 from requorum.run.archive_points import Chosen
 from requorum.run.backup_names import Named
+from requorum.shell import shellwords
 from requorum.survey.snapshots import stored
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.stored import StoredBackups

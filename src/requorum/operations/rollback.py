@@ -8,7 +8,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from requorum import shellwords
 from requorum.deployments import kinds
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.errors import Locked, Refused, RequorumError, UsageError
@@ -20,7 +19,6 @@ from requorum.operations import hosts, recover
 from requorum.operations.backup import after_run
 from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
-from requorum.polling import wait_until
 from requorum.procedures.model import PlanMember, stored_trees, work_dir_of
 from requorum.reports.runs import IncompleteHost, LeftFenced, Refusal, Rollback, RollbackPreview
 from requorum.run.engine import hints, rollback_preview, strays, superseded
@@ -33,7 +31,9 @@ from requorum.run.state import lock
 from requorum.run.state.journal import Journal
 from requorum.run.support import member_api
 from requorum.run.support.context import Context, is_running
-from requorum.state import state_directory
+from requorum.runtime.polling import wait_until
+from requorum.runtime.state import state_directory
+from requorum.shell import shellwords
 from requorum.survey.readers import leftovers
 from requorum.verdict.checks.leftovers import displaced_refusal
 

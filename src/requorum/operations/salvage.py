@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 
-from requorum import output_files, private_dirs
 from requorum.errors import NoSource, RequorumError, UsageError
 from requorum.etcd.binaries import Binaries
 from requorum.hosts import activity
@@ -17,11 +16,13 @@ from requorum.operations.hosts import HostSelection, find_binaries
 from requorum.operations.support.inputs import open_inputs
 from requorum.reports import salvage_summary
 from requorum.reports.salvage import Salvage
+from requorum.runtime import private_dirs
 from requorum.salvage import combine
 from requorum.salvage.model import NothingToSalvage
 from requorum.salvage.repair.tail import Mode
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 from requorum.survey import salvage_paths
+from requorum.user_input import output_files
 from requorum.workbench import settling
 
 __all__ = ["salvage"]

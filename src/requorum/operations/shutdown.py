@@ -12,6 +12,7 @@ from requorum.evidence.model import SHUTDOWN, Survey
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.hosts.system import net
+from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.operations import hosts, multi_cluster, recover
 from requorum.operations import plan as plans
 from requorum.operations import shutdown_checks as checks
@@ -22,7 +23,6 @@ from requorum.operations.operator import Operator
 from requorum.operations.support import machines
 from requorum.procedures import shutdown as procedure
 from requorum.procedures.model import Plan, PowerSettings
-from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.reports.plan import PlanReport
 from requorum.reports.power import Shutdown
 from requorum.reports.runs import IncompleteHost

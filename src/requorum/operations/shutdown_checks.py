@@ -12,13 +12,13 @@ from requorum.hosts.system import net
 from requorum.inventory import inventory as inventories
 from requorum.inventory.inventory import Host
 from requorum.kubernetes import nodes, objects
+from requorum.messages.reasons import Reason
 from requorum.operations import check
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.support import workers
 from requorum.procedures import shutdown as procedure
 from requorum.procedures.model import PowerSettings
 from requorum.proof.kubernetes import kubectl_for
-from requorum.reasons import Reason
 from requorum.survey import gather
 from requorum.survey.member.tls import kubernetes_certificates
 from requorum.verdict.cluster import wal_checks

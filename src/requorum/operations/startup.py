@@ -14,18 +14,17 @@ from requorum.hosts import machine
 from requorum.hosts.parallel import in_background, parallel_map
 from requorum.hosts.system import net
 from requorum.inventory.inventory import other_clusters
+from requorum.messages.reasons import Reason, merged, reasons_of, texts, with_warnings
 from requorum.operations import after_recovery, check, hosts, multi_cluster, recover, shutdown_checks
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.operations.support import machines, run_hosts
-from requorum.polling import attempts
 from requorum.procedures import gates, obstacles, shutdown
 from requorum.procedures import startup as procedure
 from requorum.procedures.model import Plan, PowerSettings
 from requorum.proof import access
-from requorum.reasons import Reason, merged, reasons_of, texts, with_warnings
 from requorum.reports.plan import PlanReport
 from requorum.reports.power import Startup
 from requorum.reports.runs import Recovery
@@ -38,7 +37,8 @@ from requorum.run.state.journal import Journal
 from requorum.run.steps.common import pin_images
 from requorum.run.steps.power import uncordon, verify_startup
 from requorum.run.support import live_guard, power
-from requorum.shellwords import quote
+from requorum.runtime.polling import attempts
+from requorum.shell.shellwords import quote
 from requorum.verdict.checks import refusals
 from requorum.verdict.cluster import shutdown_record
 

@@ -6,7 +6,6 @@ import typing
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from requorum import shellwords
 from requorum.deployments import surroundings
 from requorum.deployments.run_names import held_by
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
@@ -26,6 +25,7 @@ from requorum.run.state import journal as journals
 from requorum.run.state import traces
 from requorum.run.state.journal import Journal
 from requorum.run.state.traces import Entry
+from requorum.shell import shellwords
 from requorum.verdict.explain import rolled_back
 
 __all__ = ["status"]

@@ -9,20 +9,20 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
-from requorum import shellwords
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.operations import recover
 from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
 from requorum.operations.support import run_hosts
 from requorum.procedures.obstacles import Obstructed
-from requorum.reasons import Reason, add_warnings
 from requorum.reports.runs import Recovery
 from requorum.run.engine import hints, newer_data
 from requorum.run.history import data_extent, run_order, writes
 from requorum.run.history.data_extent import DataExtent, Location
 from requorum.run.state import journal as journals
 from requorum.run.support.context import Context
+from requorum.shell import shellwords
 from requorum.verdict.explain.text import describe_serving
 from requorum.workbench import build
 

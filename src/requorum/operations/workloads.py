@@ -8,7 +8,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from requorum import shellwords
 from requorum.deployments.workload.values import WorkloadSpec
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts.connection import Connections, SshConnection
@@ -19,6 +18,7 @@ from requorum.hosts.workloads.kubectl import Kubectl, KubectlFailed
 from requorum.inventory import find
 from requorum.inventory.inventory import Host, Inventory
 from requorum.inventory.workloads import WorkloadSelection
+from requorum.shell import shellwords
 
 
 def discover(

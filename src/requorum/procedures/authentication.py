@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from requorum.evidence.model import Survey
-from requorum.reasons import Reason
+from requorum.messages.reasons import Reason
 from requorum.verdict.model import Source
 
 RESTART_CLIENTS = Reason(

@@ -6,8 +6,8 @@ from dataclasses import replace
 from requorum.evidence import revision_bumps
 from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import MemberEvidence, Survey
-from requorum.grammar import format_count
 from requorum.history.losses.model import suffix
+from requorum.messages.phrases import format_count
 from requorum.procedures.model import Plan
 from requorum.verdict import model
 from requorum.verdict.codes import Reason, RuleCode

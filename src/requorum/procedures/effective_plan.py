@@ -8,11 +8,11 @@ resumed run uses them too.
 from dataclasses import dataclass, replace
 
 from requorum.history.losses.model import LostWrites
+from requorum.messages.reasons import Reason, merged, reasons_of, with_warnings
+from requorum.messages.warning_codes import WarningCode
 from requorum.procedures import outlines
 from requorum.procedures.model import MemberRole, Phase, Plan, PlanKind, Restore
-from requorum.reasons import Reason, merged, reasons_of, with_warnings
 from requorum.verdict.model import Finding, Origin, RolledBackWrites, Source
-from requorum.warning_codes import WarningCode
 
 _CARRIED_OVER: tuple[WarningCode, ...] = (
     "control-plane-not-stopped",

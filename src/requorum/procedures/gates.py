@@ -10,9 +10,9 @@ from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.member_state import describe_not_examined, is_examined
 from requorum.evidence.model import DbEvidence, MemberEvidence, Survey, Unknown, known
 from requorum.evidence.stores import is_stored
+from requorum.messages.reasons import Reason
 from requorum.procedures import names, obstacles
-from requorum.reasons import Reason
-from requorum.shellwords import join, operand, quote
+from requorum.shell.shellwords import join, operand, quote
 from requorum.verdict import model
 from requorum.verdict.checks import hidden_data, leftovers, members, packing, refusals
 from requorum.verdict.checks.live_cluster import may_be_serving

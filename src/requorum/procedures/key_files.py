@@ -16,15 +16,15 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 
-from requorum import shellwords
-from requorum.abridge import abridged
 from requorum.errors import Refused
 from requorum.evidence.key_files import HostKeys, KeyFacts, KeyFile
 from requorum.evidence.model import Survey
-from requorum.grammar import format_count, join_names
+from requorum.messages.long_lists import abridged
+from requorum.messages.phrases import format_count, join_names
+from requorum.messages.reasons import Reason
 from requorum.procedures import outlines
 from requorum.procedures.model import Plan
-from requorum.reasons import Reason
+from requorum.shell import shellwords
 
 _ENCRYPTION = "encryption"
 _KUBEADM = re.compile(r"/etc/kubernetes/(?:pki|ssl)/((?:etcd/)?[a-z-]+)\.crt")

@@ -7,7 +7,6 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum import shellwords
 from requorum.evidence.key_files import KeyFile
 from requorum.evidence.kubeadm import NO_REPAIR, Repair
 from requorum.evidence.lineage import Lineage
@@ -17,7 +16,8 @@ from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import MissedBackup
 from requorum.history.losses.model import LostWrites
 from requorum.history.rewind.route import Rewind
-from requorum.reasons import Reason
+from requorum.messages.reasons import Reason
+from requorum.shell import shellwords
 from requorum.verdict.model import Finding, Loss, Origin, RolledBackWrites, Source
 
 StepKind = Literal[

@@ -9,9 +9,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
-from requorum.error_codes import ErrorCode
 from requorum.errors import UsageError
 from requorum.evidence.model import MemberEvidence, Peer, Survey
+from requorum.messages.error_codes import ErrorCode
 from requorum.procedures.model import Plan, PlanMember
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import cluster_views

@@ -2,11 +2,11 @@
 
 from collections.abc import Collection, Sequence
 
-from requorum.abridge import group_subjects
-from requorum.error_codes import ErrorCode
 from requorum.errors import Refused
 from requorum.evidence.model import Survey
-from requorum.shellwords import quote
+from requorum.messages.error_codes import ErrorCode
+from requorum.messages.long_lists import group_subjects
+from requorum.shell.shellwords import quote
 from requorum.verdict.checks.live_cluster import may_be_serving
 from requorum.verdict.checks.start import lacks_space_for_kubelet
 from requorum.verdict.cluster.wal_checks import is_running, majority

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from requorum.grammar import format_duration
+from requorum.messages.phrases import format_duration
 from requorum.procedures.model import Plan, PlanMember
 
 FIXED_SECONDS, POD_SECONDS, BYTES_PER_SECOND = 15, 30, 25e6

@@ -7,9 +7,9 @@ from requorum.errors import Refused
 from requorum.etcd.binaries import expected_in
 from requorum.etcd.versions import minor_of
 from requorum.evidence.model import Binaries, MemberEvidence, Survey, Unknown
+from requorum.messages.reasons import Reason, with_warnings
 from requorum.procedures import authentication
 from requorum.procedures.model import Plan, PlanHost, PlanMember
-from requorum.reasons import Reason, with_warnings
 from requorum.verdict.checks import endings, refusals, versions
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.identity import member_id

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from requorum.etcd.versions import parse
 from requorum.evidence.model import Deployment, DiskLayout, MemberEvidence, Survey, Unknown, held_by
+from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.procedures import authentication, gates, names, stored_backups
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.outlines import REBUILD as REBUILD
@@ -13,8 +14,7 @@ from requorum.procedures.outlines import hosts_with_images as hosts_with_images
 from requorum.procedures.outlines import with_phases as with_phases
 from requorum.procedures.planning import new_plan
 from requorum.procedures.planning import planned_member as planned_member
-from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
-from requorum.shellwords import operand
+from requorum.shell.shellwords import operand
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers, versions
 from requorum.verdict.cluster.identity import identify_members, recorded_peers

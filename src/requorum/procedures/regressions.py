@@ -7,13 +7,13 @@ from collections import Counter
 from dataclasses import replace
 
 from requorum.evidence.lineage import Lineage
-from requorum.grammar import format_count
+from requorum.messages.phrases import format_count
+from requorum.messages.reasons import reasons_of, with_warnings
+from requorum.messages.warning_codes import WarningCode
 from requorum.procedures.model import Plan
-from requorum.reasons import reasons_of, with_warnings
 from requorum.verdict.explain.rolled_back import format_writes
 from requorum.verdict.explain.text import format_since, loss_text
 from requorum.verdict.model import BARE_DB, OWN_LOG, Finding
-from requorum.warning_codes import WarningCode
 
 _RANK = {"start as is": 0, "rebuild": 1}
 _COMPARED_ELSEWHERE: tuple[WarningCode, ...] = (

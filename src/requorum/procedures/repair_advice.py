@@ -3,12 +3,12 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from requorum import shellwords
 from requorum.evidence.kubeadm import KUBELET_CONF, ROOT, Installation, Issued, Move, Repair
 from requorum.evidence.model import MemberEvidence
-from requorum.grammar import join_names
-from requorum.reasons import Reason
-from requorum.shellwords import AND, INTO, Syntax, join, quote
+from requorum.messages.phrases import join_names
+from requorum.messages.reasons import Reason
+from requorum.shell import shellwords
+from requorum.shell.shellwords import AND, INTO, Syntax, join, quote
 from requorum.verdict.explain import renewal
 
 KUBECTL = ("kubectl", f"--kubeconfig={ROOT}/admin.conf")

@@ -12,7 +12,6 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from requorum import shellwords
 from requorum.errors import Refused, UsageError
 from requorum.evidence.kubeadm import (
     KUBELET,
@@ -27,12 +26,13 @@ from requorum.evidence.kubeadm import (
     Repair,
 )
 from requorum.evidence.model import MemberEvidence, Survey, as_static_pod
-from requorum.grammar import format_count, join_names
+from requorum.messages.phrases import format_count, join_names
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.procedures import gates, outlines, repair_advice
 from requorum.procedures.choices import NO_CHOICES, Choices
 from requorum.procedures.model import Plan
 from requorum.procedures.repair_advice import Problem
-from requorum.reasons import Reason, add_warnings
+from requorum.shell import shellwords
 from requorum.verdict.checks.clocks import suspected_clock_error
 from requorum.verdict.cluster.addresses import is_routable, known_addresses, suggest_addresses
 from requorum.verdict.model import Finding, Verdict

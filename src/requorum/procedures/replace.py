@@ -9,6 +9,7 @@ from dataclasses import replace
 from requorum.errors import Refused, UsageError
 from requorum.evidence.majority import could_not_compare
 from requorum.evidence.model import MemberEvidence, Peer, Survey, Unknown
+from requorum.messages.reasons import Reason, with_warnings
 from requorum.procedures import gates, names, obstacles
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.outlines import (
@@ -20,8 +21,7 @@ from requorum.procedures.outlines import (
     with_phases,
 )
 from requorum.procedures.planning import new_plan, planned_member
-from requorum.reasons import Reason, with_warnings
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 from requorum.verdict.checks import leftovers, settings
 from requorum.verdict.checks.leftovers import displaced_refusal
 from requorum.verdict.checks.members import NOT_COMPARED_WARNING

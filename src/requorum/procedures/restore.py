@@ -3,7 +3,6 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from requorum.abridge import abridged
 from requorum.errors import NoSource, Refused, RequorumError, Unreachable
 from requorum.evidence import identity
 from requorum.evidence.backup_order import taken_at
@@ -14,9 +13,10 @@ from requorum.evidence.member_state import describe_not_examined
 from requorum.evidence.model import DbEvidence, SnapshotEvidence, Survey, Unknown
 from requorum.history.losses.model import suffix
 from requorum.history.rewind.route import Route, Users
+from requorum.messages.long_lists import abridged
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.procedures import discarded, gates, key_files, recover
 from requorum.procedures.model import Plan, Restore
-from requorum.reasons import Reason, add_warnings
 from requorum.verdict.checks import leftovers, packing
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import describe_kept_until, describe_source

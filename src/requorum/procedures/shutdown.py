@@ -4,15 +4,15 @@ import datetime
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from requorum.abridge import abridged, abridged_warnings
 from requorum.errors import Refused
 from requorum.evidence.model import Certificate, MemberEvidence, Survey
 from requorum.evidence.shutdown_record import ShutdownRecord
+from requorum.messages.long_lists import abridged, abridged_warnings
+from requorum.messages.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.procedures import outlines, planning
 from requorum.procedures.model import Plan, PlanHost, PowerSettings
 from requorum.procedures.replace import is_serving_voter, restart_blocker
-from requorum.reasons import Reason, add_warnings, texts, with_warnings
-from requorum.shellwords import operand, quote
+from requorum.shell.shellwords import operand, quote
 from requorum.verdict.checks import hidden_data
 from requorum.verdict.checks.certificates import EXPIRES_SOON_DAYS
 from requorum.verdict.cluster import shutdown_record

@@ -7,10 +7,10 @@ member stays in the cluster's member list and is replaced later.
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
-from requorum import shellwords
+from requorum.messages.reasons import Reason, merged, reasons_of, with_warnings
 from requorum.procedures.model import Plan, PlanMember, Step
-from requorum.reasons import Reason, merged, reasons_of, with_warnings
-from requorum.shellwords import operand
+from requorum.shell import shellwords
+from requorum.shell.shellwords import operand
 
 
 def skip_hosts(plan: Plan, hosts: Mapping[str, str]) -> Plan:

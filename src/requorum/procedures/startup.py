@@ -5,11 +5,11 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.evidence.model import MANUAL_FENCE_PREFIX, MemberEvidence, Survey, is_power_run
-from requorum.grammar import format_duration
+from requorum.messages.phrases import format_duration
+from requorum.messages.reasons import Reason, with_warnings
 from requorum.procedures import gates, outlines, shutdown
 from requorum.procedures.model import Plan, PlanHost, PlanMember, PowerSettings
-from requorum.reasons import Reason, with_warnings
-from requorum.shellwords import operand
+from requorum.shell.shellwords import operand
 from requorum.verdict import model
 from requorum.verdict.checks import settings, versions
 from requorum.verdict.checks.stopped_disk import describe_ignored_db, reason_to_keep_disk

@@ -2,14 +2,14 @@
 
 from collections.abc import Iterator
 
-from requorum.abridge import abridged
 from requorum.errors import Refused
 from requorum.evidence.bases import skipped_warning
 from requorum.evidence.model import Survey
 from requorum.evidence.stores import is_stored
+from requorum.messages.long_lists import abridged
+from requorum.messages.reasons import Reason
 from requorum.procedures import gates
 from requorum.procedures.model import Plan
-from requorum.reasons import Reason
 from requorum.verdict.model import Source, Verdict
 from requorum.verdict.recovery import stores
 

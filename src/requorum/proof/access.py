@@ -15,9 +15,9 @@ from requorum.evidence.model import Survey
 from requorum.hosts.connection import Connection, Connections, LocalConnection
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.system import commands, files, net
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.procedures.authentication import UserStore, user_store
 from requorum.procedures.model import Plan
-from requorum.reasons import Reason, add_warnings
 from requorum.survey.member.endpoint import CREDENTIALS_HINT, Denied, Endpoint, credentials_hint
 from requorum.verdict.model import Source
 

@@ -4,12 +4,12 @@ The usual advice is to replace the stopped member. However, a replacement loses 
 copy of acknowledged writes, or if the serving members are not the original cluster.
 """
 
-from requorum import shellwords
 from requorum.errors import RequorumError
 from requorum.evidence.member_state import describe_not_examined, is_examined, may_have_quorum
 from requorum.evidence.model import MemberEvidence, Survey
 from requorum.procedures import gates
 from requorum.procedures.replace import replace_plan
+from requorum.shell import shellwords
 from requorum.verdict import model
 from requorum.verdict.checks.members import is_inaccessible
 from requorum.verdict.checks.stopped_disk import describe_ignored_db, reason_to_keep_disk

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
-from requorum import shellwords
 from requorum.backups.freshness import BackupFreshness, DatedBackup, StoreFreshness
-from requorum.grammar import format_count, format_duration
+from requorum.messages.phrases import format_count, format_duration
+from requorum.shell import shellwords
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding
 

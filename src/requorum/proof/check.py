@@ -10,14 +10,14 @@ from requorum.etcd import versions
 from requorum.evidence.advice import advice_for
 from requorum.evidence.model import MemberEvidence, Survey, Unknown
 from requorum.inventory.inventory import Accepted
+from requorum.messages.reasons import reasons_of
+from requorum.messages.suggestion import Suggestion
+from requorum.messages.warning_codes import WarningCode
 from requorum.procedures import shutdown
 from requorum.proof import advice, backup_age, health
 from requorum.proof.prove import EndpointStatus, Proof
-from requorum.reasons import reasons_of
-from requorum.suggestion import Suggestion
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding, Level, Verdict
-from requorum.warning_codes import WarningCode
 
 State = Literal["ok", "warning", "critical"]
 QUOTA_WARNING_RATIO = 0.8

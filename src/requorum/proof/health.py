@@ -4,16 +4,16 @@ import datetime
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from requorum import shellwords
 from requorum.backups.freshness import BackupFreshness
 from requorum.evidence.advice import advice_for
 from requorum.evidence.member_state import is_examined
 from requorum.evidence.model import MemberEvidence, Peer, Survey
+from requorum.messages.reasons import reasons_of
 from requorum.procedures import names
 from requorum.procedures.replace import is_serving_voter
 from requorum.proof import advice, backup_age
 from requorum.proof.prove import Proof
-from requorum.reasons import reasons_of
+from requorum.shell import shellwords
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.identity import listed_members, stale_members
 from requorum.verdict.cluster.wal_checks import is_running, majority

@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from requorum.errors import RequorumError
 from requorum.evidence.model import DbEvidence, LiveEvidence, Unknown
 from requorum.hosts.parallel import parallel_map
-from requorum.polling import attempts
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.proof import prove, same_cluster
 from requorum.proof.prove import EndpointStatus, Proof
-from requorum.reasons import Reason, add_warnings
+from requorum.runtime.polling import attempts
 from requorum.survey import gather
 from requorum.survey.member import health
 from requorum.survey.member.endpoint import Denied, Endpoint

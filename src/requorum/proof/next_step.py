@@ -6,17 +6,17 @@ a host. The operator is asked for that first.
 
 from collections.abc import Sequence
 
-from requorum import shellwords
 from requorum.deployments import kinds
-from requorum.error_codes import ErrorCode
 from requorum.errors import RequorumError
 from requorum.evidence.advice import advice_for
 from requorum.evidence.model import Deployment, MemberEvidence, Survey
+from requorum.messages.error_codes import ErrorCode
+from requorum.messages.suggestion import KEY_NEEDED, Need, Suggestion, on_host, suggest
 from requorum.procedures import gates, obstacles
 from requorum.procedures.choices import NO_CHOICES, Choices
 from requorum.proof import advice
-from requorum.shellwords import join
-from requorum.suggestion import KEY_NEEDED, Need, Suggestion, on_host, suggest
+from requorum.shell import shellwords
+from requorum.shell.shellwords import join
 from requorum.verdict import model
 from requorum.verdict.checks import hidden_data, packing
 from requorum.verdict.checks.live_cluster import may_be_serving

@@ -11,7 +11,7 @@ from requorum.deployments import surroundings
 from requorum.errors import RequorumError
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import net
-from requorum.reasons import Reason
+from requorum.messages.reasons import Reason
 from requorum.survey.member.endpoint import Endpoint
 
 

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Literal
 
-from requorum import shellwords
 from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
 from requorum.etcd import output
@@ -20,9 +19,10 @@ from requorum.evidence.model import Peer, Unknown
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, net
 from requorum.hosts.timeouts import timeout_for_size
-from requorum.polling import attempts
+from requorum.messages.reasons import Reason, add_warnings, with_warnings
 from requorum.proof import alarms, peer_urls, same_cluster
-from requorum.reasons import Reason, add_warnings, with_warnings
+from requorum.runtime.polling import attempts
+from requorum.shell import shellwords
 from requorum.survey.member import endpoint, health
 from requorum.survey.member import status as member_status
 from requorum.survey.member.endpoint import Denied, Endpoint

@@ -6,7 +6,7 @@ from typing import Literal
 
 from requorum.backups.freshness import BackupFreshness
 from requorum.evidence.model import HostEvidence, MemberEvidence, Survey, Unknown
-from requorum.grammar import format_count
+from requorum.messages.phrases import format_count
 from requorum.proof.access import Problem
 from requorum.verdict import model
 from requorum.verdict.checks import hidden_data, leftovers, refusals, settings, versions

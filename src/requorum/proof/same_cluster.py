@@ -11,8 +11,8 @@ from typing import Any, Protocol
 from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
 from requorum.evidence.model import Peer
-from requorum.reasons import Reason
-from requorum.shellwords import quote
+from requorum.messages.reasons import Reason
+from requorum.shell.shellwords import quote
 
 MemberLists = Sequence[tuple[Peer, ...] | None]
 """Each member's view of the cluster membership, or None for a member that could not be queried."""

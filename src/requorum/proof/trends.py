@@ -11,16 +11,16 @@ from dataclasses import dataclass
 
 import msgspec
 
-from requorum import decoding
 from requorum.deployments import kinds
 from requorum.errors import RequorumError
 from requorum.etcd import output
 from requorum.evidence.model import MemberEvidence
-from requorum.grammar import format_duration
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files, net
-from requorum.state import file_key, replace_file, state_directory
+from requorum.messages.phrases import format_duration
+from requorum.runtime.state import file_key, replace_file, state_directory
+from requorum.serialization import decoding
 from requorum.verdict.model import Finding
 
 HOUR, RETENTION_SECONDS = 3600, 14 * 86400

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from requorum.etcd import output
-from requorum.polling import attempts
 from requorum.rehearsal.gateway import Gateway, RequestFailed
+from requorum.runtime.polling import attempts
 
 START_SECONDS = 60.0
 PORTS = (10_000, 32_000)

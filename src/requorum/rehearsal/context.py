@@ -12,10 +12,10 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from requorum.polling import attempts
 from requorum.rehearsal import wreck
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.load import Load
+from requorum.runtime.polling import attempts
 
 COMMAND_SECONDS = 300.0
 ShowLine = Callable[[str, bool], None]

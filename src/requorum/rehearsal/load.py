@@ -12,8 +12,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from requorum.polling import attempts
 from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
+from requorum.runtime.polling import attempts
 
 PUT, DELETE, REJECTED = "put", "delete", "rejected"
 

@@ -9,11 +9,11 @@ from random import Random
 from subprocess import Popen
 
 from requorum.etcd import output
-from requorum.polling import attempts
 from requorum.rehearsal import cluster, damage, wreck
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.context import RehearsalContext
 from requorum.rehearsal.gateway import Gateway, RequestFailed
+from requorum.runtime.polling import attempts
 
 TIMEOUT_SECONDS = 30.0
 

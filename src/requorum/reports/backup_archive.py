@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.reasons import Reason
+from requorum.messages.reasons import Reason
 from requorum.reports.backup_create import BackupFailure
 
 __all__ = ["BackupArchive", "Shipped"]

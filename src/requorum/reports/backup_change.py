@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from requorum.backups.manifest import Manifest
-from requorum.reasons import Reason
+from requorum.messages.reasons import Reason
 
 __all__ = ["BackupChange", "BackupGet", "BackupProbe", "ChangedCopy", "Outcome", "ProbedStore"]
 

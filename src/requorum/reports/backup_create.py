@@ -4,8 +4,8 @@ from dataclasses import dataclass
 from typing import Literal
 
 from requorum.backups.manifest import Manifest, Verification
-from requorum.error_codes import ErrorCode
-from requorum.reasons import Reason
+from requorum.messages.error_codes import ErrorCode
+from requorum.messages.reasons import Reason
 from requorum.reports.backup_prune import PrunedStore
 
 __all__ = ["BackupCreate", "BackupFailure", "BackupUpload"]

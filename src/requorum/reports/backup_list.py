@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from requorum.backups.manifest import Manifest, Verification
-from requorum.reasons import Reason
+from requorum.messages.reasons import Reason
 
 __all__ = [
     "ArchiveGap",

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from requorum.backups.retention import PruneReason
-from requorum.reasons import Reason
+from requorum.messages.reasons import Reason
 
 __all__ = ["BackupPrune", "PrunedBackup", "PrunedStore"]
 

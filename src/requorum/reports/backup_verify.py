@@ -4,8 +4,8 @@ from dataclasses import dataclass
 from typing import Literal
 
 from requorum.backups.manifest import Verification
-from requorum.error_codes import ErrorCode
-from requorum.reasons import Reason
+from requorum.messages.error_codes import ErrorCode
+from requorum.messages.reasons import Reason
 
 __all__ = ["BackupVerify", "CheckedArchive", "CheckedCopy"]
 

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.suggestion import Need, Suggestion
+from requorum.messages.suggestion import Need, Suggestion
 
 __all__ = ["Approval", "ClusterResult", "ClusterState", "FleetReport", "FleetRow", "Operation", "PlanSummary"]
 

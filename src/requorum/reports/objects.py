@@ -5,7 +5,7 @@ from typing import Any, Literal
 
 from requorum.history.objects.catalog import Identity
 from requorum.history.objects.comparison import Difference
-from requorum.reasons import Reason
+from requorum.messages.reasons import Reason
 
 __all__ = ["DataSource", "DeletedObject", "DeletionBurst", "Diff", "Extraction", "ObjectHistory", "ObjectVersion"]
 

@@ -4,8 +4,8 @@ from dataclasses import dataclass
 
 from requorum.etcdfiles.mvcc.usage import Usage
 from requorum.evidence.shutdown_record import ShutdownRecord
+from requorum.messages.reasons import Reason
 from requorum.proof.prove import Proof
-from requorum.reasons import Reason
 from requorum.reports.hooks import HookResult
 from requorum.reports.runs import IncompleteHost, Recovery
 

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from requorum.distributions.values import RestoreStep
-from requorum.reasons import Reason
+from requorum.messages.reasons import Reason
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.verdict.model import Source
 from requorum.workbench.audit import Audit

@@ -2,14 +2,15 @@
 
 from dataclasses import dataclass
 
-from requorum.error_codes import ErrorCode
 from requorum.errors import Locked, Refused, RequorumError, UsageError
 from requorum.history.losses.model import LostWrites
 from requorum.history.rewind.route import Rewind
+from requorum.messages.error_codes import ErrorCode
+from requorum.messages.reasons import Reason
+from requorum.messages.suggestion import Suggestion, suggest
 from requorum.procedures.model import PlanKind
 from requorum.proof import next_step
 from requorum.proof.prove import Proof
-from requorum.reasons import Reason
 from requorum.reports.backup_create import BackupCreate
 from requorum.reports.hooks import HookResult
 from requorum.reports.status import IncompleteHost
@@ -17,7 +18,6 @@ from requorum.run.engine.newer_data import NewerData
 from requorum.run.engine.rollback_preview import Action
 from requorum.run.history.data_extent import Location
 from requorum.run.state.journal import KeptEdit
-from requorum.suggestion import Suggestion, suggest
 from requorum.verdict.model import Loss, Origin, RolledBackWrites
 
 __all__ = [

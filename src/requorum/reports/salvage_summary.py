@@ -5,14 +5,14 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.grammar import format_count
 from requorum.kubernetes.storage import keys
-from requorum.reasons import Reason, with_warnings
+from requorum.messages.phrases import format_count
+from requorum.messages.reasons import Reason, with_warnings
 from requorum.reports.salvage import AffectedKey, KeyProblem, LostRevisions, Salvage
 from requorum.salvage.combine import Combined
 from requorum.salvage.model import AUTH_BUCKETS, SalvageResult
 from requorum.salvage.repair.raft_log import own_wal
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 from requorum.survey.salvage_paths import Inputs
 
 __all__ = ["summarize"]

@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum import shellwords
-from requorum.suggestion import Suggestion, on_host, suggest
+from requorum.messages.suggestion import Suggestion, on_host, suggest
+from requorum.shell import shellwords
 
 __all__ = ["Item", "ItemKind", "Status"]
 

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from requorum.evidence.model import Survey
-from requorum.suggestion import Suggestion
+from requorum.messages.suggestion import Suggestion
 from requorum.verdict.model import Verdict
 
 __all__ = ["SurveyAndVerdict"]

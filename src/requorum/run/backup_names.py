@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from requorum.abridge import abridged
 from requorum.backups import selection
 from requorum.backups.identity import parse_id
 from requorum.backups.selection import LATEST, Backup
@@ -15,7 +14,8 @@ from requorum.evidence.model import SnapshotEvidence, Unknown
 from requorum.evidence.store_search import StoreSearch
 from requorum.hosts.location import Location
 from requorum.kubernetes.storage import cluster_uid
-from requorum.reasons import Reason
+from requorum.messages.long_lists import abridged
+from requorum.messages.reasons import Reason
 from requorum.run.state import journal as journals
 from requorum.run.state import own_restores
 from requorum.run.state.journal import Journal

@@ -14,7 +14,7 @@ from requorum.evidence.model import HostEvidence
 from requorum.procedures.model import PlanMember, dir_pairs, stored_trees, work_dir_of
 from requorum.run import manual_rejoin
 from requorum.run.support import manual_commands
-from requorum.shellwords import PIPE, Line, Syntax, chain, comment, line, matching
+from requorum.shell.shellwords import PIPE, Line, Syntax, chain, comment, line, matching
 
 BUMP = 1_000_000_000
 """A revision bump large enough to exceed any revision that a client has seen (from etcd's disaster recovery guide)."""

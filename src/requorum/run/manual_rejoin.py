@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from requorum.deployments import kinds
 from requorum.procedures.model import PlanMember, dir_pairs, stored_trees, work_dir_of
 from requorum.run.support import manual_commands
-from requorum.shellwords import Line, Syntax, chain, comment, line, matching
+from requorum.shell.shellwords import Line, Syntax, chain, comment, line, matching
 
 _SOCKET = "unix://localhost:1"
 

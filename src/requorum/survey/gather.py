@@ -37,7 +37,7 @@ from requorum.hosts.connection import Connection, Connections, LocalConnection
 from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.system import net
 from requorum.inventory.inventory import Host, Inventory
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 from requorum.survey.comparison import WAL_HASH_KEY, ComparisonResults, compare_with_backups
 from requorum.survey.member import (
     acknowledged,

@@ -7,11 +7,11 @@ last fatal line counts, and only if no file that was read in full contradicts it
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from requorum import shellwords
-from requorum.abridge import group_subjects
 from requorum.evidence.advice import advice_for
 from requorum.evidence.member_state import state_of
 from requorum.evidence.model import MANUAL_FENCE_PREFIX, MemberEvidence, Survey
+from requorum.messages.long_lists import group_subjects
+from requorum.shell import shellwords
 from requorum.verdict.checks.live_cluster import crashed_on_unread_files
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.wal_checks import is_running, majority

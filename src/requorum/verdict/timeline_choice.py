@@ -7,7 +7,7 @@ from requorum.evidence.bases import SINCE_RESTORE
 from requorum.evidence.model import SnapshotEvidence, Survey
 from requorum.evidence.stores import is_stored
 from requorum.evidence.timelines import was_just_bootstrapped
-from requorum.grammar import join_names
+from requorum.messages.phrases import join_names
 from requorum.verdict.checks import leftovers
 from requorum.verdict.codes import Reason
 from requorum.verdict.explain import rolled_back

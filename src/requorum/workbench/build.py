@@ -39,7 +39,7 @@ from requorum.etcdfiles.wal import waldir, writing
 from requorum.hosts.parallel import in_background
 from requorum.hosts.system import commands, files
 from requorum.hosts.timeouts import composite, time_limit
-from requorum.polling import attempts
+from requorum.runtime.polling import attempts
 from requorum.workbench import restore, rewind
 
 START_SECONDS = 120.0

@@ -7,7 +7,6 @@ locally. The recovery source stays on the host, so the run can be resumed from a
 from collections.abc import Iterable
 from pathlib import Path
 
-from requorum import shell_scripts
 from requorum.datafiles.copies import Mirror
 from requorum.errors import RequorumError
 from requorum.etcd import output
@@ -20,6 +19,7 @@ from requorum.etcdfiles.wal import writing
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files
 from requorum.hosts.timeouts import timeout_for_size
+from requorum.shell import shell_scripts
 from requorum.workbench import build as workbench_build
 from requorum.workbench.build import BuiltSnapshot, Recipe
 

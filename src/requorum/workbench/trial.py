@@ -10,7 +10,6 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum import shell_scripts
 from requorum.errors import RequorumError
 from requorum.etcd import output
 from requorum.etcd.binaries import Binaries
@@ -20,6 +19,7 @@ from requorum.etcdfiles.protowire import bytes_field, int_field
 from requorum.hosts.connection import Connection, SshConnection
 from requorum.hosts.system import commands, files
 from requorum.hosts.timeouts import timeout_for_size
+from requorum.shell import shell_scripts
 from requorum.workbench import build, restore
 
 _AUTH_DISABLE = bytes_field(100, int_field(1, 1) + bytes_field(2, b"root")) + bytes_field(1011, b"")

@@ -5,7 +5,6 @@ import secrets
 
 import yaml
 
-from requorum import yaml_writer
 from requorum.fleet import results
 from requorum.fleet.definition import fleet_file
 from requorum.fleet.engine import Task
@@ -14,9 +13,10 @@ from requorum.fleet.jobs.client import Api, Target, selector
 from requorum.fleet.jobs.engine import JobEngine
 from requorum.fleet.jobs.records import ConfigMapRecords
 from requorum.hosts import parallel
-from requorum.polling import wait_until
 from requorum.rehearsal.cluster import free_ports
 from requorum.reports.fleet import Approval
+from requorum.runtime.polling import wait_until
+from requorum.serialization import yaml_writer
 from tests.cli.process import Requorum
 from tests.fleet.pod_inputs import SSH, write_inventory
 from tests.limits import scaled_timeout

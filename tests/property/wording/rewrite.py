@@ -13,7 +13,7 @@ from pathlib import Path
 
 KEPT = (
     "cli/registry.py",
-    "legacy.py",
+    "serialization/json_upgrade.py",
     "etcd/output.py",
     "etcd/binaries.py",
     "deployments/flagnames.py",

@@ -12,9 +12,9 @@ from pathlib import Path
 
 from lab import bbolt
 from lab.programs import LabError, run
-from requorum.polling import attempts
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
+from requorum.runtime.polling import attempts
 from tests.damage import rawdisk
 from tests.salvage.campaign import contents
 from tests.salvage.campaign.scenes import Scene

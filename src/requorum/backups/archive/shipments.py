@@ -12,12 +12,12 @@ from dataclasses import dataclass, replace
 
 import msgspec
 
-from requorum import decoding
 from requorum.backups import packing
 from requorum.backups.archive.layout import Piece, Timeline
 from requorum.backups.catalog import Altered
 from requorum.backups.stores.base import Store
 from requorum.etcdfiles.wal.waldir import SEGMENT_NAME
+from requorum.serialization import decoding
 
 SCHEMA = "requorum/WalShipment/v1"
 MAX_BYTES = 1 << 28

@@ -7,9 +7,9 @@ import ssl
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from requorum import input_files
 from requorum.errors import RequorumError
 from requorum.inventory.backups import StoreSettings
+from requorum.user_input import input_files
 
 _ENDPOINT = re.compile(r"https?://([\w.-]+|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?(/[\w./~-]*)?", re.ASCII)
 _PARTITIONS = {

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import ClassVar, Protocol, TypeVar
 
-from requorum.error_codes import ErrorCode
 from requorum.errors import RequorumError
+from requorum.messages.error_codes import ErrorCode
 
 T = TypeVar("T")
 

@@ -14,7 +14,6 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from requorum import shell_scripts
 from requorum.backups.stores import base
 from requorum.backups.stores.base import StoredObject, StoreError
 from requorum.errors import Unreachable
@@ -25,6 +24,7 @@ from requorum.hosts.shell.root_shells import RootShells
 from requorum.hosts.ssh import client, logins
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import commands
+from requorum.shell import shell_scripts
 
 BLOCK_BYTES = 1 << 18
 """The largest object that a persistent shell carries, and the least progress that does not count as a stall."""

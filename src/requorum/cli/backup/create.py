@@ -57,7 +57,7 @@ def _print_report(report: BackupCreate, output: str) -> None:
 
 def _describe(report: BackupCreate) -> list[str]:
     from requorum.cli.render.common import format_size
-    from requorum.grammar import format_count, join_names
+    from requorum.messages.phrases import format_count, join_names
 
     manifest, check = report.manifest, report.verification
     places = [

@@ -4,14 +4,14 @@ import datetime
 import time
 from collections.abc import Sequence
 
-from requorum import shellwords
-from requorum.abridge import abridged
 from requorum.backups.manifest import Manifest, timestamp
 from requorum.backups.selection import SKEW
 from requorum.cli.render.common import format_size, new_table
 from requorum.cli.terminal import console
-from requorum.grammar import format_count, format_duration, join_names
+from requorum.messages.long_lists import abridged
+from requorum.messages.phrases import format_count, format_duration, join_names
 from requorum.reports.backup_list import BackupList, BackupShow, ListedArchive, ListedBackup
+from requorum.shell import shellwords
 
 _STYLES = {"verified": "green", "damaged": "red", "unreadable": "red"}
 _SUBJECTS = {"spool": "before the upload", "store": "from the store"}

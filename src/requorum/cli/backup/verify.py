@@ -12,7 +12,7 @@ import click
 from requorum import errors
 from requorum.cli import options
 from requorum.cli.backup import options as backup_options
-from requorum.grammar import format_count, join_names
+from requorum.messages.phrases import format_count, join_names
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection

@@ -11,7 +11,7 @@ import click
 from requorum import errors
 from requorum.cli import options
 from requorum.errors import RequorumError, UsageError
-from requorum.grammar import format_count
+from requorum.messages.phrases import format_count
 
 if TYPE_CHECKING:
     from requorum.evidence.model import HostEvidence, MemberEvidence
@@ -46,7 +46,6 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
 
     Exits with 3 if a host was omitted because neither etcd nor an API server was found on it.
     """
-    from requorum import yaml_writer
     from requorum.backups.file_names import USUAL_DIRECTORIES
     from requorum.cli.terminal import console
     from requorum.hosts.system import files
@@ -54,6 +53,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
     from requorum.inventory.inventory import SCHEMA, from_tree
     from requorum.operations.hosts import open_cluster
     from requorum.operations.survey import survey_hosts
+    from requorum.serialization import yaml_writer
     from requorum.verdict.checks import refusals
 
     if save.exists():
@@ -113,8 +113,8 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
 
 def _only_statefulset(where: HostSelection) -> HostSelection:
     """Select the one StatefulSet that runs etcd. Raises UsageError if there are none or several."""
-    from requorum import shellwords
     from requorum.operations import workloads
+    from requorum.shell import shellwords
 
     hint = "run `requorum init --hosts A,B,C`, `requorum init -i INVENTORY` or `requorum init --compose FILE`"
     try:

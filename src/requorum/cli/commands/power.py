@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors, typed
+from requorum import errors
 from requorum.cli import confirm as cli_confirm
 from requorum.cli import options
 from requorum.errors import UsageError
 from requorum.procedures.choices import Choices
+from requorum.user_input import times_and_names
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
@@ -43,7 +44,7 @@ _take_over = click.option(
 @options.powered_off
 @click.option(
     "--back-by",
-    type=typed.parse_date,
+    type=times_and_names.parse_date,
     metavar="DATE",
     help="The last day on which you plan to keep the cluster shut down, as YYYY-MM-DD. The shutdown is refused "
     "if an etcd, control plane or kubelet certificate expires before the end of that day. If you also "

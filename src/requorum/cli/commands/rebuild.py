@@ -99,12 +99,12 @@ def rebuild(
 
 def _print_report(rebuilt: RebuildResult) -> None:
     """Print the survey, the details of the new snapshot, and how many writes a restore would lose."""
-    from requorum.abridge import grouped_warnings
     from requorum.cli.render import common as render
     from requorum.cli.render.verdict import print_verdict
     from requorum.cli.terminal import console
+    from requorum.messages.long_lists import grouped_warnings
+    from requorum.messages.reasons import reasons_of
     from requorum.procedures import authentication
-    from requorum.reasons import reasons_of
     from requorum.verdict.explain.rolled_back import full_loss_text
     from requorum.verdict.explain.text import describe_source
 
@@ -145,7 +145,7 @@ def _print_restore(restore: DistributionRestore) -> None:
     import textwrap
 
     from requorum.cli.terminal import console
-    from requorum.shellwords import comment
+    from requorum.shell.shellwords import comment
 
     if restore.bump:
         console.print_lines(f"the snapshot includes a revision bump of {restore.bump}; older revisions are compacted")

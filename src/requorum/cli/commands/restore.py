@@ -11,7 +11,7 @@ from requorum import errors
 from requorum.cli import confirm as cli_confirm
 from requorum.cli import options
 from requorum.cli.terminal import current_call
-from requorum.suggestion import suggest
+from requorum.messages.suggestion import suggest
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection

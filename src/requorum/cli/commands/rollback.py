@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors, shellwords
+from requorum import errors
 from requorum.cli import confirm as cli_confirm
 from requorum.cli import options
+from requorum.shell import shellwords
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection

@@ -86,7 +86,7 @@ def salvage(
 
 def _lines(report: Salvage) -> Iterator[str]:
     from requorum.cli.render.common import format_size
-    from requorum.grammar import format_count
+    from requorum.messages.phrases import format_count
 
     yield (
         f"{report.path}: {format_size(report.size)}, revision {report.revision}, "

@@ -10,7 +10,7 @@ import click
 
 from requorum.cli import completion, options
 from requorum.errors import UsageError
-from requorum.suggestion import Suggestion, suggest
+from requorum.messages.suggestion import Suggestion, suggest
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import click
 
-from requorum import shellwords
-from requorum.abridge import abridged
 from requorum.cli.fleet import options
-from requorum.grammar import format_count
+from requorum.messages.long_lists import abridged
+from requorum.messages.phrases import format_count
+from requorum.shell import shellwords
 
 
 @click.command()

@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.abridge import abridged
 from requorum.cli import options
 from requorum.cli.fleet import metrics, page, rows
 from requorum.cli.fleet.scope import Values
@@ -11,7 +10,8 @@ from requorum.cli.terminal import console, text
 from requorum.cli.terminal.current_call import CallOptions
 from requorum.fleet.engine import Scope
 from requorum.fleet.model import Cluster
-from requorum.grammar import format_count, format_duration
+from requorum.messages.long_lists import abridged
+from requorum.messages.phrases import format_count, format_duration
 from requorum.reports.fleet import FleetReport, FleetRow
 
 _SCREEN_ROWS = 20

@@ -11,7 +11,7 @@ from requorum.cli.fleet import rows
 from requorum.cli.terminal.text import printable
 from requorum.errors import RequorumError
 from requorum.fleet.results import now
-from requorum.grammar import format_count
+from requorum.messages.phrases import format_count
 from requorum.reports.fleet import ClusterState, FleetReport, FleetRow
 
 STALE_SECONDS = 3600

@@ -8,7 +8,7 @@ from requorum.cli import log
 from requorum.cli.fleet import rows
 from requorum.cli.terminal import console, waiting
 from requorum.fleet.engine import Progress
-from requorum.grammar import format_count, format_duration
+from requorum.messages.phrases import format_count, format_duration
 from requorum.reports.fleet import ClusterResult, ClusterState, Operation
 
 _VERBS = {

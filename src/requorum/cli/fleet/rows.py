@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from datetime import datetime
 from typing import Literal, get_args
 
-from requorum.grammar import format_duration
+from requorum.messages.phrases import format_duration
 from requorum.reports.fleet import ClusterState, FleetReport, FleetRow
 
 Severity = Literal["problem", "attention", "running", "good"]

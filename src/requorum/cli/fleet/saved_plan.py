@@ -1,11 +1,11 @@
 """Print a saved plan for the operator who approves it."""
 
-from requorum.abridge import grouped_warnings
 from requorum.cli.render import recovery as render_recovery
 from requorum.cli.terminal import console
+from requorum.messages.long_lists import grouped_warnings
+from requorum.messages.reasons import reasons_of
 from requorum.procedures import discarded
 from requorum.procedures.model import Plan
-from requorum.reasons import reasons_of
 from requorum.reports.fleet import PlanSummary
 from requorum.run.engine import runbook
 

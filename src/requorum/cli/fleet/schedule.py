@@ -4,8 +4,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from requorum import errors, shellwords
+from requorum import errors
 from requorum.cli.fleet import options
+from requorum.shell import shellwords
 
 if TYPE_CHECKING:
     from requorum.fleet.jobs.manifests import Skipped

@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum import labels
 from requorum.cli.render import common as render
 from requorum.cli.render import finding_groups
 from requorum.cli.terminal import console
-from requorum.grammar import format_duration
 from requorum.inventory.inventory import Accepted
+from requorum.messages import display_names
+from requorum.messages.phrases import format_duration
 from requorum.operations.check import CheckResult
 from requorum.reports.ready import Ready
 from requorum.verdict.explain.summary import format_ago
@@ -51,10 +51,13 @@ def print_readiness(report: Ready) -> None:
             "  time: ", f"about {format_duration(report.seconds)} for a recovery (estimated from the data size)"
         )
     for disaster, loss in report.losses.items():
-        screen.item("  loss: ", f"{labels.label(labels.LOSS_SCENARIOS, disaster)}: {loss}")
+        screen.item("  loss: ", f"{display_names.label(display_names.LOSS_SCENARIOS, disaster)}: {loss}")
     table = render.new_table("host", "checks passed")
     for host in report.hosts:
-        table.add_row(host.name, ", ".join(labels.label(labels.READINESS_CHECKS, name) for name in host.passed) or "-")
+        table.add_row(
+            host.name,
+            ", ".join(display_names.label(display_names.READINESS_CHECKS, name) for name in host.passed) or "-",
+        )
     screen.print("", table, "")
     _print_findings(report.findings, report.accepted)
     screen.print("rerun with `-o html` to get a printable page")

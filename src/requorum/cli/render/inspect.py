@@ -5,11 +5,11 @@ from typing import Any
 
 import msgspec
 
-from requorum import labels
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
 from requorum.evidence.model import DbEvidence, ReplayResult, Unknown
 from requorum.evidence.packing import Packing
+from requorum.messages import display_names
 
 MAX_SHOWN = 10
 """The maximum number of faults or term ranges to print. JSON output includes all of them."""
@@ -137,7 +137,7 @@ def _wal_rows(wal: dict[str, Any]) -> list[tuple[str, str]]:
             ", ".join(f"{span['first']}-{span['last']} (term {span['term']})" for span in wal["runs"][-MAX_SHOWN:])
             or "none",
         ),
-        ("end of WAL", labels.label(labels.WAL_ENDS, wal["end"])),
+        ("end of WAL", display_names.label(display_names.WAL_ENDS, wal["end"])),
     ]
     for reason in wal.get("refusals", ()):
         rows.append(("unsafe to start etcd", reason))

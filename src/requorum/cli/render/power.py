@@ -3,23 +3,24 @@
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from requorum import errors, shellwords
-from requorum.abridge import abridged, abridged_warnings, group_subjects
+from requorum import errors
 from requorum.cli import options
 from requorum.cli.render import common as render
 from requorum.cli.render.verdict import print_verdict
 from requorum.cli.terminal import console
 from requorum.cli.terminal.current_call import CallOptions
 from requorum.evidence.shutdown_record import ShutdownRecord
+from requorum.messages.long_lists import abridged, abridged_warnings, group_subjects
+from requorum.messages.reasons import reasons_of
 from requorum.procedures.choices import Choices
 from requorum.procedures.model import Plan
 from requorum.procedures.shutdown import power_off_groups
 from requorum.proof import next_step
-from requorum.reasons import reasons_of
 from requorum.reports.power import Maintenance, MaintenanceAction, Shutdown, Startup
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import runbook
-from requorum.shellwords import quote
+from requorum.shell import shellwords
+from requorum.shell.shellwords import quote
 from requorum.verdict.cluster.shutdown_record import format_time
 
 

@@ -5,12 +5,14 @@ from collections.abc import Iterator, Sequence
 
 from markdown_it import MarkdownIt
 
-from requorum import __version__, labels, shellwords
-from requorum.abridge import group_subjects
+from requorum import __version__
 from requorum.cli.render.check import READINESS_LABELS
 from requorum.cli.terminal import console, wrapping
-from requorum.grammar import format_duration
+from requorum.messages import display_names
+from requorum.messages.long_lists import group_subjects
+from requorum.messages.phrases import format_duration
 from requorum.reports.ready import Ready, ReadyHost
+from requorum.shell import shellwords
 
 COLUMNS = 88
 """The maximum line length for commands printed on A4 or Letter paper."""
@@ -69,7 +71,7 @@ def _blocks(report: Ready, host_args: Sequence[str]) -> Iterator[str]:
     )
     items = [f"A recovery takes about {format_duration(report.seconds)}."] if report.seconds else []
     items += [
-        f"Data loss {labels.label(labels.LOSS_SCENARIOS, disaster)}: {loss}."
+        f"Data loss {display_names.label(display_names.LOSS_SCENARIOS, disaster)}: {loss}."
         for disaster, loss in report.losses.items()
     ]
     findings = group_subjects((finding.subject, (finding.level, finding.text)) for finding in report.findings)
@@ -116,7 +118,8 @@ def _host_rows(hosts: Sequence[ReadyHost]) -> Iterator[str]:
                 by_value.setdefault(host.facts[fact], []).append(host.name)
         for number, (value, names) in enumerate(by_value.items()):
             host_list = "all" if len(names) == len(hosts) > 1 else ", ".join(names)
-            yield f"| {'' if number else labels.label(labels.HOST_FACTS, fact)} | {_escape(host_list)} | {_escape(value)} |"
+            name = "" if number else display_names.label(display_names.HOST_FACTS, fact)
+            yield f"| {name} | {_escape(host_list)} | {_escape(value)} |"
 
 
 def _escape(text: str) -> str:

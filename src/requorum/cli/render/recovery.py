@@ -3,24 +3,25 @@
 from collections.abc import Iterator
 from dataclasses import replace
 
-from requorum import errors, shellwords
-from requorum.abridge import grouped_warnings
+from requorum import errors
 from requorum.cli import options
 from requorum.cli.render import common as render
 from requorum.cli.render import power as render_power
 from requorum.cli.render.verdict import print_outcome, print_verdict
 from requorum.cli.terminal import console, current_call
-from requorum.grammar import format_count, join_names
 from requorum.history.losses.model import suffix
+from requorum.messages.long_lists import grouped_warnings
+from requorum.messages.phrases import format_count, join_names
+from requorum.messages.reasons import reasons_of
 from requorum.procedures import discarded, key_files, repairs, restore
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import QUOTA_NOTE
-from requorum.reasons import reasons_of
 from requorum.reports.plan import PlanReport
 from requorum.reports.runs import Recovery
 from requorum.run.engine import runbook
 from requorum.run.support import mirrors
-from requorum.shellwords import operand
+from requorum.shell import shellwords
+from requorum.shell.shellwords import operand
 from requorum.verdict.explain.summary import summarize
 from requorum.verdict.explain.text import format_since
 

@@ -2,14 +2,15 @@
 
 from collections.abc import Sequence
 
-from requorum import labels, shellwords
-from requorum.abridge import group_subjects
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
-from requorum.grammar import format_duration
 from requorum.history.losses.model import suffix
+from requorum.messages import display_names
+from requorum.messages.long_lists import group_subjects
+from requorum.messages.phrases import format_duration
 from requorum.reports.runs import Cleaned, Cleanup, Rollback, RollbackPreview, RunOnHosts, RunRow, Runs
 from requorum.run.history.writes import UNKNOWN, Count
+from requorum.shell import shellwords
 
 
 def print_runs(report: Runs, *, detailed: bool, host_args: Sequence[str] = ()) -> None:
@@ -115,7 +116,7 @@ def _format_time(stamp: str) -> str:
 
 
 def _state(row: RunRow) -> str:
-    state = labels.label(labels.RUN_STATES, row.state)
+    state = display_names.label(display_names.RUN_STATES, row.state)
     if row.left:
         state += f": {', '.join(row.left)} remaining"
     return f"{state}, cleaned up" if row.cleaned_up else state

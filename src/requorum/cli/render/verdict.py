@@ -16,9 +16,9 @@ from requorum.cli.terminal import console
 from requorum.evidence.member_state import is_examined
 from requorum.evidence.model import SHORT_END, DbEvidence, MemberEvidence, Survey, Unknown
 from requorum.evidence.revision_bumps import may_include_bump
-from requorum.grammar import format_count
+from requorum.messages.phrases import format_count
 from requorum.reports.status import Item
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 from requorum.verdict import model
 from requorum.verdict.cause import UNKNOWN
 from requorum.verdict.checks.leftovers import set_aside_paths, unfinished_run_findings

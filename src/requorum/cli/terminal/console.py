@@ -16,11 +16,11 @@ from rich.console import Console, ConsoleOptions, RenderableType
 from rich.segment import Segment
 from rich.text import Text
 
-from requorum import shellwords
 from requorum.cli import log
 from requorum.cli.terminal import current_call, wrapping
 from requorum.cli.terminal.text import SPACES
 from requorum.cli.terminal.text import printable as printable  # re-exported
+from requorum.shell import shellwords
 
 
 def escape_json(json: str) -> str:

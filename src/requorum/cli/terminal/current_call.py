@@ -11,11 +11,11 @@ from dataclasses import dataclass, replace
 
 import click
 
-from requorum import shellwords
 from requorum.cli import auth_options, registry
 from requorum.cli.terminal import wrapping
 from requorum.evidence.stores import BACKUP_ID
-from requorum.suggestion import Suggestion, suggest
+from requorum.messages.suggestion import Suggestion, suggest
+from requorum.shell import shellwords
 
 _Option = tuple[str, ...]
 """A flag, followed by its value if it takes one."""

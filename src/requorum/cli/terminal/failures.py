@@ -5,9 +5,9 @@ from dataclasses import asdict
 
 from requorum.cli import log
 from requorum.cli.terminal import current_call
-from requorum.error_codes import ErrorCode
 from requorum.errors import Refused, RequorumError
-from requorum.suggestion import KEY_NEEDED, Suggestion, suggest
+from requorum.messages.error_codes import ErrorCode
+from requorum.messages.suggestion import KEY_NEEDED, Suggestion, suggest
 
 
 def print_failure(err: RequorumError) -> None:

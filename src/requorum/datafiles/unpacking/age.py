@@ -5,12 +5,12 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import IO, Any
 
-from requorum.abridge import abridged
 from requorum.datafiles import failures
 from requorum.datafiles.failures import CannotUnpack
 from requorum.datafiles.unpacking import identities as identity_files
 from requorum.datafiles.unpacking.identities import CHANGE_KEY, Keys
 from requorum.datafiles.workspace import Workspace, blocks_of, head_of
+from requorum.messages.long_lists import abridged
 
 MAX_IDENTITY_BYTES = identity_files.MAX_BYTES
 _COMMAND = "age -d -i KEY -o backup FILE"

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from requorum import input_files
 from requorum.datafiles.failures import CannotUnpack
+from requorum.user_input import input_files
 
 MAX_BYTES = 1 << 20
 PASSPHRASE_VARIABLE = "REQUORUM_IDENTITY_PASSPHRASE_FILE"  # noqa: S105 - the name of a variable

@@ -21,7 +21,7 @@ from requorum.datafiles.unpacking import age, archives
 from requorum.datafiles.unpacking.compression import Decompression
 from requorum.datafiles.workspace import Workspace, blocks_of, head_of, size_of
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.grammar import format_count
+from requorum.messages.phrases import format_count
 
 MAX_DEPTH = 8
 _MAX_NAME = 300

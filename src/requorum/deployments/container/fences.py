@@ -17,12 +17,12 @@ from pathlib import Path
 
 import msgspec
 
-from requorum import decoding
 from requorum.deployments.container import engines, restarts
 from requorum.deployments.container.engines import Container
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files, systemd
+from requorum.serialization import decoding
 
 DIRECTORY = Path("/var/lib/requorum-fences")
 GRACE_SECONDS = 10.0

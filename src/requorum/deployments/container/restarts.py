@@ -14,7 +14,7 @@ from requorum.deployments.container.values import RunCommand
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 
 REMOVE_SECONDS = 120.0
 QUERY_SECONDS = 30.0

@@ -7,7 +7,7 @@ from requorum.deployments.container import fences
 from requorum.deployments.controlplane.components import unit_names
 from requorum.deployments.controlplane.values import Service
 from requorum.deployments.systemd.manual_commands import RELOAD, fence_drop_in, systemctl
-from requorum.shellwords import INTO, THEN, Line, line
+from requorum.shell.shellwords import INTO, THEN, Line, line
 
 
 def fence(services: Sequence[Service], run: str) -> Iterator[Line]:

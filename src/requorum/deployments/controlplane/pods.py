@@ -18,7 +18,7 @@ from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import cri, processes
-from requorum.polling import attempts
+from requorum.runtime.polling import attempts
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,8 +11,8 @@ from requorum.deployments.controlplane.programs import API_SERVER, Launch, State
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import net
-from requorum.polling import attempts
-from requorum.shellwords import join, operands
+from requorum.runtime.polling import attempts
+from requorum.shell.shellwords import join, operands
 
 READY_SECONDS = 120.0
 STEADY_SECONDS = 2.0

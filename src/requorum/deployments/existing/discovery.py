@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from requorum import shell_scripts
 from requorum.deployments import command
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import engines, fences, restarts
@@ -22,7 +21,8 @@ from requorum.etcd import versions
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files, systemd
 from requorum.hosts.workloads.base import runs_etcd
-from requorum.shellwords import quote
+from requorum.shell import shell_scripts
+from requorum.shell.shellwords import quote
 
 _USUAL_NAME = "etcd"
 

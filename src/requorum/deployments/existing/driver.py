@@ -24,7 +24,7 @@ from requorum.errors import Refused, RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files, net, processes, systemd, unit_endings
 from requorum.hosts.system.ending import Ending
-from requorum.polling import wait_until
+from requorum.runtime.polling import wait_until
 
 STARTS_WHEN_UNFENCED = False
 COPY_SECONDS = 300.0

@@ -5,7 +5,6 @@ import posixpath
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from requorum import decoding
 from requorum.deployments import command, flagnames, hostfile, settings
 from requorum.deployments.container import engines, options
 from requorum.deployments.container.engines import Container
@@ -16,6 +15,7 @@ from requorum.deployments.wrappers.syntax import Opaque
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import cri
+from requorum.serialization import decoding
 
 _INITS = ("dumb-init", "tini", "tini-static", "docker-init", "podman-init", "catatonit")
 _KOLLA_CONFIG = "/var/lib/kolla/config_files/config.json"

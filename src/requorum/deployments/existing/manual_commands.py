@@ -7,7 +7,7 @@ from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import fences
 from requorum.deployments.existing.values import FENCE_NOTE, ExistingDeployment
 from requorum.deployments.systemd.manual_commands import RELOAD, fence_drop_in, systemctl
-from requorum.shellwords import INTO, THEN, Line, line, operands
+from requorum.shell.shellwords import INTO, THEN, Line, line, operands
 
 
 def fence_location(_: ExistingDeployment) -> str:

@@ -11,7 +11,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum import shellwords
 from requorum.deployments import configfile, hazards, hostfile, name_resolution, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.process.values import ProcessDeployment, ProcessSpec
@@ -20,6 +19,7 @@ from requorum.etcdfiles import server_messages
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, ending_logs, files, processes
 from requorum.hosts.system.ending import Ending
+from requorum.shell import shellwords
 
 FENCE_MARK = "# fenced by requorum run "
 ORIGINAL_MARK = "# the member's own file: "

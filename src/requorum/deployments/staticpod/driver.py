@@ -23,7 +23,7 @@ from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import cri, files, net, pod_logs, processes, systemd, unit_endings
 from requorum.hosts.system.ending import Ending
-from requorum.polling import attempts, wait_until
+from requorum.runtime.polling import attempts, wait_until
 
 DEFAULT_MANIFEST = "etcd.yaml"
 KUBELET_MAX_BYTES = 10 << 20

@@ -6,7 +6,7 @@ from pathlib import Path
 from requorum.deployments import parked_manifests
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.staticpod.values import StaticPodDeployment
-from requorum.shellwords import PIPE, THEN, Line, comment, line, matching, operands
+from requorum.shell.shellwords import PIPE, THEN, Line, comment, line, matching, operands
 
 CTR = ("ctr", "-n", "k8s.io")
 

@@ -18,7 +18,7 @@ from requorum.deployments.wrappers.tracing import Start
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system.systemd import Unit
-from requorum.shellwords import join
+from requorum.shell.shellwords import join
 
 _LOCATING = ("data-dir", "wal-dir", "config-file")
 _NEEDED = ("name", "initial-advertise-peer-urls", "advertise-client-urls", "force-new-cluster", *settings.PATH_SETTINGS)

@@ -9,7 +9,7 @@ from requorum.deployments.settings import variable_name
 from requorum.deployments.systemd.editing import ANCHORS
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.hosts.system import files
-from requorum.shellwords import INTO, THEN, Line, comment, line, operands
+from requorum.shell.shellwords import INTO, THEN, Line, comment, line, operands
 
 RELOAD = ("systemctl", "daemon-reload")
 

@@ -20,7 +20,6 @@ from pathlib import Path
 
 import msgspec
 
-from requorum import decoding
 from requorum.deployments import advice
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.run_names import MANUAL_FENCE_PREFIX
@@ -33,7 +32,8 @@ from requorum.hosts.system import commands, ending_logs, files, helper, net, own
 from requorum.hosts.system.ending import Ending
 from requorum.hosts.workloads.base import Obstacle
 from requorum.hosts.workloads.connection import HelperConnection
-from requorum.polling import wait_until
+from requorum.runtime.polling import wait_until
+from requorum.serialization import decoding
 
 STARTS_WHEN_UNFENCED = False
 _LOG_BYTES = 1 << 20

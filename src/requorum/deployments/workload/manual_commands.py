@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.workload.values import WorkloadDeployment
 from requorum.hosts.system import helper
-from requorum.shellwords import INTO, Line, comment, line
+from requorum.shell.shellwords import INTO, Line, comment, line
 
 
 def fence_location(deployment: WorkloadDeployment) -> str:

@@ -7,8 +7,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum import input_files, typed
-from requorum.abridge import abridged
 from requorum.errors import Refused, UsageError
 from requorum.fleet.definition import names
 from requorum.fleet.model import Cluster
@@ -16,7 +14,9 @@ from requorum.inventory import limits, owners
 from requorum.inventory.ansible import static
 from requorum.inventory.ansible.directories import Lister
 from requorum.inventory.fields import Field
-from requorum.label_selectors import LABEL_KEY
+from requorum.messages.long_lists import abridged
+from requorum.user_input import input_files, times_and_names
+from requorum.user_input.label_selectors import LABEL_KEY
 
 WILDCARD = re.compile(r"[*?\[]")
 _NOT_INVENTORIES = (*static.VARS_DIRECTORIES, "lost+found")
@@ -143,7 +143,7 @@ def _labels(section: Field) -> dict[str, str]:
             )
         if max(len(key), len(label.text())) > names.MAX_LENGTH:
             raise label.invalid(f"a label's key or value cannot be longer than {names.MAX_LENGTH} characters")
-        if problem := typed.pasting_problem(label.text().strip()):
+        if problem := times_and_names.pasting_problem(label.text().strip()):
             raise label.invalid(problem)
     # A label may be an unquoted boolean, which `name` rejects unless it is converted to text first.
     return {key: Field(label.text().strip(), label.keys).name() for key, label in labels.items()}

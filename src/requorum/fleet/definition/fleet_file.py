@@ -5,12 +5,12 @@ import re
 from dataclasses import fields, replace
 from pathlib import Path
 
-from requorum import input_files
 from requorum.errors import UsageError
 from requorum.fleet.definition import entries, names
 from requorum.fleet.model import DAY_SECONDS, Fleet, JobSettings
 from requorum.inventory import backups, owners, yaml_tree
 from requorum.inventory.fields import Field, Invalid
+from requorum.user_input import input_files
 
 _DNS_LABEL = r"[a-z0-9](?:[a-z0-9-]*[a-z0-9])?"
 _DNS_NAME = rf"{_DNS_LABEL}(?:\.{_DNS_LABEL})*"

@@ -8,7 +8,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum import input_files, yaml_writer
 from requorum.errors import RequorumError, UsageError
 from requorum.fleet.definition import entries, fleet_file, names
 from requorum.fleet.model import Fleet
@@ -19,6 +18,8 @@ from requorum.inventory.ansible import inventory as ansible
 from requorum.inventory.ansible.directories import Lister
 from requorum.inventory.ansible.files import is_dynamic_inventory
 from requorum.inventory.fields import CONTROL_CHARS, Field
+from requorum.serialization import yaml_writer
+from requorum.user_input import input_files
 
 _HEADER = """\
 schema: {schema}

@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
-from requorum import label_selectors
 from requorum.errors import UsageError
 from requorum.fleet.model import Cluster, Fleet
 from requorum.inventory.fields import choices_hint
+from requorum.user_input import label_selectors
 
 
 def select(fleet: Fleet, selectors: Sequence[str], names: Sequence[str]) -> tuple[Cluster, ...]:

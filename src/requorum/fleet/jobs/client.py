@@ -10,10 +10,11 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from requorum import decoding, shellwords
 from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.parallel import parallel_map
-from requorum.polling import attempts
+from requorum.runtime.polling import attempts
+from requorum.serialization import decoding
+from requorum.shell import shellwords
 
 Object = dict[str, Any]
 T = TypeVar("T")

@@ -14,8 +14,8 @@ from requorum.fleet.jobs.client import Api, Ignoring, Object, Rejected, Target, 
 from requorum.fleet.jobs.records import ConfigMapRecords
 from requorum.fleet.jobs.tracker import Patience, Tracked, Tracker
 from requorum.fleet.model import Cluster, Fleet
-from requorum.polling import attempts
 from requorum.reports.fleet import ClusterResult, Operation
+from requorum.runtime.polling import attempts
 
 PARALLEL_RECOVERIES = 4
 _DELETION_SECONDS = 30.0

@@ -18,8 +18,8 @@ from lightkube import ConfigError, KubeConfig, SingleConfig
 from lightkube.config import client_adapter
 from lightkube.config.models import User
 
-from requorum import input_files
 from requorum.errors import UsageError
+from requorum.user_input import input_files
 
 TIMEOUT = httpx2.Timeout(30, connect=5)
 CREDENTIAL_ERRORS = (ConfigError, OSError, KeyError, TypeError, ValueError)

@@ -7,13 +7,13 @@ import math
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from requorum.abridge import abridged
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.fleet.engine import Task
 from requorum.fleet.jobs import management, portable, protocol
 from requorum.fleet.model import DAY_SECONDS, Cluster, Fleet, JobSettings
+from requorum.messages.long_lists import abridged
 from requorum.reports.fleet import Operation
-from requorum.state import file_key
+from requorum.runtime.state import file_key
 
 USER_ID = 65532
 _RECOVERY_GRACE_SECONDS = 600

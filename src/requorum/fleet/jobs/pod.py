@@ -17,7 +17,7 @@ from requorum.fleet.tasks.perform import perform
 from requorum.hosts.parallel import call_with_timeout
 from requorum.inventory.inventory import Inventory
 from requorum.reports.fleet import ClusterResult
-from requorum.state import file_key
+from requorum.runtime.state import file_key
 
 _OUTAGE_SECONDS = 60.0
 _UNREACHABLE_HINT = (

@@ -6,7 +6,6 @@ import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from requorum import decoding, yaml_writer
 from requorum.errors import RequorumError, UsageError
 from requorum.fleet.jobs import protocol
 from requorum.fleet.jobs.portable import PodInventory
@@ -14,6 +13,7 @@ from requorum.fleet.model import JobSettings
 from requorum.inventory import backup_section, hooks
 from requorum.operations.credentials import EtcdAuth
 from requorum.operations.hosts import HostSelection
+from requorum.serialization import decoding, yaml_writer
 
 _DEFAULT_KEY = "ssh-privatekey"
 _MAX_KEYS = 50

@@ -22,7 +22,7 @@ from requorum.inventory.backups import StoreSettings, scheme_of
 from requorum.inventory.inventory import BACKUPS_ONLY, SCHEMA, Host, Inventory
 from requorum.inventory.kubespray import PROXY_OPTION
 from requorum.operations.hosts import HostSelection
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 
 _MAX_BYTES = 127 << 10
 """Linux limits an environment variable to 128 KiB."""

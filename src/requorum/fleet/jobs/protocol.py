@@ -5,7 +5,7 @@ from pathlib import Path
 
 from requorum.fleet.engine import Task
 from requorum.fleet.model import Fleet, key_of
-from requorum.state import file_key
+from requorum.runtime.state import file_key
 
 ACCOUNT = CONTAINER = "requorum"
 MANAGED = {"app.kubernetes.io/name": "requorum"}

@@ -14,14 +14,15 @@ from typing import get_args
 
 import msgspec
 
-from requorum import decoding, shellwords
 from requorum.errors import RequorumError, UsageError
 from requorum.fleet import results
 from requorum.fleet.engine import RecordKind, Records, Task
 from requorum.fleet.model import Cluster, Fleet, key_of
 from requorum.hosts.system import files
 from requorum.reports.fleet import ClusterResult, Operation
-from requorum.state import file_key, replace_file, state_directory
+from requorum.runtime.state import file_key, replace_file, state_directory
+from requorum.serialization import decoding
+from requorum.shell import shellwords
 
 
 def directory_of(fleet: Fleet) -> Path:

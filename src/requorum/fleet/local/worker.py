@@ -19,7 +19,6 @@ from dataclasses import dataclass, field, replace
 from multiprocessing.connection import Connection
 from typing import NoReturn
 
-from requorum import private_dirs
 from requorum.errors import INTERRUPTED, RequorumError, UsageError
 from requorum.fleet import results
 from requorum.fleet.engine import Task
@@ -31,6 +30,7 @@ from requorum.hosts.system import commands
 from requorum.operations.credentials import EtcdAuth, resolve
 from requorum.operations.hosts import HostSelection
 from requorum.reports.fleet import ClusterResult
+from requorum.runtime import private_dirs
 
 CALL_LOGGER = "requorum.calls"
 GRACE_SECONDS = 2.0

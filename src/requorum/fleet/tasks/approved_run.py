@@ -4,20 +4,19 @@ from collections.abc import Collection
 from functools import partial
 from pathlib import Path
 
-from requorum.error_codes import ErrorCode
 from requorum.errors import Locked, Refused, RequorumError, Unreachable
 from requorum.evidence.model import Survey
 from requorum.fleet.engine import MISSING_INPUT_CODES
 from requorum.fleet.plans import Proposal
 from requorum.fleet.tasks import proposals
 from requorum.hosts.system import files
+from requorum.messages.error_codes import ErrorCode
 from requorum.operations import hosts, recover
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
 from requorum.operations.plan import require_powered_off
 from requorum.operations.support import run_hosts
 from requorum.operations.survey import survey_hosts
-from requorum.polling import attempts
 from requorum.procedures.gates import NothingToRecover, members_with_leader
 from requorum.procedures.model import Plan, work_dir_of
 from requorum.proof import access
@@ -32,6 +31,7 @@ from requorum.run.state.journal import Journal
 from requorum.run.steps.common import resurvey, verify
 from requorum.run.steps.common.lock import require_binaries_and_image
 from requorum.run.support import disk_probe, member_api
+from requorum.runtime.polling import attempts
 from requorum.verdict.checks import packing
 from requorum.verdict.decide import decide
 from requorum.verdict.model import START_AS_IS

@@ -9,16 +9,16 @@ from requorum import errors
 from requorum.backups import file_names
 from requorum.fleet import results
 from requorum.fleet.engine import Records, Task
-from requorum.grammar import format_count, join_names
 from requorum.hosts.system import files
 from requorum.inventory.inventory import Inventory
+from requorum.messages.phrases import format_count, join_names
 from requorum.operations.backup import targets
 from requorum.operations.backup.create import create
 from requorum.operations.hosts import HostSelection, open_cluster
 from requorum.operations.recovery_stores import default_store
 from requorum.reports.backup_create import BackupCreate
 from requorum.reports.fleet import ClusterResult
-from requorum.state import file_key, state_directory
+from requorum.runtime.state import file_key, state_directory
 
 
 def run(

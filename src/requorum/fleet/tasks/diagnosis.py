@@ -4,12 +4,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from requorum import errors
+from requorum.messages.suggestion import Suggestion
 from requorum.procedures import gates
 from requorum.procedures.choices import Choices
 from requorum.proof import next_step
 from requorum.reports.fleet import ClusterResult, ClusterState
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.suggestion import Suggestion
 from requorum.verdict import model
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.explain.summary import summarize

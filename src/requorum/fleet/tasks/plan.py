@@ -3,12 +3,13 @@
 from collections.abc import Callable
 from dataclasses import replace
 
-from requorum import errors, shellwords
+from requorum import errors
 from requorum.errors import RequorumError
 from requorum.fleet import fingerprint, plans, results
 from requorum.fleet.engine import Records, Task
 from requorum.fleet.plans import Proposal, SavedPlan
 from requorum.fleet.tasks import diagnosis, proposals
+from requorum.messages.suggestion import suggest
 from requorum.operations.hosts import ClusterAccess, HostSelection, open_cluster, unreachable_among
 from requorum.operations.plan import expand_powered_off, new_run_id, plan_from_verdict, survey_for_plan
 from requorum.operations.support.blockers import Blockers
@@ -21,7 +22,7 @@ from requorum.reports.fleet import ClusterResult
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import journal as journals
 from requorum.run.steps.common.resurvey import mark_read_only
-from requorum.suggestion import suggest
+from requorum.shell import shellwords
 from requorum.verdict import model
 from requorum.verdict.cluster import shutdown_record
 

@@ -2,19 +2,19 @@
 
 from collections.abc import Collection, Iterator
 
-from requorum import shellwords
 from requorum.deployments.run_names import is_power_run
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.evidence.model import Survey
 from requorum.fleet import fingerprint
 from requorum.fleet.plans import Proposal
 from requorum.inventory.inventory import Inventory
+from requorum.messages.reasons import reasons_of
 from requorum.procedures.choices import Choices
 from requorum.procedures.model import Plan
 from requorum.procedures.regressions import find_regressions
-from requorum.reasons import reasons_of
 from requorum.reports.plan import PlanReport
 from requorum.run.hooks import journal
+from requorum.shell import shellwords
 from requorum.verdict.checks import packing
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.model import Source

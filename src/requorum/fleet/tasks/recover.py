@@ -10,6 +10,7 @@ from requorum.fleet import plans, results
 from requorum.fleet.engine import MISSING_INPUT_CODES, Records, Task
 from requorum.fleet.plans import SavedPlan
 from requorum.fleet.tasks import approved_run, proposals
+from requorum.messages.suggestion import Need
 from requorum.operations import after_recovery, recover
 from requorum.operations.hosts import HostSelection, open_cluster
 from requorum.operations.operator import NullObserver, Operator
@@ -19,7 +20,6 @@ from requorum.reports.runs import Recovery
 from requorum.run.engine import hints
 from requorum.run.state import journal as journals
 from requorum.run.state.journal import Journal
-from requorum.suggestion import Need
 
 
 @dataclass

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import replace
 
-from requorum import errors, shellwords
+from requorum import errors
 from requorum.errors import Refused
 from requorum.fleet import plans, results
 from requorum.fleet.engine import Scope, Task
@@ -15,6 +15,7 @@ from requorum.fleet.workflows.rollout import Candidate, Rollout
 from requorum.operations.operator import Operator
 from requorum.procedures.model import Plan
 from requorum.reports.fleet import ClusterResult, FleetReport, PlanSummary
+from requorum.shell import shellwords
 from requorum.verdict import model
 
 MIN_DIGEST_DIGITS = 12

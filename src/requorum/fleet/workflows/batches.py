@@ -6,9 +6,9 @@ from dataclasses import dataclass
 
 import msgspec
 
-from requorum import decoding
 from requorum.fleet.engine import Scope
-from requorum.state import file_key
+from requorum.runtime.state import file_key
+from requorum.serialization import decoding
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,7 +2,7 @@
 
 from requorum.errors import Refused
 from requorum.operations.operator import Operator
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 
 
 def require_named(operator: Operator, name: str, noun: str) -> None:

@@ -4,8 +4,7 @@ import contextlib
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from requorum import errors, shellwords
-from requorum.abridge import abridged
+from requorum import errors
 from requorum.errors import RequorumError, UsageError
 from requorum.fleet import plans, results
 from requorum.fleet.engine import Scope, Task
@@ -13,10 +12,12 @@ from requorum.fleet.model import DAY_SECONDS
 from requorum.fleet.workflows import batches, sweep, table
 from requorum.fleet.workflows.confirmation import confirm, require_named
 from requorum.fleet.workflows.rollout import Candidate, Rollout, in_progress
-from requorum.grammar import format_count
+from requorum.messages.long_lists import abridged
+from requorum.messages.phrases import format_count
 from requorum.operations.operator import Operator
 from requorum.procedures.choices import NO_CHOICES, Choices
 from requorum.reports.fleet import ClusterResult, FleetReport
+from requorum.shell import shellwords
 
 
 def recover(

@@ -11,7 +11,7 @@ from requorum.fleet.engine import Scope, Task
 from requorum.fleet.model import key_of
 from requorum.fleet.workflows import batches, table
 from requorum.fleet.workflows.batches import Batch
-from requorum.grammar import format_count, format_duration
+from requorum.messages.phrases import format_count, format_duration
 from requorum.procedures.choices import NO_CHOICES, Choices
 from requorum.reports.fleet import ClusterResult, FleetReport, Operation
 

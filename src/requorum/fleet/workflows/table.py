@@ -8,13 +8,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from requorum import errors
-from requorum.abridge import abridged
 from requorum.fleet.engine import Scope, Task
 from requorum.fleet.model import Cluster, Fleet
 from requorum.fleet.results import bounded, from_error, load_many, now, seconds
-from requorum.grammar import format_duration
+from requorum.messages.long_lists import abridged
+from requorum.messages.phrases import format_duration
+from requorum.messages.suggestion import KEY_NEEDED, Suggestion, suggest
 from requorum.reports.fleet import ClusterResult, ClusterState, FleetReport, FleetRow, Operation
-from requorum.suggestion import KEY_NEEDED, Suggestion, suggest
 
 RANK: dict[ClusterState, int] = {state: rank for rank, state in enumerate(typing.get_args(ClusterState))}
 """The position of each state, worst first."""

@@ -7,10 +7,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from requorum.evidence.revision_bumps import may_include_bump
-from requorum.grammar import format_count
 from requorum.history.losses.model import LostKind, LostObject, LostWrites
 from requorum.hosts.connection import Connection
 from requorum.kubernetes.storage import keys
+from requorum.messages.phrases import format_count
 from requorum.survey.readers import lost_keys
 from requorum.survey.readers.lost_keys import KIND, MAX_KEY_BYTES, Query, Touched
 

@@ -4,11 +4,11 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from requorum import decoding
 from requorum.etcdfiles import messages, protowire
 from requorum.history.model import Deletion
 from requorum.history.objects.catalog import NAMESPACES, Catalog
 from requorum.kubernetes.storage import keys
+from requorum.serialization import decoding
 
 MAX_OTHER_WRITES = 20
 """A burst ends after this many revisions with other puts, not counting Leases and Events."""

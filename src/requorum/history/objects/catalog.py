@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import cached_property
 
-from requorum.abridge import abridged
 from requorum.history.model import History, Version
 from requorum.kubernetes.storage import decoding, encryption, fields, keys
 from requorum.kubernetes.storage.fields import Object
 from requorum.kubernetes.storage.problems import Undecodable
-from requorum.reasons import Reason
-from requorum.warning_codes import WarningCode
+from requorum.messages.long_lists import abridged
+from requorum.messages.reasons import Reason
+from requorum.messages.warning_codes import WarningCode
 
 PLAIN = "key"
 """The kind that a plain key is counted as."""

@@ -10,7 +10,7 @@ from requorum.history.objects.catalog import DEFINITIONS, NAMESPACES, Catalog, W
 from requorum.history.objects.selection import OLDER, Selected
 from requorum.kubernetes.storage import applicable
 from requorum.kubernetes.storage.keys import is_heartbeat
-from requorum.warning_codes import WarningCode
+from requorum.messages.warning_codes import WarningCode
 
 _GONE = "left out: the value does not survive; add an older backup with `--snapshot`"
 _STALE = "this is the last version that survives, but there may have been a later one"

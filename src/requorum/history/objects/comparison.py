@@ -5,11 +5,11 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum import yaml_writer
 from requorum.history.model import Version
 from requorum.history.objects.catalog import Catalog, Identity, Warnings
 from requorum.kubernetes.storage import fields
 from requorum.kubernetes.storage.fields import Object, mapping
+from requorum.serialization import yaml_writer
 
 
 @dataclass(frozen=True, slots=True)

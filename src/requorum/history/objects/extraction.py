@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from requorum.abridge import abridged
 from requorum.history.model import Version
 from requorum.history.objects.catalog import Catalog, Warnings
 from requorum.kubernetes.storage import applicable, fields
 from requorum.kubernetes.storage.fields import Object, entries, text
+from requorum.messages.long_lists import abridged
 
 _HIDDEN = "left out: add `--show-secrets` to include Secrets; Pods that need a missing Secret do not start"
 

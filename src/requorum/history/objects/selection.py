@@ -6,12 +6,12 @@ import os
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from requorum import label_selectors
-from requorum.abridge import abridged
 from requorum.errors import UsageError
 from requorum.history.objects.catalog import DEFINITIONS, NAMESPACES, Catalog, key_text
 from requorum.kubernetes.storage.fields import mapping
 from requorum.kubernetes.storage.keys import BUILT_IN, ObjectName
+from requorum.messages.long_lists import abridged
+from requorum.user_input import label_selectors
 
 OLDER = (
     "for older data, add a backup with `--snapshot`, or read a member, whose WAL reaches further back than a snapshot; "

@@ -18,10 +18,10 @@ from typing import NamedTuple, TypeVar
 
 from requorum.errors import UsageError
 from requorum.evidence.revision_bumps import may_include_bump
-from requorum.grammar import format_count
 from requorum.history.model import Version
 from requorum.history.objects.catalog import Catalog
 from requorum.kubernetes.storage.fields import text
+from requorum.messages.phrases import format_count
 
 LATENCY_SECONDS = 3.0
 """This includes the second that a creationTimestamp is rounded down by."""

@@ -31,11 +31,11 @@ from requorum.evidence.model import (
 )
 from requorum.evidence.stores import ArchivedWal
 from requorum.evidence.wal_timeline import Disk, Timeline, list_timelines
-from requorum.grammar import join_names
 from requorum.history.rewind.route import Rewind, Route, Users
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
-from requorum.shellwords import requorum
+from requorum.messages.phrases import join_names
+from requorum.shell.shellwords import requorum
 from requorum.survey.compare import base_fit, merge, pairwise, wal_copies
 from requorum.survey.readers import bases as base_reader
 from requorum.survey.snapshots import archives

@@ -11,12 +11,15 @@ import requorum
 from requorum.etcdfiles import checksum
 
 SENT = (
-    "code_tables.py",
-    "error_codes.py",
+    "messages/__init__.py",
+    "messages/code_tables.py",
+    "messages/error_codes.py",
     "errors.py",
-    "shell_scripts.py",
-    "shellwords.py",
-    "polling.py",
+    "shell/__init__.py",
+    "shell/shell_scripts.py",
+    "shell/shellwords.py",
+    "runtime/__init__.py",
+    "runtime/polling.py",
     "deployments/__init__.py",
     "deployments/config.py",
     "deployments/run_names.py",

@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import IO, Any, NoReturn, ParamSpec, TypeVar
 from urllib.parse import urlsplit
 
-from requorum import shell_scripts
 from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
 from requorum.hosts import timeouts
@@ -42,6 +41,7 @@ from requorum.hosts.system import (
 from requorum.hosts.system.commands import Completed
 from requorum.hosts.system.flock import LockHolder
 from requorum.hosts.system.processes import Holder
+from requorum.shell import shell_scripts
 
 P = ParamSpec("P")
 T = TypeVar("T")

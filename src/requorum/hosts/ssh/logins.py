@@ -20,8 +20,8 @@ from requorum.hosts.ssh import client, config
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.ssh.client import LoginDropped, Session
 from requorum.hosts.system import files
-from requorum.polling import attempts
-from requorum.state import file_key, state_directory
+from requorum.runtime.polling import attempts
+from requorum.runtime.state import file_key, state_directory
 
 _SHARED_POLL_SECONDS = 0.03
 T = TypeVar("T")

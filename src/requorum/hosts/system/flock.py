@@ -17,7 +17,7 @@ from pathlib import Path
 
 from requorum.errors import RequorumError
 from requorum.hosts.system import processes
-from requorum.polling import attempts
+from requorum.runtime.polling import attempts
 
 WAIT_SECONDS = 900.0
 TRY_SECONDS = 1.0

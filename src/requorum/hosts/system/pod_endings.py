@@ -14,7 +14,7 @@ from requorum.hosts.system import commands, container_endings, cri, ending_logs,
 from requorum.hosts.system.ending import LOOP_RESTARTS, RECENT_SECONDS, Ending, is_outlived
 from requorum.hosts.system.ending_logs import parse_time
 from requorum.hosts.timeouts import composite
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 
 LINKS = Path("/var/log/containers")
 _LOG_BYTES = 1 << 20

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from requorum.hosts.system import files, systemd
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 
 LOGS = Path("/var/log/pods")
 _LINES = 400

@@ -23,7 +23,7 @@ from pathlib import Path
 from requorum.errors import RequorumError
 from requorum.hosts.system import commands, files
 from requorum.hosts.timeouts import composite, time_limit
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 
 FENCE = "90-requorum-fence.conf"
 _FENCE_PREFIX = "90-requorum-fence"

@@ -5,11 +5,11 @@ Invariant: a claim counts as empty only if no volume is known that could still h
 
 import json
 
-from requorum import shellwords
 from requorum.errors import Unreachable
 from requorum.hosts.workloads import pod_specs
 from requorum.hosts.workloads.inheritance import Member
 from requorum.hosts.workloads.kubectl import Kubectl, Object
+from requorum.shell import shellwords
 
 
 def find_missing(kubectl: Kubectl, statefulset: Object, member: Member, *, in_use: bool) -> dict[str, bool]:

@@ -6,7 +6,6 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum import shellwords
 from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.ssh import client
 from requorum.hosts.system import container_endings, ending_logs
@@ -18,7 +17,8 @@ from requorum.hosts.workloads.base import Description, Obstacle, Reference
 from requorum.hosts.workloads.inheritance import Member
 from requorum.hosts.workloads.kubectl import KubectlFailed, Object
 from requorum.hosts.workloads.pod_specs import MEMBER, ROLE
-from requorum.polling import attempts
+from requorum.runtime.polling import attempts
+from requorum.shell import shellwords
 
 START_SECONDS = 240.0
 _SILENT_SECONDS = 40.0

@@ -29,7 +29,7 @@ from requorum.hosts.workloads.base import Obstacle
 from requorum.hosts.workloads.inheritance import Member
 from requorum.hosts.workloads.kubectl import Kubectl, KubectlFailed, Object
 from requorum.hosts.workloads.pod_specs import GATE, REVISION, ROLE
-from requorum.polling import attempts
+from requorum.runtime.polling import attempts
 
 READING = (
     *(("get", "statefulsets.apps"), ("list", "persistentvolumeclaims"), ("get", "services")),

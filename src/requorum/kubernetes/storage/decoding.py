@@ -4,10 +4,11 @@ import copy
 from dataclasses import dataclass
 from typing import Any
 
-from requorum import decoding, input_files
 from requorum.kubernetes.storage import encryption, keys
 from requorum.kubernetes.storage.fields import Object, built_in_kind, entries, group_of, mapping, take, text
 from requorum.kubernetes.storage.problems import Problem, Undecodable
+from requorum.serialization import decoding
+from requorum.user_input import input_files
 
 
 @dataclass(frozen=True)

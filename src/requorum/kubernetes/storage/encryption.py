@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from requorum import input_files
-from requorum.input_files import Malformed, OverLimit
 from requorum.kubernetes.storage import keys
 from requorum.kubernetes.storage.problems import Undecodable
+from requorum.user_input import input_files
+from requorum.user_input.input_files import Malformed, OverLimit
 
 _KEY_BYTES = {"aescbc": (16, 24, 32), "aesgcm": (16, 24, 32), "secretbox": (32,)}
 _HEADER = re.compile(rb"k8s:enc:(\w{1,32}):(v\d):([^:\0-\x1f]{1,253}):")

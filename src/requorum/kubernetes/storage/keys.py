@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from requorum import decoding
+from requorum.serialization import decoding
 
 PROTOBUF = b"k8s\0"
 ENCRYPTED = b"k8s:enc:"

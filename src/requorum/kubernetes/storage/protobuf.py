@@ -16,9 +16,10 @@ from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from requorum import decoding, input_files
 from requorum.kubernetes.storage import keys
 from requorum.kubernetes.storage.problems import Problem, Undecodable
+from requorum.serialization import decoding
+from requorum.user_input import input_files
 
 DESCRIPTORS = Path(__file__).with_name("descriptors.pb.gz")
 INLINE = "inline"

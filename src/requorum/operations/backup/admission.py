@@ -17,7 +17,7 @@ from requorum.hosts.system import files
 from requorum.inventory.backups import TimeOfDay
 from requorum.operations.backup import describe
 from requorum.operations.backup.members import Member
-from requorum.state import state_directory
+from requorum.runtime.state import state_directory
 
 if TYPE_CHECKING:
     from requorum.procedures.model import Plan

@@ -9,17 +9,17 @@ import contextlib
 from collections.abc import Collection
 from dataclasses import replace
 
-from requorum import shellwords
 from requorum.datafiles.files import files_of
 from requorum.errors import RequorumError
 from requorum.hosts import interrupts
 from requorum.inventory.inventory import Inventory
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.operations import hosts, recovery_stores
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.procedures.model import Plan
-from requorum.reasons import Reason, add_warnings
 from requorum.reports.backup_create import BackupCreate, BackupFailure
 from requorum.run.state import journal as journals
+from requorum.shell import shellwords
 
 
 def is_due(plan: Plan, inventory: Inventory | None) -> bool:

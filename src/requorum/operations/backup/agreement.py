@@ -10,12 +10,12 @@ from dataclasses import dataclass, replace
 from requorum.errors import Refused, RequorumError
 from requorum.etcd import output
 from requorum.evidence.model import Peer
-from requorum.grammar import join_names
 from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.system import commands
+from requorum.messages.phrases import join_names
+from requorum.messages.reasons import Reason
 from requorum.operations.backup import describe, members
 from requorum.operations.backup.members import Member, asking
-from requorum.reasons import Reason
 
 ROUNDS = 5
 

@@ -5,15 +5,15 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from requorum import shellwords
 from requorum.backups import catalog, empty_stores, unfinished
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.stores.base import Missing, StoreError
 from requorum.errors import Refused, UsageError
+from requorum.messages.reasons import Reason, with_warnings
 from requorum.operations.backup import listing
 from requorum.operations.backup.targets import Target
-from requorum.reasons import Reason, with_warnings
 from requorum.reports.backup_change import BackupChange, ChangedCopy, Outcome
+from requorum.shell import shellwords
 
 __all__ = ["delete", "pin", "unpin"]
 

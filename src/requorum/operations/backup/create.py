@@ -15,10 +15,11 @@ from requorum.backups.stores.base import Store
 from requorum.backups.stores.opening import open_stores
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
-from requorum.grammar import join_names
 from requorum.hosts import activity
 from requorum.hosts.parallel import Task, parallel_map
 from requorum.inventory.backups import BackupSettings, Retention
+from requorum.messages.phrases import join_names
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.operations import hosts
 from requorum.operations.backup import admission, agreement, describe, members, publish, targets
 from requorum.operations.backup.agreement import Agreement
@@ -26,7 +27,6 @@ from requorum.operations.backup.capture import Capture, capture, clear_hosts
 from requorum.operations.backup.members import Member, Members
 from requorum.operations.backup.targets import require_valid_settings
 from requorum.operations.hosts import ClusterAccess, HostSelection
-from requorum.reasons import Reason, add_warnings
 from requorum.reports.backup_create import BackupCreate, BackupFailure, BackupUpload
 from requorum.survey.member.endpoint import Denied
 

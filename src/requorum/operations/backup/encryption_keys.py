@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
-from requorum import shell_scripts
 from requorum.deployments import key_paths
 from requorum.deployments.controlplane import programs
 from requorum.errors import RequorumError
@@ -17,12 +16,13 @@ from requorum.etcdfiles.bolt.tree import Tree
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import decode_key_value
 from requorum.etcdfiles.protowire import WireError
-from requorum.grammar import join_names
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands
+from requorum.messages.phrases import join_names
+from requorum.messages.reasons import Reason
 from requorum.operations.hosts import ClusterAccess
-from requorum.reasons import Reason
+from requorum.shell import shell_scripts
 
 MAX_NAMES = 100
 MAX_TRACKED_VALUES = 200_000

@@ -13,10 +13,10 @@ from requorum.backups.manifest import Manifest
 from requorum.backups.stores.base import StoreError
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts.system import files
+from requorum.messages.reasons import Reason, with_warnings
 from requorum.operations.backup import listing, verify_copy
 from requorum.operations.backup.targets import Target
 from requorum.operations.backup.verify_copy import BadCopy
-from requorum.reasons import Reason, with_warnings
 from requorum.reports.backup_change import BackupGet
 
 __all__ = ["get"]

@@ -1,9 +1,9 @@
 """Tell an outside monitor that a backup succeeded, so that the monitor can raise an alarm when backups stop."""
 
 from requorum.backups.manifest import Manifest, Verification
-from requorum.grammar import format_duration
 from requorum.hosts import activity, hook_process
 from requorum.inventory.inventory import Inventory
+from requorum.messages.phrases import format_duration
 from requorum.run.hooks.preparation import PREFIX
 
 TIMEOUT_SECONDS = 60.0

@@ -17,8 +17,8 @@ from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, files, ownership, systemd
 from requorum.inventory.inventory import Host
+from requorum.messages.reasons import Reason
 from requorum.operations.hosts import ClusterAccess
-from requorum.reasons import Reason
 from requorum.survey.member import locating
 
 KUBELET = "kubelet.service"

@@ -14,15 +14,15 @@ from requorum.backups.selection import LATEST
 from requorum.backups.stores.base import Denied, Store, StoreError
 from requorum.backups.stores.opening import open_stores
 from requorum.errors import NoSource, RequorumError, UsageError
-from requorum.grammar import format_count
 from requorum.hosts.parallel import parallel_map
+from requorum.messages.phrases import format_count
+from requorum.messages.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.operations import recovery_stores
 from requorum.operations.backup import ownership
 from requorum.operations.backup.archive import coverage
 from requorum.operations.backup.targets import Target
-from requorum.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.reports.backup_list import BackupCopy, BackupList, BackupShow, ListedBackup, ListedStore, State
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 
 __all__ = ["list_backups", "show_backup", "show_in_any"]
 

@@ -13,9 +13,9 @@ from requorum.etcd.binaries import Binaries
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, processes
 from requorum.inventory.inventory import Host
+from requorum.messages.reasons import Reason
 from requorum.operations.backup import hidden_data
 from requorum.operations.hosts import ClusterAccess
-from requorum.reasons import Reason
 from requorum.survey.member import client_tls, locating, status
 from requorum.survey.member.endpoint import Denied, Endpoint
 

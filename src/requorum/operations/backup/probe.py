@@ -5,8 +5,8 @@ import contextlib
 from requorum.backups import catalog, empty_stores, packing, spool
 from requorum.backups.stores.base import Store, StoreError, put_retrying
 from requorum.hosts.parallel import parallel_map
+from requorum.messages.reasons import Reason, with_warnings
 from requorum.operations.backup.targets import Target, require_valid_settings
-from requorum.reasons import Reason, with_warnings
 from requorum.reports.backup_change import BackupProbe, ProbedStore
 
 __all__ = ["probe"]

@@ -18,16 +18,16 @@ from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Denied, Missing, Store, StoreError
 from requorum.errors import Refused, StoppedMidway, Unreachable, UsageError
 from requorum.evidence.model import known
-from requorum.grammar import format_count
 from requorum.hosts.parallel import parallel_map
 from requorum.inventory.backups import Retention, scheme_of
+from requorum.messages.phrases import format_count
+from requorum.messages.reasons import Reason, with_warnings
+from requorum.messages.warning_codes import WarningCode
 from requorum.operations.backup import hidden_data, prune_plan
 from requorum.operations.backup.prune_plan import PrunePlan, Request
 from requorum.operations.backup.targets import Target, require_valid_settings
 from requorum.operations.hosts import ClusterAccess
-from requorum.reasons import Reason, with_warnings
 from requorum.reports.backup_prune import BackupPrune, PrunedBackup, PrunedStore
-from requorum.warning_codes import WarningCode
 
 __all__ = ["prune", "prune_store"]
 

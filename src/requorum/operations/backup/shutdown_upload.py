@@ -15,16 +15,16 @@ from requorum.backups.stores.opening import open_stores
 from requorum.errors import RequorumError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.evidence.shutdown_record import ShutdownRecord
-from requorum.grammar import format_duration
 from requorum.hosts import activity
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.parallel import Task, call_with_timeout, parallel_map
 from requorum.inventory.backups import StoreSettings
+from requorum.messages.phrases import format_duration
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.operations.backup import admission, describe, encryption_keys, host_files, members, publish, trial_restore
 from requorum.operations.backup.members import Member
 from requorum.operations.hosts import ClusterAccess
 from requorum.procedures.model import Plan
-from requorum.reasons import Reason, add_warnings
 from requorum.reports.power import Shutdown, ShutdownBackup
 from requorum.survey.member.endpoint import Endpoint
 

@@ -5,21 +5,21 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from requorum import shellwords
 from requorum.backups import catalog, freshness, selection
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.stores.base import StoreError
 from requorum.errors import NoSource, RequorumError, UsageError
-from requorum.grammar import join_names
+from requorum.messages.phrases import join_names
+from requorum.messages.reasons import Reason, with_warnings
+from requorum.messages.warning_codes import WarningCode
 from requorum.operations.backup import encryption_keys, ownership
 from requorum.operations.backup.archive import proof
 from requorum.operations.backup.targets import Target
 from requorum.operations.backup.verify_copy import check_copy
 from requorum.operations.hosts import HostSelection
-from requorum.reasons import Reason, with_warnings
 from requorum.reports.backup_verify import BackupVerify, CheckedArchive, CheckedCopy
-from requorum.warning_codes import WarningCode
+from requorum.shell import shellwords
 
 __all__ = ["failure_of", "verify"]
 

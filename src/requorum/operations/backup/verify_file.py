@@ -5,7 +5,6 @@ import shutil
 from dataclasses import replace
 from pathlib import Path
 
-from requorum import shellwords
 from requorum.backups import catalog, spool
 from requorum.backups.manifest import MAX_RECORD_BYTES, Manifest, parse_manifest
 from requorum.datafiles.files import DataFiles
@@ -15,11 +14,12 @@ from requorum.etcdfiles.mvcc import dbfile
 from requorum.history import reading
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import files
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.operations.backup.trial_restore import trial_restore
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.support import inputs
-from requorum.reasons import Reason, add_warnings
 from requorum.reports.backup_verify import BackupVerify, CheckedCopy
+from requorum.shell import shellwords
 
 __all__ = ["verify_file"]
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from requorum.hosts.system import files
 from requorum.inventory.inventory import Inventory
-from requorum.state import file_key, state_directory
+from requorum.runtime.state import file_key, state_directory
 
 __all__ = ["keep", "newest_revision", "snapshots"]
 

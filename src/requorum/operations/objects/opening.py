@@ -10,25 +10,25 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum import typed
 from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError, UsageError
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.replay.past import versions
-from requorum.grammar import format_count
 from requorum.history import reading
 from requorum.history.model import Deletion, History
 from requorum.history.reading import Files
 from requorum.hosts import activity
 from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
+from requorum.messages.phrases import format_count
+from requorum.messages.reasons import Reason
 from requorum.operations.hosts import HostSelection
 from requorum.operations.objects import cluster_sources, kept, stored_sources
 from requorum.operations.objects.stored_sources import NEWEST, Reach
 from requorum.operations.support.inputs import NamedInputs, exists, is_remote
 from requorum.operations.support.inputs import reading as input_errors
-from requorum.reasons import Reason
+from requorum.user_input import times_and_names
 
 __all__ = ["LIVE", "Inputs", "Opened", "Opener", "opener"]
 
@@ -96,7 +96,7 @@ class Opener:
         """Read a source. Without ``past``, only its newest state is needed. ``reach`` applies to the WAL archive."""
         if (match := _AT_TIME.fullmatch(source)) and not os.path.lexists(source):
             try:
-                source, reach = match[1], Reach(time=typed.parse_time(match[2]), required=True)
+                source, reach = match[1], Reach(time=times_and_names.parse_time(match[2]), required=True)
             except ValueError as err:
                 raise UsageError(f"{source}: {err}") from err
         surveyed = _SOURCE_ID.match(source) and not os.path.lexists(source)

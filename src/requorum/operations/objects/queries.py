@@ -3,7 +3,6 @@
 import math
 from collections.abc import Sequence
 
-from requorum.abridge import abridged
 from requorum.errors import RequorumError, UsageError
 from requorum.etcdfiles.replay.past.versions import INFERRED
 from requorum.history.model import Version
@@ -12,9 +11,10 @@ from requorum.history.objects.catalog import DEFINITIONS, NAMESPACES, Catalog, W
 from requorum.history.objects.choosing import Chooser
 from requorum.history.objects.selection import Selector, select
 from requorum.kubernetes.storage import encryption
+from requorum.messages.long_lists import abridged
+from requorum.messages.reasons import with_warnings
 from requorum.operations.objects.opening import Inputs, Opened, Opener, opener
 from requorum.operations.objects.stored_sources import Reach
-from requorum.reasons import with_warnings
 from requorum.reports import objects as reports
 
 __all__ = ["diff", "extract", "history", "moment"]

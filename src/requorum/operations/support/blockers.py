@@ -5,7 +5,6 @@ import re
 import time
 from collections.abc import Collection, Iterator, Sequence
 
-from requorum import shellwords
 from requorum.deployments.run_names import SHUTDOWN, held_by, is_power_run
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.evidence.leftovers import LeftoverRun
@@ -18,6 +17,7 @@ from requorum.reports.status import Item
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import journal, takeover, traces
 from requorum.run.state.traces import RunStatus
+from requorum.shell import shellwords
 
 
 class Blockers:

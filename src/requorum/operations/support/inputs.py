@@ -9,7 +9,6 @@ from functools import cached_property
 from pathlib import Path
 from typing import TypeVar, cast
 
-from requorum.abridge import abridged
 from requorum.datafiles import layouts, workspace
 from requorum.datafiles.copies import map_strings
 from requorum.datafiles.failures import CannotUnpack
@@ -22,9 +21,10 @@ from requorum.hosts.location import Location, parse_location
 from requorum.hosts.system.commands import ProgramError
 from requorum.hosts.system.files import list_dir
 from requorum.inventory.find import DEFAULT_FILES
+from requorum.messages.long_lists import abridged
+from requorum.messages.reasons import Reason
 from requorum.operations import hosts, recovery_stores
 from requorum.operations.hosts import ClusterAccess, HostSelection
-from requorum.reasons import Reason
 
 T = TypeVar("T")
 

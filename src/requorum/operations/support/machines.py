@@ -8,7 +8,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
-from requorum.abridge import FIRST, abridged
 from requorum.errors import RequorumError, Unreachable, UsageError
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection, Connections
@@ -20,13 +19,14 @@ from requorum.hosts.ssh.address import Address
 from requorum.hosts.sweep import sweep
 from requorum.hosts.system import commands
 from requorum.inventory.inventory import Host
+from requorum.messages.long_lists import FIRST, abridged
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.operations.hosts import HostSelection
 from requorum.operations.support import workers
-from requorum.polling import attempts
 from requorum.procedures import shutdown
 from requorum.procedures.model import Plan
-from requorum.reasons import Reason, add_warnings
 from requorum.reports.power import Shutdown
+from requorum.runtime.polling import attempts
 
 POWER_OFF_SECONDS = 180.0
 """Maximum time for a group of hosts to power off, including kubelet's graceful shutdown and unmounting storage."""

@@ -14,7 +14,7 @@ from requorum.etcd.versions import minor_of
 from requorum.evidence.model import Survey
 from requorum.evidence.revision_bumps import MIN_BUMP
 from requorum.hosts.system import files
-from requorum.reasons import Reason
+from requorum.messages.reasons import Reason
 from requorum.reports.rebuild import DistributionRestore
 from requorum.verdict.model import Source
 from requorum.workbench import bump

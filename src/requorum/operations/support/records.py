@@ -8,7 +8,6 @@ from dataclasses import replace
 
 import msgspec
 
-from requorum import decoding
 from requorum.errors import UsageError
 from requorum.evidence import codec
 from requorum.hosts.connection import Connections
@@ -20,7 +19,8 @@ from requorum.run.hooks import journal as hooks_journal
 from requorum.run.state import formats
 from requorum.run.state import journal as journals
 from requorum.run.state.journal import Journal
-from requorum.state import state_directory
+from requorum.runtime.state import state_directory
+from requorum.serialization import decoding
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import loss_text
 from requorum.verdict.model import Loss

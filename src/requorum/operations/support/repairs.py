@@ -8,7 +8,7 @@ from requorum.hosts.parallel import parallel_map
 from requorum.procedures import names, repairs
 from requorum.procedures.choices import Choices
 from requorum.procedures.repairs import Found
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 from requorum.survey.member import kubeadm
 
 

@@ -1,13 +1,13 @@
 """Confirm a new or resumed restore, and report its result."""
 
-from requorum.abridge import grouped_warnings
 from requorum.errors import Refused
 from requorum.evidence.stores import is_stored
 from requorum.hosts import location
+from requorum.messages.long_lists import grouped_warnings
+from requorum.messages.reasons import reasons_of
 from requorum.operations.operator import Operator
 from requorum.procedures import outage, restore
 from requorum.procedures.model import Plan, Restore, stored_trees
-from requorum.reasons import reasons_of
 from requorum.reports.runs import RestoreResult
 from requorum.run.engine import hints
 from requorum.run.history.data_extent import Location

@@ -16,7 +16,7 @@ from requorum.procedures.model import Plan
 from requorum.run.state import journal as journals
 from requorum.run.state.journal import Journal
 from requorum.run.support.context import Context
-from requorum.state import state_directory
+from requorum.runtime.state import state_directory
 
 
 def has_inventory(at: HostSelection) -> bool:

@@ -20,9 +20,9 @@ from requorum.hosts.system import files as host_files
 from requorum.hosts.system import net
 from requorum.hosts.system.commands import ProgramError
 from requorum.hosts.system.ownership import Owner
+from requorum.messages.reasons import Reason
 from requorum.procedures import key_files
 from requorum.procedures.key_files import Repairs
-from requorum.reasons import Reason
 from requorum.survey.member import key_facts
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.stored import StoredBackups

@@ -4,7 +4,6 @@ import os
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
 
-from requorum import shellwords
 from requorum.backups.selection import LATEST, matches
 from requorum.datafiles.unpacking.names import without_suffix
 from requorum.evidence.model import Survey, Unknown
@@ -12,6 +11,7 @@ from requorum.evidence.stores import is_stored
 from requorum.hosts.location import Location, parse_location
 from requorum.operations.support.inputs import is_backup_name, is_remote
 from requorum.procedures import gates
+from requorum.shell import shellwords
 from requorum.verdict import model
 from requorum.verdict.model import Source, Verdict
 

@@ -3,14 +3,14 @@
 from collections.abc import Callable, Mapping
 from typing import TypeVar
 
-from requorum.abridge import abridged
 from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 from requorum.hosts.ssh import known_hosts
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.sweep import sweep
+from requorum.messages.long_lists import abridged
 from requorum.operations.hosts import RETRY_SECONDS, HostSelection
-from requorum.polling import attempts
+from requorum.runtime.polling import attempts
 
 R = TypeVar("R")
 

@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import msgspec
 
-from requorum import shellwords
 from requorum.deployments import kinds, rereading, surroundings
 from requorum.errors import Refused, RequorumError, Unreachable
 from requorum.hosts.parallel import parallel_map
@@ -14,6 +13,7 @@ from requorum.procedures.model import Plan, PlanMember
 from requorum.run.engine import hints
 from requorum.run.state import journal as journals
 from requorum.run.support.context import Context
+from requorum.shell import shellwords
 from requorum.survey.member import client_tls
 
 

@@ -11,7 +11,7 @@ from requorum.run.hooks import journal as hooks_journal
 from requorum.run.state import journal as journals
 from requorum.run.state.journal import Journal
 from requorum.run.support.member_api import QuorumLost
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 
 UNWRITABLE_ERRNOS = (errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.EIO)
 

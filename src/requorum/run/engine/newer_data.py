@@ -13,7 +13,7 @@ from typing import Literal
 
 from requorum.hosts.system import files
 from requorum.hosts.system.cleanup import TREES
-from requorum.reasons import reasons_of
+from requorum.messages.reasons import reasons_of
 from requorum.run.engine import rollback
 from requorum.run.history import data_extent, writes
 from requorum.run.history.data_extent import DataExtent, Location

@@ -5,7 +5,7 @@ from dataclasses import replace
 from requorum.procedures.model import Plan, Step, host_of, target_of
 from requorum.run.engine import registry
 from requorum.run.support.manual_commands import LOGIN_COMMENT
-from requorum.shellwords import Line, comment, line, quote
+from requorum.shell.shellwords import Line, comment, line, quote
 
 
 def with_commands(plan: Plan) -> Plan:

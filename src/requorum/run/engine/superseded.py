@@ -13,7 +13,7 @@ from requorum.run.history.run_order import LaterRun
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import verify
 from requorum.run.support.context import Context
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,15 +8,14 @@ from pathlib import Path
 
 import msgspec
 
-from requorum import decoding
 from requorum.deployments.run_names import is_power_run
 from requorum.errors import RequorumError
 from requorum.evidence import codec
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
+from requorum.messages.reasons import reasons_of
 from requorum.procedures.model import Plan, PlanMember
-from requorum.reasons import reasons_of
 from requorum.run.history import data_extent, writes
 from requorum.run.state import journal as journals
 from requorum.run.state import takeover
@@ -24,6 +23,7 @@ from requorum.run.state.journal import Journal
 from requorum.run.steps.common import verify
 from requorum.run.steps.power import back_up
 from requorum.run.steps.restore import stage
+from requorum.serialization import decoding
 
 REPLAYED_SNAPSHOT = "rolled-back.db"
 """The snapshot that ``rollback --undo`` builds in the directory of the run that was rolled back."""

@@ -18,13 +18,13 @@ from typing import Any
 
 import msgspec
 
-from requorum import decoding
 from requorum.hosts.system import files
 from requorum.inventory.hooks import Hook, Origin
 from requorum.inventory.inventory import Inventory
 from requorum.procedures.model import Plan, PlanHook
 from requorum.run.state.journal import FINISHED, Journal, is_run_name
-from requorum.state import file_key, state_directory
+from requorum.runtime.state import file_key, state_directory
+from requorum.serialization import decoding
 
 BEGIN, END = "hook begin", "hook end"
 SUCCEEDED = "succeeded"

@@ -12,12 +12,12 @@ from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import net
+from requorum.messages.reasons import reasons_of
+from requorum.messages.warning_codes import WarningCode
 from requorum.procedures.model import PlanHost
-from requorum.reasons import reasons_of
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import verify
 from requorum.run.steps.power import verify_startup
-from requorum.warning_codes import WarningCode
 
 PREFIX = "REQUORUM_HOOK_"
 MARKER = f"{PREFIX}RUN"

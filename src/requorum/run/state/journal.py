@@ -22,7 +22,6 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from requorum import decoding, legacy
 from requorum.errors import RequorumError, UsageError
 from requorum.evidence import codec
 from requorum.hosts.connection import Connection, Connections, LocalConnection
@@ -33,8 +32,9 @@ from requorum.procedures.effective_plan import Decision, ResurveyResult, apply_r
 from requorum.procedures.model import Plan, PlanMember, StepKind, work_dir_of
 from requorum.procedures.skip_host import skip_hosts
 from requorum.run.state import formats
-from requorum.shellwords import quote
-from requorum.state import state_directory
+from requorum.runtime.state import state_directory
+from requorum.serialization import decoding, json_upgrade
+from requorum.shell.shellwords import quote
 
 _RUN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]*")
 BEGIN, DONE, FAILED, UNDONE = "begin", "done", "failed", "undone"
@@ -207,7 +207,7 @@ class Journal:
         if event == BEGIN:
             self.begun.add(step)
         elif event == DONE:
-            self.done[step] = legacy.upgrade_result(line.get("result"))
+            self.done[step] = json_upgrade.upgrade_result(line.get("result"))
             if step == self._resurvey_id:
                 self._update_plan()
         elif event == UNDONE:

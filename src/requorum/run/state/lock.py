@@ -16,7 +16,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from requorum import shellwords
 from requorum.deployments.run_names import SHUTDOWN, is_power_run
 from requorum.errors import Locked, RequorumError
 from requorum.hosts.connection import Connection
@@ -24,7 +23,8 @@ from requorum.hosts.remote import RemoteConnection
 from requorum.hosts.system import files, flock, processes
 from requorum.procedures.model import PlanMember
 from requorum.run.state import formats, journal
-from requorum.shellwords import quote
+from requorum.shell import shellwords
+from requorum.shell.shellwords import quote
 
 _BAD_LOCK_HINT = (
     "use `requorum status` to check whether a run is in progress; if not, delete the lock file and try again"

@@ -26,7 +26,7 @@ from requorum.inventory.inventory import Host, Inventory
 from requorum.procedures.model import Plan, PlanHost, PlanMember
 from requorum.run.state import formats, lock
 from requorum.run.state import journal as journals
-from requorum.shellwords import operand, quote
+from requorum.shell.shellwords import operand, quote
 from requorum.survey.member import binaries
 from requorum.survey.readers import disk_layout
 

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from requorum import shell_scripts
 from requorum.deployments import kubelet, parked_manifests
 from requorum.errors import RequorumError, UsageError
 from requorum.evidence import codec
@@ -20,6 +19,7 @@ from requorum.hosts.system import commands, files, image_pins
 from requorum.procedures import recover, shutdown
 from requorum.procedures.model import Plan
 from requorum.run.state import journal, lock, takeover
+from requorum.shell import shell_scripts
 from requorum.verdict.cluster import shutdown_record
 
 DU_SECONDS = 60.0

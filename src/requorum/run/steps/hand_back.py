@@ -9,21 +9,21 @@ from requorum.deployments import kinds
 from requorum.deployments.workload import driver, manual_commands
 from requorum.errors import RequorumError
 from requorum.etcdfiles.wal import waldir
-from requorum.grammar import join_names
 from requorum.hosts.system import helper
 from requorum.hosts.workloads.connection import HelperConnection
-from requorum.polling import attempts
+from requorum.messages.phrases import join_names
+from requorum.messages.reasons import Reason
 from requorum.procedures import planning
 from requorum.procedures.model import Plan, PlanMember
 from requorum.proof import prove
-from requorum.reasons import Reason
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import start
 from requorum.run.steps.replace import rejoin
 from requorum.run.support import other_clusters
 from requorum.run.support.context import Context, member_directories
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line
+from requorum.runtime.polling import attempts
+from requorum.shell.shellwords import Line
 
 START_SECONDS = 300.0
 _FAILING_SECONDS = 45.0

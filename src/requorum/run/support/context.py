@@ -16,10 +16,10 @@ from requorum.evidence.model import Survey
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import Task
 from requorum.hosts.system import files, member_files, processes
-from requorum.polling import attempts
 from requorum.procedures.model import DirPair, Plan, PlanMember, Step, dir_pairs, stored_trees, work_dir_of
 from requorum.proof.prove import HEALTH_SECONDS
 from requorum.run.state.journal import Journal
+from requorum.runtime.polling import attempts
 from requorum.survey.member import binaries
 from requorum.survey.member.endpoint import Endpoint
 from requorum.verdict.model import Source

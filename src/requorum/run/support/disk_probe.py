@@ -10,7 +10,7 @@ from requorum.hosts.system import files, member_files
 from requorum.procedures.model import Plan, PlanMember
 from requorum.run.support import mirrors
 from requorum.run.support.context import Context, parts
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 
 WAL_FILE_BYTES = 64 << 20
 """The size of a WAL file as preallocated by etcd and etcdutl."""

@@ -10,13 +10,13 @@ interrupted run leaves it running: a resume waits for it, and a rollback stops i
 from collections.abc import Callable
 from pathlib import Path
 
-from requorum import shell_scripts
 from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
 from requorum.etcdfiles import server_messages
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files, ownership, processes
-from requorum.polling import attempts, wait_until
+from requorum.runtime.polling import attempts, wait_until
+from requorum.shell import shell_scripts
 
 CATCH_UP_SECONDS = 3600.0
 _START_SECONDS = 30.0

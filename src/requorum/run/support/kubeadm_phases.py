@@ -13,7 +13,7 @@ from requorum.errors import RequorumError
 from requorum.evidence.kubeadm import KUBELET, ROOT, HostRepair, Setup
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files, kubeadm_files
-from requorum.shellwords import INTO, Line, join, line
+from requorum.shell.shellwords import INTO, Line, join, line
 
 KUBEADM_SECONDS = 120.0
 _SERVICE_NAME = "kubernetes.default.svc."

@@ -9,7 +9,7 @@ from requorum.deployments.staticpod.values import ControlPod
 from requorum.etcd.client import client_flags
 from requorum.procedures.model import DirPair, Plan, PlanMember, work_dir_of
 from requorum.proof.alarms import LONG_TIMEOUT
-from requorum.shellwords import THEN, Line, comment, line, literal_pattern, matching, operands
+from requorum.shell.shellwords import THEN, Line, comment, line, literal_pattern, matching, operands
 
 LOGIN_COMMENT = comment(
     "authentication is enabled; first run this command on its own and enter the password: read -rs "

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from requorum.etcd import versions
 from requorum.etcd.binaries import Binaries
-from requorum.shellwords import Line, comment, line
+from requorum.shell.shellwords import Line, comment, line
 
 
 def lines(tools: Binaries, args: Sequence[str], bump: int) -> tuple[Line, ...]:

@@ -6,15 +6,15 @@ Callers make one change at a time, and first check whether it has already been m
 from collections.abc import Sequence
 from typing import Any
 
-from requorum import shellwords
 from requorum.errors import RequorumError, Unreachable
 from requorum.etcd import output
 from requorum.evidence.model import Peer, known
 from requorum.hosts.system import commands
-from requorum.polling import attempts
 from requorum.procedures.model import PlanMember
 from requorum.proof import access, prove
 from requorum.run.support.context import Context
+from requorum.runtime.polling import attempts
+from requorum.shell import shellwords
 from requorum.survey.member import status
 from requorum.survey.member.endpoint import Denied
 

@@ -7,7 +7,6 @@ import shutil
 from collections.abc import Iterable
 from pathlib import Path
 
-from requorum.abridge import abridged
 from requorum.datafiles import workspace
 from requorum.datafiles.copies import Mirror, Unreadable
 from requorum.datafiles.failures import NotUnpacked
@@ -20,10 +19,11 @@ from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.location import Location, parse_location
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system.files import list_dir
+from requorum.messages.long_lists import abridged
 from requorum.procedures.model import Plan
 from requorum.run.support.context import Context
-from requorum.shellwords import quote
-from requorum.state import state_directory
+from requorum.runtime.state import state_directory
+from requorum.shell.shellwords import quote
 from requorum.verdict.model import Verdict
 
 

@@ -12,14 +12,14 @@ from requorum.deployments.values import has_fixed_settings
 from requorum.errors import RequorumError
 from requorum.etcd import output
 from requorum.hosts.system import processes
-from requorum.polling import wait_until
+from requorum.messages.reasons import Reason
 from requorum.procedures import configuration
 from requorum.procedures.model import PlanMember
 from requorum.proof import alarms, prove
 from requorum.proof.prove import EndpointStatus, Proof
-from requorum.reasons import Reason
 from requorum.run.support import edits
 from requorum.run.support.context import Context, member_directories
+from requorum.runtime.polling import wait_until
 from requorum.survey.member.endpoint import Endpoint
 
 FULL_FRACTION = 0.9

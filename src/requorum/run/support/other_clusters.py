@@ -8,8 +8,8 @@ from urllib.parse import urlsplit
 from requorum.deployments.config import MemberConfig
 from requorum.errors import Refused, RequorumError
 from requorum.evidence.model import known
-from requorum.grammar import join_names
 from requorum.hosts.parallel import parallel_map
+from requorum.messages.phrases import join_names
 from requorum.procedures.model import PlanMember
 from requorum.run.support.context import Context
 from requorum.survey.member import status

@@ -16,15 +16,15 @@ from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.hosts.system import commands, processes
 from requorum.kubernetes.kubectl import Kubectl
-from requorum.polling import attempts
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.procedures.model import Plan, PlanHost, PlanMember
 from requorum.proof import prove
 from requorum.proof.kubernetes import kubectl_for
-from requorum.reasons import Reason, add_warnings
 from requorum.run.state.journal import Journal
 from requorum.run.support.context import Context, member_directories
 from requorum.run.support.manual_commands import stop_pod
-from requorum.shellwords import Line
+from requorum.runtime.polling import attempts
+from requorum.shell.shellwords import Line
 from requorum.survey.member.status import port_of
 
 T = TypeVar("T")

@@ -2,7 +2,6 @@
 
 from pathlib import Path
 
-from requorum import shellwords
 from requorum.errors import Refused, RequorumError
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import rewind
@@ -17,6 +16,7 @@ from requorum.procedures import restore
 from requorum.procedures.model import PlanMember
 from requorum.run.support import mirrors
 from requorum.run.support.context import Context
+from requorum.shell import shellwords
 from requorum.survey.snapshots import archives
 from requorum.verdict.model import Verdict
 from requorum.workbench.rewind import write_db

@@ -10,7 +10,7 @@ from typing import Generic, Literal, TypeVar
 from requorum.procedures.model import Plan, PlanHost, PlanMember, StepKind
 from requorum.run.state.journal import Journal
 from requorum.run.support.context import Context
-from requorum.shellwords import Line
+from requorum.shell.shellwords import Line
 
 T = TypeVar("T", PlanMember, PlanHost, None)
 R = TypeVar("R")

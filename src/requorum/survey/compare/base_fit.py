@@ -20,8 +20,8 @@ from requorum.evidence.leftovers import RECEIVED_DB
 from requorum.evidence.model import BaseFit, Comparison, DbEvidence, MemberEvidence, Unknown, WalAlignment, WalCopy
 from requorum.evidence.stores import is_stored
 from requorum.evidence.wal_timeline import Timeline
-from requorum.grammar import format_count
 from requorum.hosts.system import commands, files, net
+from requorum.messages.phrases import format_count
 from requorum.survey.compare import merge, pairwise
 from requorum.survey.compare.merge import OpenPath
 from requorum.survey.compare.pairwise import DbFile

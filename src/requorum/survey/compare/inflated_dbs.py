@@ -21,7 +21,7 @@ from requorum.evidence.model import (
 )
 from requorum.evidence.ranges import union
 from requorum.evidence.timelines import wals_overlap
-from requorum.grammar import format_count
+from requorum.messages.phrases import format_count
 from requorum.survey.compare import merge
 from requorum.survey.compare.wals import ConnectionOf
 from requorum.survey.readers import applied_index, data_dir

@@ -7,7 +7,6 @@ A data dir that was only found by a search may be an old copy, so it is named to
 import os
 from dataclasses import dataclass
 
-from requorum import shell_scripts
 from requorum.deployments import hostfile, kinds, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.systemd import observation
@@ -22,6 +21,7 @@ from requorum.evidence.model import Unknown
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import helper
 from requorum.inventory.inventory import Host
+from requorum.shell import shell_scripts
 from requorum.survey.member import binaries as member_binaries
 from requorum.survey.member import status
 

@@ -20,7 +20,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from requorum import private_dirs, shell_scripts
 from requorum.datafiles import copies
 from requorum.errors import RequorumError
 from requorum.etcd import binaries, versions
@@ -43,6 +42,8 @@ from requorum.evidence.model import (
 from requorum.hosts.shell import connection
 from requorum.hosts.shell.connection import Shell
 from requorum.hosts.system import commands, files, hidden_data
+from requorum.runtime import private_dirs
+from requorum.shell import shell_scripts
 from requorum.survey.readers import causes, disk_layout
 from requorum.survey.readers import data_dir as data_dir_reader
 from requorum.survey.readers import wal as wal_reader

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import msgspec
 
-from requorum import decoding
 from requorum.errors import RequorumError, Unreachable
 from requorum.evidence.model import DiskLayout, MemberConfig, MemberEvidence, Unknown
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import files
-from requorum.state import file_key, state_directory
+from requorum.runtime.state import file_key, state_directory
+from requorum.serialization import decoding
 from requorum.survey.readers import causes
 
 FILE_NAME = "power-off.json"

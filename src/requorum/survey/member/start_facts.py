@@ -9,7 +9,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from urllib.parse import urlsplit
 
-from requorum import shell_scripts
 from requorum.errors import RequorumError
 from requorum.evidence.member_state import state_of
 from requorum.evidence.model import Certificate, HostEvidence, MemberConfig, MemberEvidence, as_static_pod
@@ -17,6 +16,7 @@ from requorum.evidence.start import FileSystem, Outcome, PeerProbe, StartFacts, 
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.shell.connection import SHELL_FALLBACKS, Shell
+from requorum.shell import shell_scripts
 from requorum.survey.readers import data_dir, start_facts
 from requorum.survey.readers.start_facts import Needs, Peer
 

@@ -8,12 +8,12 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
-from requorum import shell_scripts
 from requorum.errors import RequorumError
 from requorum.evidence.model import Certificate
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files
+from requorum.shell import shell_scripts
 
 
 def read(host: Connection, paths: Sequence[str]) -> tuple[Certificate, ...]:

@@ -13,7 +13,7 @@ from pathlib import Path
 from requorum.etcdfiles.datadir import Layout
 from requorum.evidence.model import DiskLayout, Unknown
 from requorum.hosts.system import files, hidden_data, member_files, mounts
-from requorum.shellwords import quote
+from requorum.shell.shellwords import quote
 from requorum.survey.readers import causes
 
 

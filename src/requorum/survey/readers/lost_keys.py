@@ -20,7 +20,7 @@ from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import permissions, requests, simulate
 from requorum.etcdfiles.wal import waldir
 from requorum.hosts.timeouts import time_limit
-from requorum.polling import attempts
+from requorum.runtime.polling import attempts
 from requorum.survey.readers import applied_index, cache
 
 if TYPE_CHECKING:

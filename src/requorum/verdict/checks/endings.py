@@ -1,6 +1,5 @@
 """Report how each member's etcd last ended. All of this is known only from a past start, so none of it is a danger."""
 
-from requorum import shellwords
 from requorum.evidence.advice import advice_for
 from requorum.evidence.model import (
     Ending,
@@ -10,8 +9,9 @@ from requorum.evidence.model import (
     container_definition,
     engine_and_container,
 )
-from requorum.grammar import format_count, format_duration
-from requorum.shellwords import AND, INTO
+from requorum.messages.phrases import format_count, format_duration
+from requorum.shell import shellwords
+from requorum.shell.shellwords import AND, INTO
 from requorum.verdict.checks import kubelet
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding

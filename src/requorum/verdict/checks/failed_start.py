@@ -6,13 +6,13 @@ The causes are wrong file owners, the wrong disk, an interrupted first start, an
 from collections.abc import Sequence
 from typing import Literal
 
-from requorum import shellwords
-from requorum.abridge import abridged
 from requorum.etcd.versions import parse
 from requorum.evidence.advice import advice_for
 from requorum.evidence.leftovers import FOREIGN
 from requorum.evidence.model import MemberEvidence, Survey, is_absent
-from requorum.shellwords import AND, chain, line
+from requorum.messages.long_lists import abridged
+from requorum.shell import shellwords
+from requorum.shell.shellwords import AND, chain, line
 from requorum.verdict.checks.versions import binary_version
 from requorum.verdict.cluster.identity import stale_members
 from requorum.verdict.codes import Reason, Refusal

@@ -2,10 +2,10 @@
 
 from dataclasses import dataclass
 
-from requorum import shellwords
 from requorum.evidence.leftovers import LeftoverDir
 from requorum.evidence.model import Survey
-from requorum.grammar import join_names
+from requorum.messages.phrases import join_names
+from requorum.shell import shellwords
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

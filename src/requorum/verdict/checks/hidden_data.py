@@ -7,12 +7,12 @@ data.
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.abridge import abridged
 from requorum.evidence.host import MissingMount
 from requorum.evidence.leftovers import HidingMount
 from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey, Unknown
-from requorum.grammar import join_names
-from requorum.shellwords import Line, chain, line, operands, requorum
+from requorum.messages.long_lists import abridged
+from requorum.messages.phrases import join_names
+from requorum.shell.shellwords import Line, chain, line, operands, requorum
 from requorum.verdict.cluster.wal_checks import is_running
 from requorum.verdict.codes import Reason
 from requorum.verdict.explain.restart import Restart, commands_for

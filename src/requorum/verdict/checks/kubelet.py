@@ -3,9 +3,9 @@
 A finding is a danger only if a start is certain to fail. A run starts a daemon that is merely stopped.
 """
 
-from requorum import shellwords
 from requorum.evidence.model import CgroupMismatch, Daemon, KubeletEvidence, MemberEvidence
-from requorum.shellwords import AND, quote
+from requorum.shell import shellwords
+from requorum.shell.shellwords import AND, quote
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding, Level
 

@@ -4,7 +4,6 @@ import functools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Concatenate, ParamSpec, TypeVar
 
-from requorum import shellwords
 from requorum.errors import Refused
 from requorum.evidence.leftovers import (
     CUT_OFF_LOG,
@@ -22,7 +21,8 @@ from requorum.evidence.model import (
     Unknown,
     is_power_run,
 )
-from requorum.shellwords import AND, quote
+from requorum.shell import shellwords
+from requorum.shell.shellwords import AND, quote
 from requorum.verdict.checks import found_data, hidden_data
 from requorum.verdict.codes import FindingCode, Reason
 from requorum.verdict.explain import rolled_back

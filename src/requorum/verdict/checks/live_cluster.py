@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 
 from requorum.evidence.member_state import is_examined, may_have_quorum
 from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey, Unknown
-from requorum.grammar import join_names
-from requorum.shellwords import operand
+from requorum.messages.phrases import join_names
+from requorum.shell.shellwords import operand
 from requorum.verdict.checks import hidden_data
 from requorum.verdict.checks.members import is_inaccessible
 from requorum.verdict.checks.stopped_disk import MAX_IN_FLIGHT, ahead_of_live

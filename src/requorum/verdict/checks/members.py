@@ -1,6 +1,5 @@
 """Report host and member problems that apply to any verdict, such as damaged files and expired certificates."""
 
-from requorum import shellwords
 from requorum.etcd.versions import fixed_in, serious_bugs
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.majority import could_not_compare, max_unconfirmed_writes
@@ -14,7 +13,8 @@ from requorum.evidence.model import (
     Unknown,
 )
 from requorum.evidence.revision_bumps import may_include_bump
-from requorum.grammar import format_count
+from requorum.messages.phrases import format_count
+from requorum.shell import shellwords
 from requorum.verdict.checks import endings, failed_start, hidden_data, leftovers, settings, versions
 from requorum.verdict.checks.certificates import certificate_findings
 from requorum.verdict.checks.clocks import clock_findings, suspected_clock_error

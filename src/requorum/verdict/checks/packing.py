@@ -3,10 +3,10 @@
 from collections.abc import Collection, Iterator
 from typing import Literal
 
-from requorum.abridge import abridged
 from requorum.evidence.codes import KEY_CODES, NOT_UNPACKED_CODES
 from requorum.evidence.model import Survey, Unknown
 from requorum.evidence.packing import Packing
+from requorum.messages.long_lists import abridged
 from requorum.verdict.codes import Reason
 from requorum.verdict.model import Finding
 

@@ -13,7 +13,7 @@ from requorum.etcd.versions import parse
 from requorum.evidence.member_state import state_of
 from requorum.evidence.model import Certificate, MemberEvidence, Survey
 from requorum.evidence.start import Outcome, PeerProbe
-from requorum.shellwords import AND, join
+from requorum.shell.shellwords import AND, join
 from requorum.verdict.checks.versions import binary_version
 from requorum.verdict.explain import renewal
 from requorum.verdict.model import Finding, Level

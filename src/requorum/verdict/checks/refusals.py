@@ -5,7 +5,6 @@ An etcd that a Kubernetes distribution runs is never changed, because the distri
 
 from collections.abc import Sequence
 
-from requorum.abridge import abridged
 from requorum.distributions.values import TITLES
 from requorum.errors import Refused
 from requorum.evidence.model import (
@@ -13,7 +12,8 @@ from requorum.evidence.model import (
     MemberEvidence,
     Survey,
 )
-from requorum.shellwords import quote
+from requorum.messages.long_lists import abridged
+from requorum.shell.shellwords import quote
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers, settings, versions
 from requorum.verdict.cluster.view import ClusterView

@@ -15,7 +15,7 @@ from requorum.evidence.model import (
     Setting,
     Survey,
 )
-from requorum.shellwords import Syntax, join
+from requorum.shell.shellwords import Syntax, join
 from requorum.verdict.checks.versions import binary_version
 from requorum.verdict.codes import Refusal
 from requorum.verdict.model import Finding

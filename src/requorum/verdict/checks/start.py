@@ -6,7 +6,7 @@ from requorum.evidence.advice import advice_for
 from requorum.evidence.member_state import state_of
 from requorum.evidence.model import MemberEvidence, Survey, as_static_pod
 from requorum.evidence.start import TakenPort
-from requorum.shellwords import AND, join, quote
+from requorum.shell.shellwords import AND, join, quote
 from requorum.verdict.checks import certificates, peer_connections
 from requorum.verdict.cluster.addresses import suggest_addresses
 from requorum.verdict.model import Finding

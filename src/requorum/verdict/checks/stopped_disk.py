@@ -17,7 +17,7 @@ from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, Membe
 from requorum.evidence.ranges import count, within
 from requorum.evidence.revision_bumps import format_max_writes
 from requorum.evidence.timelines import cluster_restore_revision, find_fork_point, known_commit, wals_overlap
-from requorum.grammar import format_count
+from requorum.messages.phrases import format_count
 from requorum.verdict.cluster.db_checks import check_index_beyond_wals, describe_failed_check, describe_separate_restore
 from requorum.verdict.cluster.wal_checks import is_running
 

@@ -14,7 +14,7 @@ from requorum.evidence.model import (
     Survey,
 )
 from requorum.evidence.timelines import highest_revision
-from requorum.grammar import join_names
+from requorum.messages.phrases import join_names
 from requorum.verdict.codes import Reason
 from requorum.verdict.model import Finding
 from requorum.verdict.rules import Clusters

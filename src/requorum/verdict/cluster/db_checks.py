@@ -19,7 +19,7 @@ from requorum.evidence.model import (
     Unknown,
 )
 from requorum.evidence.timelines import count_bootstrap_entries, member_restore_revision, wiped_after_restore
-from requorum.grammar import join_names
+from requorum.messages.phrases import join_names
 from requorum.verdict.cluster.restore_points import describe_later_restore
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.model import Finding

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from requorum.evidence.model import LogEvidence, MemberEvidence
 from requorum.evidence.timelines import wiped_after_restore
-from requorum.grammar import join_names
+from requorum.messages.phrases import join_names
 from requorum.verdict.cluster.db_checks import describe_separate_restore
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import majority, read_quorum, was_read_to_end

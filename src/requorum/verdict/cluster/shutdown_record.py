@@ -3,9 +3,9 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from requorum.abridge import abridged
 from requorum.evidence.model import SHORT_END, STARTUP, DbEvidence, LogEvidence, MemberEvidence, Survey, Unknown, known
 from requorum.evidence.shutdown_record import RecordedDisk, ShutdownRecord
+from requorum.messages.long_lists import abridged
 from requorum.verdict.model import Finding
 
 

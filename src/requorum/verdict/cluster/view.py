@@ -19,7 +19,7 @@ from requorum.evidence.model import (
     VoterSet,
 )
 from requorum.evidence.timelines import is_on_timeline, timeline_heads
-from requorum.grammar import join_names
+from requorum.messages.phrases import join_names
 from requorum.verdict.cluster.cluster_id import Ambiguity, choose_cluster, cluster_id_of
 from requorum.verdict.cluster.db_checks import DbChecks, check_dbs
 from requorum.verdict.cluster.identity import Identities, identify_members, member_id, recorded_peers

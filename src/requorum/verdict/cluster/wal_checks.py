@@ -16,7 +16,7 @@ from requorum.evidence.model import (
     VoterSet,
 )
 from requorum.evidence.timelines import known_commit, wiped_after_restore
-from requorum.grammar import join_names
+from requorum.messages.phrases import join_names
 from requorum.verdict.cluster.db_checks import describe_separate_restore
 from requorum.verdict.cluster.identity import Identities, member_id
 from requorum.verdict.cluster.restore_points import describe_later_restore

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from requorum.evidence.advice import advice_for
 from requorum.evidence.model import Certificate, MemberConfig, MemberEvidence
-from requorum.shellwords import AND, PIPE, join
+from requorum.shell.shellwords import AND, PIPE, join
 
 KUBEADM = "run `kubeadm certs renew all`, then restart the control-plane pods"
 KUBESPRAY = "run Kubespray's `ansible-playbook -b cluster.yml --tags etcd-secrets -e force_etcd_cert_refresh=true`"

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from requorum.evidence.model import HostEvidence, MemberEvidence, as_static_pod, config_and_log, engine_and_container
-from requorum.shellwords import BACKGROUND, PIPE, THEN, Line, Syntax, line, operands
+from requorum.shell.shellwords import BACKGROUND, PIPE, THEN, Line, Syntax, line, operands
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 
 from requorum.evidence.leftovers import LeftoverRun
 from requorum.evidence.model import Survey
-from requorum.grammar import format_count
-from requorum.shellwords import quote
+from requorum.messages.phrases import format_count
+from requorum.shell.shellwords import quote
 from requorum.verdict.explain.text import loss_text
 from requorum.verdict.model import Finding, RolledBackWrites, Source
 

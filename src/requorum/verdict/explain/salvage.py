@@ -5,8 +5,8 @@ from collections.abc import Iterator, Sequence
 
 from requorum.evidence.bases import WITHOUT_AUTH
 from requorum.evidence.salvage import SalvageSummary
-from requorum.grammar import format_count
-from requorum.reasons import Reason
+from requorum.messages.phrases import format_count
+from requorum.messages.reasons import Reason
 
 _MAX_LISTED = 20
 KEY_LIST = re.compile(r"(\d keys? may be [a-z, ]+: |; they may have changed ).*", re.DOTALL)

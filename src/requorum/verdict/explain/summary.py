@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.evidence.model import Survey
-from requorum.grammar import format_duration, join_names
+from requorum.messages.phrases import format_duration, join_names
 from requorum.verdict import model
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import describe_source, loss_text

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from requorum.evidence.model import NO_COMPARABLE_RECORDS, Fork, IndexRange, LogEvidence, MemberEvidence, Survey
-from requorum.grammar import format_count, join_names
+from requorum.messages.phrases import format_count, join_names
 from requorum.verdict.model import Source, StartAsIs
 
 _Span = tuple[int, int]

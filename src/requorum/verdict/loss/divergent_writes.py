@@ -17,7 +17,7 @@ from requorum.evidence.timelines import (
     max_writes_from,
     wals_overlap,
 )
-from requorum.grammar import join_names
+from requorum.messages.phrases import join_names
 from requorum.verdict.cluster.cluster_id import shares_members
 from requorum.verdict.cluster.force_new_cluster import find_forced_removals
 from requorum.verdict.cluster.view import ClusterView

@@ -11,7 +11,7 @@ from typing import Literal
 from requorum.evidence.leftovers import CUT_OFF_LOG
 from requorum.evidence.model import Fork, MemberEvidence, ReplayResult, VoterSet
 from requorum.evidence.timelines import find_fork_point
-from requorum.grammar import join_names
+from requorum.messages.phrases import join_names
 from requorum.verdict.cluster import force_new_cluster, shutdown_record
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from requorum.evidence.timelines import known_commit
 from requorum.evidence.wal_timeline import last_shared_index
-from requorum.grammar import join_names
+from requorum.messages.phrases import join_names
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import read_quorum, was_read_to_end

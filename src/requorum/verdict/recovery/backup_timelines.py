@@ -7,7 +7,7 @@ from requorum.evidence import backup_order, revision_bumps
 from requorum.evidence.backup_order import db_of
 from requorum.evidence.model import BaseFit, Comparison, SnapshotEvidence, SnapshotTimeline, Survey
 from requorum.evidence.stores import is_stored
-from requorum.grammar import format_duration
+from requorum.messages.phrases import format_duration
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.model import Source

@@ -11,7 +11,7 @@ from requorum.evidence import identity
 from requorum.evidence.backup_order import was_restored_since
 from requorum.evidence.model import Survey
 from requorum.evidence.revision_bumps import may_include_bump
-from requorum.grammar import format_count
+from requorum.messages.phrases import format_count
 from requorum.verdict.cluster.origin import find_origin
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason, text_of

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from requorum.evidence.bases import Base, Holder, list_damaged, salvage_id, salvaged_name
 from requorum.evidence.model import DbEvidence, MemberEvidence, SalvagedDb, Survey, known
-from requorum.grammar import format_count
+from requorum.messages.phrases import format_count
 from requorum.verdict.cluster.origin import find_origin
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Reason

@@ -6,7 +6,7 @@ from requorum.evidence import identity, revision_bumps
 from requorum.evidence.bases import list_bases
 from requorum.evidence.model import BaseFit, DbEvidence, SnapshotEvidence, Survey
 from requorum.evidence.wal_timeline import list_timelines
-from requorum.grammar import format_count
+from requorum.messages.phrases import format_count
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.explain import rolled_back

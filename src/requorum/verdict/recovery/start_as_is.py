@@ -28,7 +28,7 @@ from requorum.evidence.model import (
     VoterSet,
 )
 from requorum.evidence.timelines import highest_revision, known_commit
-from requorum.grammar import join_names
+from requorum.messages.phrases import join_names
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import format_needed, has_unreadable_after, majority, may_have_reached

@@ -3,10 +3,10 @@
 from collections.abc import Iterator, Sequence
 from typing import Literal
 
-from requorum import shellwords
-from requorum.abridge import abridged
 from requorum.evidence.model import Survey, Unknown
 from requorum.evidence.stores import ArchivedWal, MissedBackup, StoreProblem, archive_path, is_stored
+from requorum.messages.long_lists import abridged
+from requorum.shell import shellwords
 from requorum.verdict.codes import Reason
 from requorum.verdict.model import Finding, Source, Verdict
 from requorum.verdict.recovery.candidates import Candidate

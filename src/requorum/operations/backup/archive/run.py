@@ -8,7 +8,6 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
-from requorum import polling
 from requorum.backups import packing
 from requorum.backups.archive import upkeep
 from requorum.backups.create_options import CreateOptions
@@ -18,13 +17,14 @@ from requorum.backups.stores.opening import open_stores
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts.parallel import Task, parallel_map
 from requorum.inventory.backups import ARCHIVE_EXAMPLE, StoreSettings
+from requorum.messages.reasons import Reason, with_warnings
 from requorum.operations import hosts
 from requorum.operations.backup import create, targets
 from requorum.operations.backup.archive.shipping import Archiver
 from requorum.operations.hosts import ClusterAccess, HostSelection
-from requorum.reasons import Reason, with_warnings
 from requorum.reports.backup_archive import BackupArchive, Shipped
 from requorum.reports.backup_create import BackupCreate, BackupFailure
+from requorum.runtime import polling
 
 __all__ = ["archive", "follow"]
 

@@ -25,12 +25,12 @@ from requorum.errors import RequorumError
 from requorum.etcd import versions
 from requorum.etcdfiles.wal import first_start
 from requorum.etcdfiles.wal.following import Committed, Lacking
+from requorum.messages.reasons import Reason
 from requorum.operations.backup import admission, members
 from requorum.operations.backup.archive import source
 from requorum.operations.backup.archive.source import Diverged, Sample
 from requorum.operations.backup.members import Member
 from requorum.operations.hosts import ClusterAccess
-from requorum.reasons import Reason
 from requorum.reports.backup_archive import Shipped
 
 BATCH_BYTES = 4 << 20

@@ -11,7 +11,6 @@ import secrets
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
-from requorum import yaml_writer
 from requorum.backups import packing
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts import activity
@@ -20,14 +19,15 @@ from requorum.hosts.workloads.kubectl import MANAGER, Kubectl, KubectlFailed, Ob
 from requorum.inventory import backup_section, workloads
 from requorum.inventory.backups import scheme_of
 from requorum.inventory.inventory import SCHEMA, Inventory
+from requorum.messages.reasons import Reason, with_warnings
 from requorum.operations import credentials
 from requorum.operations.backup.schedule import environment, node_files, plan, units
 from requorum.operations.backup.schedule.plan import ScheduleOptions
 from requorum.operations.hosts import HostSelection
-from requorum.polling import attempts
-from requorum.reasons import Reason, with_warnings
 from requorum.reports.backup_schedule import BackupSchedule, Change, Outcome, ScheduleFile, State, Timer
-from requorum.state import file_key
+from requorum.runtime.polling import attempts
+from requorum.runtime.state import file_key
+from requorum.serialization import yaml_writer
 
 FIRST_JOB_SECONDS = 1800.0
 _LABEL = "requorum.io/backup-of"

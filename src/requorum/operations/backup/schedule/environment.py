@@ -5,10 +5,10 @@ import re
 from collections.abc import Container, Mapping
 from pathlib import Path
 
-from requorum import input_files
 from requorum.deployments import envfile
 from requorum.errors import UsageError
 from requorum.hosts.credentials import Credentials
+from requorum.user_input import input_files
 
 _HEADER = "# The environment of scheduled backups. `requorum backup schedule` keeps the variables that you add.\n"
 _AWS_KEYS = {"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"}

@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum import shell_scripts
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import commands, files
 from requorum.inventory.inventory import Host
 from requorum.operations.hosts import ALL, ClusterAccess
+from requorum.shell import shell_scripts
 
 _SECONDS = 120.0
 

@@ -10,24 +10,24 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from requorum import shellwords
 from requorum.deployments.systemd import exec_line
 from requorum.errors import Refused, RequorumError, UsageError
-from requorum.grammar import join_names
 from requorum.hosts import launchers
 from requorum.hosts.credentials import Credentials
 from requorum.inventory import owners
 from requorum.inventory.backups import BackupSettings, scheme_of
 from requorum.inventory.fields import CONTROL_CHARS
 from requorum.inventory.inventory import Host, Inventory
+from requorum.messages.phrases import join_names
+from requorum.messages.reasons import Reason
 from requorum.operations.backup.schedule import environment, node_files, program, units
 from requorum.operations.backup.schedule.machines import Machine
 from requorum.operations.backup.schedule.units import Job, Paths
 from requorum.operations.backup.targets import require_valid_settings
 from requorum.operations.hosts import ALL, ClusterAccess
 from requorum.operations.support.ups import SEARCH_PATH
-from requorum.reasons import Reason
-from requorum.state import file_key
+from requorum.runtime.state import file_key
+from requorum.shell import shellwords
 
 CREATE = ("backup", "create", "--if-due", "--prune", "--cluster", ALL)
 PROBE = ("backup", "probe", "--cluster", ALL)

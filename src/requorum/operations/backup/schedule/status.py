@@ -4,15 +4,16 @@ import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 
-from requorum import errors, shellwords
+from requorum import errors
 from requorum.errors import RequorumError
 from requorum.hosts import activity
+from requorum.messages.reasons import Reason
 from requorum.operations.backup.schedule import units
 from requorum.operations.backup.schedule.machines import Machine
 from requorum.operations.backup.schedule.units import Paths
-from requorum.polling import attempts
-from requorum.reasons import Reason
 from requorum.reports.backup_schedule import Outcome, ScheduleFile, State, Timer
+from requorum.runtime.polling import attempts
+from requorum.shell import shellwords
 
 FIRST_RUN_SECONDS = 600.0
 _IDLE = ("dead", "failed", "auto-restart")

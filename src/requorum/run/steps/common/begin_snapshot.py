@@ -13,12 +13,12 @@ from requorum.etcdfiles import datadir
 from requorum.hosts.parallel import Task
 from requorum.hosts.system import commands, files
 from requorum.hosts.timeouts import timeout_for_size
-from requorum.polling import wait_until
 from requorum.procedures.model import Plan
 from requorum.run.support.context import Context
 from requorum.run.support.manual_commands import etcdctl_argv, work_path
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import BACKGROUND, Line, line
+from requorum.runtime.polling import wait_until
+from requorum.shell.shellwords import BACKGROUND, Line, line
 from requorum.survey.member.endpoint import Denied
 
 FIRST_BYTE_SECONDS = 60.0

@@ -11,7 +11,7 @@ from requorum.procedures.model import Plan, PlanMember
 from requorum.run.support import edits, joining_etcd, joining_wal, leftover_fences, member_api
 from requorum.run.support.context import Context, member_directories, require_stopped, set_aside_new_data
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, comment
+from requorum.shell.shellwords import Line, comment
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,7 +13,7 @@ from requorum.run.steps.restore.stage import audit_of
 from requorum.run.support import mirrors
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, comment
+from requorum.shell.shellwords import Line, comment
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import describe_source, format_since, loss_text
 

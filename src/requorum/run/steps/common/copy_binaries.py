@@ -16,7 +16,7 @@ from requorum.hosts.system import files
 from requorum.procedures.model import Plan, PlanMember, work_dir_of
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line
+from requorum.shell.shellwords import Line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

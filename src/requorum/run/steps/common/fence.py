@@ -14,7 +14,7 @@ from requorum.run.support import edits
 from requorum.run.support.context import Context, member_directories
 from requorum.run.support.live_guard import refuse_if_live
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line
+from requorum.shell.shellwords import Line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

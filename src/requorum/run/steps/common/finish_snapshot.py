@@ -8,7 +8,7 @@ from requorum.procedures.model import Plan
 from requorum.run.steps.common import begin_snapshot
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, comment
+from requorum.shell.shellwords import Line, comment
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

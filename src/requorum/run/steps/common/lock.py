@@ -17,7 +17,7 @@ from requorum.run.support.context import Context
 from requorum.run.support.disk_probe import probe_disk, space_needed
 from requorum.run.support.live_guard import refuse_if_live
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, Syntax, line
+from requorum.shell.shellwords import Line, Syntax, line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

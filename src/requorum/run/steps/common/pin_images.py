@@ -9,13 +9,13 @@ from requorum.deployments.staticpod.manual_commands import CTR
 from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import image_pins
+from requorum.messages.reasons import Reason
 from requorum.procedures.model import Plan, PlanHost, images_of
-from requorum.reasons import Reason
 from requorum.run.state.journal import Journal
 from requorum.run.support.context import Context
 from requorum.run.support.disk_probe import space_needed
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, comment, line, operands
+from requorum.shell.shellwords import Line, comment, line, operands
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

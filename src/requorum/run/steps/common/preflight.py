@@ -13,7 +13,7 @@ from requorum.run.steps.restore import copy_aside
 from requorum.run.support.context import Context, require_fenced
 from requorum.run.support.disk_probe import START_BYTES, probe_disk
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, comment, join, line
+from requorum.shell.shellwords import Line, comment, join, line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,7 +8,6 @@ import hashlib
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum import shellwords
 from requorum.errors import RequorumError
 from requorum.evidence.key_files import KeyFile
 from requorum.hosts.connection import Connection
@@ -16,7 +15,8 @@ from requorum.hosts.system import files, ownership
 from requorum.procedures.model import Plan, PlanHost
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, comment, line
+from requorum.shell import shellwords
+from requorum.shell.shellwords import Line, comment, line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

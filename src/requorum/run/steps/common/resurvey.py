@@ -21,6 +21,7 @@ from requorum.history.rewind.finder import Finder
 from requorum.history.rewind.route import Route
 from requorum.hosts.connection import Connections
 from requorum.inventory.inventory import Host, Inventory
+from requorum.messages.reasons import reasons_of, with_warnings
 from requorum.procedures import discarded, effective_plan, key_files, names, obstacles, restore
 from requorum.procedures.effective_plan import ResurveyResult
 from requorum.procedures.model import Plan
@@ -28,13 +29,12 @@ from requorum.procedures.obstacles import Obstructed
 from requorum.procedures.recover import holding_run, make_plan
 from requorum.procedures.regressions import find_regressions
 from requorum.procedures.skip_host import skip_hosts
-from requorum.reasons import reasons_of, with_warnings
 from requorum.run.state import own_restores
 from requorum.run.steps.restore import build_snapshot
 from requorum.run.support import lost_writes, mirrors, rewind
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, comment, line, quote
+from requorum.shell.shellwords import Line, comment, line, quote
 from requorum.survey import gather
 from requorum.survey.compare import pairwise
 from requorum.survey.snapshots.stored import StoredBackups

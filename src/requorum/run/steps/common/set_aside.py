@@ -9,7 +9,7 @@ from requorum.procedures.model import Plan, PlanMember, dir_pairs
 from requorum.run.support.context import Context, move_in, move_out, parts, require_fenced
 from requorum.run.support.manual_commands import move_commands
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line
+from requorum.shell.shellwords import Line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

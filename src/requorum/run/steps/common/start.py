@@ -12,7 +12,7 @@ from requorum.procedures.model import Plan, PlanMember
 from requorum.run.steps.common import pin_images, stop_services
 from requorum.run.support.context import Context, member_directories
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, line
+from requorum.shell.shellwords import Line, line
 from requorum.survey.member import health
 
 STAGGER_SECONDS = 0.7

@@ -16,7 +16,7 @@ from requorum.run.steps.common import pin_images, stop_services
 from requorum.run.support.context import Context
 from requorum.run.support.manual_commands import restore_pod
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line
+from requorum.shell.shellwords import Line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,7 +15,7 @@ from requorum.run.support.context import Context
 from requorum.run.support.live_guard import refuse_if_live
 from requorum.run.support.manual_commands import fence_pod, stop_pod
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line
+from requorum.shell.shellwords import Line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,7 +9,7 @@ from requorum.procedures.model import Plan, PlanMember
 from requorum.run.state import lock
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, line
+from requorum.shell.shellwords import Line, line
 from requorum.survey.member import shutdown_record
 
 

@@ -9,7 +9,7 @@ from requorum.procedures.model import Plan, PlanHost, images_of
 from requorum.run.steps.common import pin_images
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, line, operands
+from requorum.shell.shellwords import Line, line, operands
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,17 +3,17 @@
 from dataclasses import replace
 
 from requorum.errors import RequorumError
+from requorum.messages.reasons import Reason, add_warnings, reasons_of
 from requorum.procedures.correction import has_new_peer_urls
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import seen_revision_warning
 from requorum.proof import kubernetes, limited, prove
 from requorum.proof.prove import Proof
-from requorum.reasons import Reason, add_warnings, reasons_of
 from requorum.run.support import member_api, nospace
 from requorum.run.support.context import Context
 from requorum.run.support.manual_commands import etcdctl_argv
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, chain, line
+from requorum.shell.shellwords import Line, chain, line
 from requorum.survey.member.endpoint import Denied
 
 JOIN_SECONDS = 15.0

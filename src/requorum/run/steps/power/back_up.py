@@ -5,10 +5,10 @@ from pathlib import Path
 from requorum.errors import RequorumError
 from requorum.evidence.model import SHUTDOWN
 from requorum.hosts.system import files
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.shutdown import SNAPSHOTS_KEPT
 from requorum.proof import prove
-from requorum.reasons import Reason, add_warnings
 from requorum.run.steps.common import begin_snapshot
 from requorum.run.steps.restore import distribute
 from requorum.run.support import power
@@ -16,7 +16,7 @@ from requorum.run.support.context import Context
 from requorum.run.support.manual_commands import etcdctl_argv, work_path
 from requorum.run.support.power import Outcome
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, line, quote
+from requorum.shell.shellwords import Line, line, quote
 from requorum.survey.readers import data_dir
 
 NAME = "shutdown.db"

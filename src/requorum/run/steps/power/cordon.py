@@ -1,13 +1,13 @@
 """Cordon all schedulable nodes, so that the first node to come back does not receive all the pods."""
 
 from requorum.kubernetes import nodes
+from requorum.messages.reasons import Reason
 from requorum.procedures.model import Plan
-from requorum.reasons import Reason
 from requorum.run.support import power
 from requorum.run.support.context import Context
 from requorum.run.support.power import Outcome
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, line
+from requorum.shell.shellwords import Line, line
 
 
 def runbook_lines(_: Plan, __: None) -> tuple[Line, ...]:

@@ -3,19 +3,19 @@
 import threading
 import time
 
-from requorum.abridge import abridged_warnings
 from requorum.errors import RequorumError
 from requorum.hosts.parallel import parallel_map, process_limit
 from requorum.kubernetes import nodes
 from requorum.kubernetes.kubectl import Kubectl
+from requorum.messages.long_lists import abridged_warnings
+from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.procedures.model import Plan
-from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.run.steps.power import cordon
 from requorum.run.support import power
 from requorum.run.support.context import Context
 from requorum.run.support.power import Outcome
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, line
+from requorum.shell.shellwords import Line, line
 
 MAX_PARALLEL_DRAINS = 16
 ATTEMPT_SECONDS = 10.0

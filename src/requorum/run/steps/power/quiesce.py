@@ -9,14 +9,14 @@ from requorum.errors import RequorumError
 from requorum.etcd import output
 from requorum.hosts import machine
 from requorum.hosts.parallel import call_with_timeout, parallel_map
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.procedures.model import Plan
 from requorum.proof import prove
-from requorum.reasons import Reason, add_warnings
 from requorum.run.support import power
 from requorum.run.support.context import Context, is_running
 from requorum.run.support.manual_commands import etcdctl_argv
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, comment, join, line
+from requorum.shell.shellwords import Line, comment, join, line
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.member.status import port_of
 

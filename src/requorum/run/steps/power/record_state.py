@@ -6,16 +6,16 @@ from requorum.evidence.model import Survey
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.parallel import parallel_map
+from requorum.messages.reasons import Reason, reasons_of
 from requorum.procedures import shutdown
 from requorum.procedures.model import Plan
-from requorum.reasons import Reason, reasons_of
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import resurvey
 from requorum.run.steps.power import back_up, cordon, quiesce
 from requorum.run.support import power
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, line
+from requorum.shell.shellwords import Line, line
 from requorum.survey.member import shutdown_record
 from requorum.verdict.cluster.shutdown_record import disk_state
 from requorum.verdict.cluster.wal_checks import is_running

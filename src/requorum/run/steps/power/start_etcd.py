@@ -7,7 +7,7 @@ from requorum.procedures.model import Plan, PlanMember
 from requorum.run.steps.common import start, stop_services
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line
+from requorum.shell.shellwords import Line
 
 
 def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:

@@ -5,7 +5,7 @@ from requorum.procedures.shutdown import CONTROLLERS
 from requorum.run.support import power
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line
+from requorum.shell.shellwords import Line
 
 
 def runbook_lines(_: Plan, host: PlanHost) -> tuple[Line, ...]:

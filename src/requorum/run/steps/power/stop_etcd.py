@@ -8,12 +8,12 @@ from requorum.deployments import kinds
 from requorum.deployments.systemd.manual_commands import systemctl
 from requorum.evidence.model import Unknown
 from requorum.hosts.parallel import parallel_map
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.procedures.model import Plan, PlanMember
-from requorum.reasons import Reason, add_warnings
 from requorum.run.support import power
 from requorum.run.support.context import Context, is_running
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, comment, line
+from requorum.shell.shellwords import Line, comment, line
 from requorum.survey.member import health
 
 DISCONNECT_SECONDS = 2.0

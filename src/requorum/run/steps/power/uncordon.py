@@ -2,20 +2,20 @@
 
 import time
 
-from requorum import shellwords
 from requorum.errors import RequorumError
 from requorum.kubernetes import nodes
 from requorum.kubernetes.kubectl import KUBECTL_SECONDS, Kubectl
 from requorum.kubernetes.objects import Object, abbreviate_names
+from requorum.messages.reasons import Reason, add_warnings, with_warnings
 from requorum.procedures.model import Plan
 from requorum.proof import kubernetes
-from requorum.reasons import Reason, add_warnings, with_warnings
 from requorum.run.steps.power import verify_startup
 from requorum.run.support import power
 from requorum.run.support.context import Context
 from requorum.run.support.power import Outcome
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, line, operands
+from requorum.shell import shellwords
+from requorum.shell.shellwords import Line, line, operands
 
 NAMES_PER_LINE = 50
 MAX_POD_LOOKUPS = 10

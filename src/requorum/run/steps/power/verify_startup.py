@@ -4,14 +4,14 @@ from dataclasses import dataclass
 
 from requorum.errors import RequorumError
 from requorum.evidence.shutdown_record import ShutdownRecord
+from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.procedures.model import Plan
 from requorum.proof import prove
 from requorum.proof.prove import Proof
-from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.run.steps.common import verify as proof_step
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line
+from requorum.shell.shellwords import Line
 from requorum.survey.member.endpoint import Denied, Endpoint
 
 

@@ -3,15 +3,15 @@
 from requorum.errors import RequorumError
 from requorum.kubernetes import nodes
 from requorum.kubernetes.objects import abbreviate_names
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.procedures.model import Plan
 from requorum.proof import kubernetes
-from requorum.reasons import Reason, add_warnings
 from requorum.run.steps.power import uncordon
 from requorum.run.support import power
 from requorum.run.support.context import Context
 from requorum.run.support.power import Outcome
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, line
+from requorum.shell.shellwords import Line, line
 
 
 def runbook_lines(_: Plan, __: None) -> tuple[Line, ...]:

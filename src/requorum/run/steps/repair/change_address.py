@@ -15,7 +15,7 @@ from requorum.run.support import kubeadm_phases, replaced_files
 from requorum.run.support.context import Context
 from requorum.run.support.replaced_files import File, Replaced
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, line
+from requorum.shell.shellwords import Line, line
 
 
 def _tag(plan: Plan) -> str:

@@ -14,15 +14,15 @@ from requorum.errors import RequorumError, Unreachable
 from requorum.evidence.kubeadm import KUBELET, substitute
 from requorum.hosts.system import files
 from requorum.kubernetes.kubectl import ADMIN_KUBECONFIG, Kubectl
-from requorum.polling import attempts
+from requorum.messages.reasons import Reason, with_warnings
 from requorum.procedures import repair_advice
 from requorum.procedures.model import Plan, PlanHost
 from requorum.procedures.repair_advice import KUBECTL
-from requorum.reasons import Reason, with_warnings
 from requorum.run.support import kubeadm_phases
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import PIPE, Line, comment, line
+from requorum.runtime.polling import attempts
+from requorum.shell.shellwords import PIPE, Line, comment, line
 
 RETRY_SECONDS = 30.0
 """How long to retry. An API server that has just started can deny a request until it has loaded the roles."""

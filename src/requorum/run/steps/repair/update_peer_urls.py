@@ -10,7 +10,7 @@ from requorum.run.support import member_api
 from requorum.run.support.context import Context
 from requorum.run.support.manual_commands import etcdctl_argv
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, line
+from requorum.shell.shellwords import Line, line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

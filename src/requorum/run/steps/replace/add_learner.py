@@ -8,7 +8,7 @@ from requorum.run.support import member_api
 from requorum.run.support.context import Context
 from requorum.run.support.manual_commands import etcdctl_argv
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, line, operands
+from requorum.shell.shellwords import Line, line, operands
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

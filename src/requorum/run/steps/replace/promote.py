@@ -5,13 +5,13 @@ from dataclasses import dataclass
 
 from requorum.errors import RequorumError, StoppedMidway
 from requorum.evidence.model import known
-from requorum.polling import attempts
 from requorum.procedures.model import Plan
 from requorum.run.support import member_api
 from requorum.run.support.context import Context
 from requorum.run.support.manual_commands import etcdctl_argv
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, line, operand
+from requorum.runtime.polling import attempts
+from requorum.shell.shellwords import Line, line, operand
 from requorum.survey.member import status as member_status
 from requorum.survey.member.endpoint import Denied
 

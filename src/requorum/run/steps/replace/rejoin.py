@@ -8,16 +8,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from requorum.errors import RequorumError
+from requorum.messages.reasons import add_warnings
 from requorum.procedures.model import Plan, PlanMember
 from requorum.proof import prove
 from requorum.proof.prove import Proof
-from requorum.reasons import add_warnings
 from requorum.run.steps.common import configure, copy_binaries, preflight, set_aside, start, start_services
 from requorum.run.steps.replace import add_learner, promote, remove_member
 from requorum.run.support import member_api, nospace
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line
+from requorum.shell.shellwords import Line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -20,7 +20,7 @@ from requorum.run.support import manual_restore, mirrors, rewind
 from requorum.run.support.context import Context, require_fenced
 from requorum.run.support.disk_probe import min_free_space
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, comment, line
+from requorum.shell.shellwords import Line, comment, line
 from requorum.survey.compare import merge
 from requorum.workbench import audit, build, remote, stages
 from requorum.workbench.build import BuiltSnapshot, Recipe, WalPart

@@ -9,7 +9,7 @@ from requorum.hosts.system import files, member_files
 from requorum.procedures.model import Plan, PlanMember, dir_pairs
 from requorum.run.support.context import Context, parts, require_fenced
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, chain, line
+from requorum.shell.shellwords import Line, chain, line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,7 +14,7 @@ from requorum.run.steps.restore import stage
 from requorum.run.steps.restore.stage import Restored, chown_and_sync, restored_db
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import INTO, PIPE, Line, Syntax, comment, join, line, operands
+from requorum.shell.shellwords import INTO, PIPE, Line, Syntax, comment, join, line, operands
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,7 +11,7 @@ from requorum.run.steps.restore.stage import chown_and_sync, restored_db
 from requorum.run.support.context import Context, move_in, require_fenced, set_aside_new_data
 from requorum.run.support.manual_commands import move_commands
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, line
+from requorum.shell.shellwords import Line, line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

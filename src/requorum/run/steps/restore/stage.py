@@ -24,7 +24,7 @@ from requorum.run.support import manual_restore, mirrors
 from requorum.run.support.context import Context
 from requorum.run.support.disk_probe import WAL_FILE_BYTES
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, comment, quote
+from requorum.shell.shellwords import Line, comment, quote
 from requorum.survey.readers import data_dir
 from requorum.verdict.explain.text import describe_source
 from requorum.workbench import audit, build, restore

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from requorum import shellwords
+from requorum.shell import shellwords
 
 __all__ = ["Need", "Suggestion"]
 

@@ -7,6 +7,8 @@ import os
 import sys
 from typing import Any
 
+_PACKAGE = os.path.dirname(os.path.dirname(__file__))
+
 
 @functools.lru_cache(maxsize=None)
 def load(path: str) -> str:
@@ -17,7 +19,7 @@ def load(path: str) -> str:
     """
     loader: Any = sys.modules[__name__].__spec__.loader  # type: ignore[union-attr]
     try:
-        source = loader.get_data(os.path.join(os.path.dirname(__file__), path))  # on a host, this reads from the bundle
+        source = loader.get_data(os.path.join(_PACKAGE, path))  # on a host, this reads from the bundle
     except OSError as err:  # callers would mistake an OSError for a missing file on the host
         raise ImportError(f"cannot load requorum's script {path}: {err}") from err
     return "".join(

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from requorum.code_tables import codes_of
+from requorum.messages.code_tables import codes_of
 
 WARNINGS: Mapping[str, str] = {
     "loss-unproven": "The cluster may have acknowledged writes that are not on any surveyed disk.",

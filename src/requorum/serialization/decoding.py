@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from requorum import legacy
+from requorum.serialization import json_upgrade
 
 T = TypeVar("T")
 
@@ -66,8 +66,8 @@ def build(data: Any, shape: Any, *, upgrade: bool = False) -> Any:
     if origin is typing.Literal and isinstance(data, str):
         if data in args:
             return data
-        if upgrade and legacy.UNSPECIFIED in args:
-            return legacy.UNSPECIFIED
+        if upgrade and json_upgrade.UNSPECIFIED in args:
+            return json_upgrade.UNSPECIFIED
     if dataclasses.is_dataclass(shape):
         return _build_dataclass(data, shape, upgrade=upgrade)
     return from_builtins(data, shape)
@@ -78,7 +78,7 @@ def _build_dataclass(data: Any, shape: Any, *, upgrade: bool) -> Any:
         raise TypeError(f"expected an object for {shape.__name__}")
     fields = _field_types(shape)
     if upgrade:
-        data = legacy.upgrade(shape.__name__, data)
+        data = json_upgrade.upgrade(shape.__name__, data)
     elif data.keys() != fields.keys():
         raise TypeError(f"the fields do not match those of {shape.__name__}")
     return shape(**{name: build(item, fields[name], upgrade=upgrade) for name, item in data.items() if name in fields})

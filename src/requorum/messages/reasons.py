@@ -8,7 +8,7 @@ import dataclasses
 from collections.abc import Iterable
 from typing import Any, ClassVar, Protocol, TypeVar
 
-from requorum.warning_codes import WarningCode
+from requorum.messages.warning_codes import WarningCode
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

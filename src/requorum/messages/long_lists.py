@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Hashable, Iterable, Sequence
 from typing import TypeVar
 
-from requorum.reasons import Reason
+from requorum.messages.reasons import Reason
 
 K = TypeVar("K", bound=Hashable)
 FIRST = 10

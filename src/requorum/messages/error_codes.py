@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from requorum.code_tables import codes_of
+from requorum.messages.code_tables import codes_of
 
 ERRORS: Mapping[str, str] = {
     "failed": "The command failed, and no more specific code applies.",

@@ -11,6 +11,7 @@ import pytest
 from requorum.errors import RequorumError
 from requorum.evidence import codec
 from requorum.evidence.model import Survey, Unknown
+from requorum.messages.reasons import Reason, add_warnings
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.procedures import effective_plan, gates
@@ -18,7 +19,6 @@ from requorum.procedures.model import Plan
 from requorum.procedures.recover import make_plan
 from requorum.procedures.regressions import find_regressions
 from requorum.proof.prove import Proof
-from requorum.reasons import Reason, add_warnings
 from requorum.run.state import journal
 from requorum.verdict.decide import decide
 

@@ -1,0 +1,1 @@
+"""The parts of messages: stable codes, warnings, suggested commands and phrases."""

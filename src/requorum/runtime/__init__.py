@@ -1,0 +1,1 @@
+"""What any requorum process needs: its state directory, temporary directories and polling."""

@@ -1,0 +1,1 @@
+"""Read stored JSON of any release, and write YAML."""

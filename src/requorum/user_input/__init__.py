@@ -1,0 +1,1 @@
+"""Check the files, paths and values that an operator supplies."""
