@@ -14,7 +14,6 @@ from requorum.cli.terminal import console
 from requorum.deployments.run_names import is_power_run
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.evidence.model import Survey
-from requorum.evidence.stores import is_stored
 from requorum.inventory import find
 from requorum.operations import hosts, plan, runs
 from requorum.operations import replace as replacement
@@ -433,7 +432,11 @@ def _ask_for_backup(answers: _Answers, judged: SurveyAndVerdict) -> SurveyAndVer
     """Prompt for a snapshot file if a recovery from the disks may lose writes. Return the new survey and verdict."""
     while judged.verdict.start is None and not (
         judged.verdict.source
-        and (answers.snapshots or is_stored(judged.verdict.source.db) or judged.verdict.source.loss.proven_none)
+        and (
+            answers.snapshots
+            or judged.verdict.source.db_origin == "stored-backup"
+            or judged.verdict.source.loss.proven_none
+        )
     ):
         answer = _ask("Your newest backup or its directory, local or HOST:/path (Enter to skip)")
         if not answer and judged.verdict.kind == model.NOTHING:

@@ -26,9 +26,9 @@ from requorum.datafiles.unpacking import names
 from requorum.datafiles.workspace import UnpackedConnection, Workspace
 from requorum.errors import RequorumError, UsageError
 from requorum.etcdfiles.wal import waldir
-from requorum.evidence.stores import is_stored, parse_archive_path
 from requorum.hosts import activity
 from requorum.hosts.connection import Connection, Connections, LocalConnection
+from requorum.hosts.location import origin_of, parse_archive_path
 from requorum.hosts.system import files, processes
 
 if TYPE_CHECKING:
@@ -181,7 +181,7 @@ class DataFiles:
             if refresh or not backup.tried:
                 try:
                     # A stored backup never changes, so its path is all there is to compare.
-                    in_store = is_stored(file) or parse_archive_path(file)
+                    in_store = origin_of(file) != "file"
                     probed = Probe(path=file, head=b"", size=0, modified=0) if in_store else probe(host, file)
                     if probed != backup.probed:
                         backup.contents = self._unpack(host, probed, backup.cleanup) if probed else {}
@@ -210,9 +210,10 @@ class DataFiles:
                 work = cleanup.enter_context(contextlib.closing(Workspace()))
                 self._cleanup.callback(cleanup.close)
                 try:
-                    if is_stored(path):
+                    if origin_of(path) == "stored-backup":
                         contents = [self.stores([*self._clients]).download(path, self.identities, work)]
-                    elif archive := parse_archive_path(path):
+                    elif origin_of(path) == "archive":
+                        archive = parse_archive_path(path)
                         contents = [self.stores([*self._clients]).download_archive(*archive, self.identities, work)]
                     else:
                         contents = backup.unpack(host, probed, self.identities, work)

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 
 from requorum.evidence.identity import progress_of
 from requorum.evidence.model import DbEvidence, SnapshotEvidence, SnapshotTimeline
-from requorum.evidence.stores import is_in_backup, is_stored
+from requorum.evidence.stores import is_in_backup
 
 _DATE = re.compile(r"(?<!\d)(20\d\d)[-_.]?(\d\d)[-_.]?(\d\d)(?:[-_T ]?(\d\d)[-_:.]?(\d\d)(?:[-_:.]?(\d\d))?)?(?!\d)")
 _UNIX_TIME = re.compile(r"-([12]\d{9})(?:\.[a-z.]+)?$")
@@ -54,7 +54,7 @@ def is_newer(snapshot: SnapshotEvidence, other: SnapshotEvidence, seconds: int =
 
 
 def _has_exact_date(file: SnapshotEvidence) -> bool:
-    return bool(file.found and file.host) or is_stored(file.path) or is_in_backup(file.path)
+    return bool(file.found and file.host) or file.data_origin == "stored-backup" or is_in_backup(file.path)
 
 
 def was_restored_since(db: DbEvidence, other: DbEvidence) -> bool:

@@ -5,7 +5,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from requorum.evidence.backup_order import parse_time
-from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, SnapshotEvidence, Survey, Unknown
+from requorum.evidence.model import (
+    DataOrigin,
+    DbEvidence,
+    LogEvidence,
+    MemberEvidence,
+    SnapshotEvidence,
+    Survey,
+    Unknown,
+)
 from requorum.evidence.packing import Packing
 from requorum.messages.reasons import Reason
 
@@ -36,6 +44,7 @@ class Base:
     db: DbEvidence
     wal_dir: str
     packing: Packing | None = None
+    data_origin: DataOrigin = "file"
 
     @property
     def has_checksum(self) -> bool:
@@ -89,11 +98,17 @@ def list_bases(members: Sequence[MemberEvidence], snapshots: Sequence[SnapshotEv
             db=holder.readable_db,
             wal_dir=holder.wal_dir,
             packing=holder.packing if isinstance(holder, SnapshotEvidence) else None,
+            data_origin=origin_of_db(holder),
         )
         for holders in (members, snapshots)
         for holder in holders
         if holder.readable_db
     ]
+
+
+def origin_of_db(holder: Holder) -> DataOrigin:
+    """Return where the db of a member or a snapshot comes from."""
+    return holder.data_origin if isinstance(holder, SnapshotEvidence) else "member-disk"
 
 
 def find_base(survey: Survey, name: str) -> Base | None:

@@ -48,6 +48,8 @@ from requorum.evidence.salvage import SalvageSummary
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.evidence.start import StartFacts
 from requorum.evidence.stores import StoreEvidence
+from requorum.hosts.location import DataOrigin as DataOrigin
+from requorum.hosts.location import origin_of as origin_of
 from requorum.hosts.ssh.address import HERE as HERE
 from requorum.hosts.ssh.address import Address as Address
 from requorum.hosts.system.ending import Ending as Ending
@@ -404,6 +406,11 @@ class WalSlice:
     wal_dir: str = ""
     from_copy: bool = False
     host: str = ""
+    data_origin: DataOrigin = field(default="file", compare=False)  # older plans lack it
+
+    def __post_init__(self) -> None:
+        if self.data_origin == "file":
+            object.__setattr__(self, "data_origin", origin_of(self.wal_dir) if self.from_copy else "member-disk")
 
     @property
     def entries(self) -> str:
@@ -427,6 +434,11 @@ class WalCopy:
     path: str
     wal: LogEvidence
     agrees_with: tuple[str, ...] = ()
+    data_origin: DataOrigin = "file"
+
+    def __post_init__(self) -> None:
+        if self.data_origin == "file":
+            object.__setattr__(self, "data_origin", origin_of(self.path))
 
     @property
     def name(self) -> str:
@@ -634,6 +646,11 @@ class SnapshotEvidence:
     wal_dir: str = ""
     ambiguous: bool = False
     packing: Packing | None = None
+    data_origin: DataOrigin = "file"
+
+    def __post_init__(self) -> None:
+        if self.data_origin == "file":
+            object.__setattr__(self, "data_origin", origin_of(self.path))
 
     @property
     def readable_db(self) -> DbEvidence | None:

@@ -10,14 +10,20 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-BACKUP_ID = r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]{6}"
+from requorum.hosts.location import BACKUP_ID as BACKUP_ID
+
 BACKUP_NAME = re.compile(r"(?:(?!\.\.?/)([\w.-]+)/)?(latest|[0-9a-f][0-9a-fTZ-]*)")
 """How an operator names a stored backup: ``[NAME/]latest``, or ``[NAME/]ID`` with any unique part of the ID."""
 
 
-def is_stored(path: str) -> bool:
-    """Return whether a snapshot's path names a backup in the stores."""
-    return bool(re.fullmatch(rf"(?!\.\.?/)[\w.-]+/{BACKUP_ID}", path))
+def cluster_in(backup: str) -> str:
+    """Return NAME from a stored backup's ``NAME/ID``."""
+    return backup.partition("/")[0]
+
+
+def id_in(backup: str) -> str:
+    """Return ID from a stored backup's ``NAME/ID``."""
+    return backup.partition("/")[2]
 
 
 def archive_path(backup: str, last: int, after: int = 0) -> str:
@@ -26,12 +32,6 @@ def archive_path(backup: str, last: int, after: int = 0) -> str:
     With ``after``, they follow that entry instead, and ``backup`` only names the timeline that began with it.
     """
     return f"{backup}/archive-{after}-{last}" if after else f"{backup}/archive-{last}"
-
-
-def parse_archive_path(path: str) -> tuple[str, int, int] | None:
-    """Return the arguments of :func:`archive_path`, or None for any other path."""
-    match = re.fullmatch(r"(.*)/archive-(?:([0-9]{1,18})-)?([0-9]{1,18})", path)
-    return (match[1], int(match[3]), int(match[2] or 0)) if match and is_stored(match[1]) else None
 
 
 def is_in_backup(path: str) -> bool:
@@ -87,7 +87,7 @@ class MissedBackup:
     @property
     def restore_name(self) -> str:
         """The argument of the restore that brings back the writes. An ID would leave out the WAL archive."""
-        return f"{self.path.partition('/')[0]}/latest" if self.archived else self.path
+        return f"{cluster_in(self.path)}/latest" if self.archived else self.path
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,7 +16,6 @@ from dataclasses import dataclass, replace
 
 from requorum.evidence.model import Fork, IndexRange, LogEvidence, MemberEvidence, TermRange, WalCopy, WalSlice
 from requorum.evidence.ranges import minus
-from requorum.evidence.stores import parse_archive_path
 from requorum.evidence.timelines import find_fork_point, is_on_timeline, timeline_heads
 
 _NO_TERM = 1 << 62
@@ -114,6 +113,7 @@ class Timeline:
                 wal_dir=_wal(disk).wal_dir if from_copy or _wal(disk).cut_by_etcd else "",
                 from_copy=from_copy,
                 host=disk.host if from_copy else "",
+                data_origin=disk.data_origin if isinstance(disk, WalCopy) else "member-disk",
             )
             if wal_slice.first > wal_slice.last:
                 continue
@@ -144,7 +144,7 @@ def list_timelines(
 
 def ends_at_archive(member: MemberEvidence, copy: WalCopy) -> bool:
     """Return whether a member's WAL ends just before a part of the WAL archive. No shared entry proves that they join."""
-    if member.wal is None or not parse_archive_path(copy.path) or member.wal.cluster_id != copy.wal.cluster_id:
+    if member.wal is None or copy.data_origin != "archive" or member.wal.cluster_id != copy.wal.cluster_id:
         return False
     first = copy.wal.runs[0]
     return member.wal.last_index + 1 == first.first and member.wal.last_term <= first.term

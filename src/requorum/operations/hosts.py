@@ -15,7 +15,6 @@ from requorum.deployments.values import is_plain_process
 from requorum.errors import RequorumError, Unreachable, UsageError
 from requorum.etcd import binaries
 from requorum.etcd.binaries import Binaries
-from requorum.evidence.stores import is_stored
 from requorum.hosts.connection import Connections
 from requorum.hosts.location import parse_location
 from requorum.hosts.parallel import parallel_map
@@ -290,7 +289,7 @@ def absolute_snapshots(named: Sequence[str], hosts: Sequence[str]) -> tuple[str,
 
     paths = []
     for snapshot in (parse_location(os.path.expanduser(text), hosts) for text in named):
-        if is_stored(str(snapshot)) and not os.path.exists(snapshot.path):
+        if snapshot.data_origin == "stored-backup" and not os.path.exists(snapshot.path):
             paths.append(snapshot.path)
             continue
         if snapshot.host and not snapshot.is_absolute:

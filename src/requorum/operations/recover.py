@@ -13,7 +13,6 @@ from requorum.deployments.run_names import is_power_run
 from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, UsageError
 from requorum.etcd.binaries import Binaries
 from requorum.evidence.model import Survey
-from requorum.evidence.stores import is_stored
 from requorum.hosts.connection import Connections, LocalConnection
 from requorum.hosts.system import files
 from requorum.messages.reasons import Reason, merged, reasons_of, with_warnings
@@ -344,7 +343,7 @@ def _require_plan_current(plan: Plan, connections: Connections, binaries: Binari
     If the plan still applies but its outcome is now worse (for example, more writes would be lost), ask the operator
     whether to continue. In unattended mode, raise Refused instead of asking.
     """
-    if plan.source and is_stored(plan.source.db):
+    if plan.source and plan.source.db_origin == "stored-backup":
         files_of(connections).contents(LocalConnection(), plan.source.db)  # its error names the missing key or store
     survey = repaired_survey.predict(resurvey.survey_again(plan, connections, binaries), plan.repairs)
     refusals.require_no_distribution(survey)

@@ -12,7 +12,7 @@ from requorum.backups.selection import LATEST, Backup
 from requorum.datafiles.files import files_of
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.evidence.store_search import StoreSearch
-from requorum.evidence.stores import BACKUP_NAME, is_stored
+from requorum.evidence.stores import BACKUP_NAME, cluster_in
 from requorum.messages.long_lists import abridged
 from requorum.messages.reasons import Reason
 from requorum.operations import recovery_stores
@@ -71,7 +71,7 @@ def choose(world: ClusterAccess, text: str, powered_off: Sequence[str]) -> Choic
             listed = StoredBackups(search, files, refresh=True)
         named = Named(_by_id(listed, match[2], anywhere=not match[1]))
     archived = archive_points.end_after(listed, named.path) if match[2] == LATEST else None
-    search = replace(search, name=named.path.partition("/")[0])
+    search = replace(search, name=cluster_in(named.path))
     unused = "" if archived else _unused_archive(listed, named.path)
     return Choice(path=named.path, search=search, caveats=named.caveats, archived=archived, unused_archive=unused)
 
@@ -116,7 +116,7 @@ def choose_at(access: ClusterAccess, text: str, powered_off: Sequence[str], time
 def require_latest_known(text: str, planned: PlanReport) -> None:
     """Raise Refused if ``text`` is ``latest``, and a store that could not be listed may have a newer backup."""
     source, unread = planned.plan.source, [store for store in planned.survey.stores.failures if not store.listed]
-    if unread and source and is_stored(source.db) and text.rpartition("/")[2] == LATEST:
+    if unread and source and source.db_origin == "stored-backup" and text.rpartition("/")[2] == LATEST:
         problems = "; ".join(f"cannot read the backup store {store.subject}: {store.text}" for store in unread)
         raise Refused(
             f"a backup that was not read may be newer than {source.db}: {problems}",
@@ -166,7 +166,7 @@ def _not_found(
     listed: StoredBackups, problem: str, error: type[RequorumError], details: Sequence[str] = ()
 ) -> RequorumError:
     hint = "run `requorum backup list` to see the backups, or add `--store URL` to look elsewhere"
-    if not listed.paths and (names := [path.partition("/")[0] for path in listed.other_names()]):
+    if not listed.paths and (names := [cluster_in(path) for path in listed.other_names()]):
         command = shellwords.requorum("restore", f"{names[0] if len(names) == 1 else 'NAME'}/{LATEST}")
         hint = f"the stores have backups of {abridged(names)}; if this cluster had such a name, run `{command}`"
     urls = ", ".join(store.url for store in listed.search.stores or [recovery_stores.default_store()])

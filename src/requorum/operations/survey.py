@@ -12,8 +12,7 @@ from requorum.etcd.binaries import Binaries
 from requorum.evidence import codec
 from requorum.evidence.model import OffHost, Survey, Unknown
 from requorum.evidence.store_search import StoreSearch
-from requorum.evidence.stores import is_stored
-from requorum.hosts.location import Location
+from requorum.hosts.location import Location, origin_of
 from requorum.operations import hosts, recovery_stores
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.support import inputs
@@ -138,7 +137,7 @@ def survey_named(
     """Like :func:`survey_dirs`, but the files stay open, and the survey has the paths of their local copies."""
     local_dirs, located = locate_inputs(named, dirs, snapshots)
     local_wals = named.local_paths(wal_dirs, stopped=True)
-    searching = named.where.stores or is_stored(selection.file_of(source))
+    searching = named.where.stores or origin_of(selection.file_of(source)) == "stored-backup"
     stores = named.store_search() if searching else named.latest_from
     return survey_files(
         named.files, local_dirs, located, local_wals, in_full=in_full, programs=programs, source=source, stores=stores
@@ -153,7 +152,7 @@ def locate_inputs(named: NamedInputs, dirs: Sequence[Path], snapshots: Sequence[
         if location.host:
             with inputs.reading(str(location)):
                 member = layouts.find(named.files.host(location.host), Path(location.path))
-        if is_stored(location.path) or (location.host and not (member and member.snap_dir)):
+        if location.data_origin == "stored-backup" or (location.host and not (member and member.snap_dir)):
             located.append(str(location))
         else:
             local.append(named.local(location, stopped=True))
@@ -248,7 +247,7 @@ def _resolve_backup(access: ClusterAccess, name: str) -> str:
     """Return the ``NAME/ID`` of a stored backup. A full one is kept, so that a survey can report why it is missing."""
     from requorum.run import backup_names  # imported late, because few surveys name a stored backup
 
-    if is_stored(name):
+    if origin_of(name) == "stored-backup":
         return name
     search = recovery_stores.search_to_name(access.inventory, access.where.stores)
     named = backup_names.resolve(files_of(access.connections), search, name)

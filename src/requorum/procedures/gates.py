@@ -9,7 +9,6 @@ from requorum.evidence.bases import salvaged_name
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.member_state import describe_not_examined, is_examined
 from requorum.evidence.model import DbEvidence, MemberEvidence, Survey, Unknown, known
-from requorum.evidence.stores import is_stored
 from requorum.messages.reasons import Reason
 from requorum.procedures import names, obstacles
 from requorum.shell.shellwords import join, operand, quote
@@ -400,7 +399,11 @@ def choose_source(survey: Survey, verdict: Verdict, source_id: str, powered_off:
 def require_backups_opened(survey: Survey, verdict: Verdict, source_id: str) -> None:
     """Raise Refused if a backup that could not be unpacked may have writes that the recovery would lose."""
     for snapshot in survey.snapshots:
-        if is_stored(snapshot.path) and isinstance(snapshot.db, Unknown) and source_id.startswith(snapshot.name):
+        if (
+            snapshot.data_origin == "stored-backup"
+            and isinstance(snapshot.db, Unknown)
+            and source_id.startswith(snapshot.name)
+        ):
             text = f"cannot open the backup {snapshot.path}: {snapshot.db.unknown}"
             raise Refused(text, code="backup-not-unpacked", changed="nothing was changed")
     best = verdict.source if verdict.kind == model.REBUILD and not source_id else None

@@ -19,6 +19,7 @@ from fnmatch import fnmatchcase
 from requorum.errors import Refused
 from requorum.evidence.key_files import HostKeys, KeyFacts, KeyFile
 from requorum.evidence.model import Survey
+from requorum.evidence.stores import cluster_in, id_in
 from requorum.messages.long_lists import abridged
 from requorum.messages.phrases import format_count, join_names
 from requorum.messages.reasons import Reason
@@ -221,7 +222,7 @@ def _refusal(hosts: Sequence[HostKeys], problems: Sequence[_Problem], *, restori
     blocking = [problem for problem in problems if problem.blocks]
     certificates = [problem for problem in blocking if not problem.path.endswith((".key", "-key.pem"))] or blocking
     backup = next(host.backup for host in hosts if host.backup)
-    name, _, backup_id = backup.partition("/")
+    name, backup_id = cluster_in(backup), id_in(backup)
     get = shellwords.requorum("backup", "get", backup_id, "DIR", "--cluster", name)
     steps = (
         []

@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from requorum.errors import Refused
 from requorum.evidence.bases import skipped_warning
 from requorum.evidence.model import Survey
-from requorum.evidence.stores import is_stored
 from requorum.messages.long_lists import abridged
 from requorum.messages.reasons import Reason
 from requorum.procedures import gates
@@ -21,7 +20,11 @@ def require_hosts_listed(survey: Survey, verdict: Verdict, plan: Plan, listed: i
     Wiped disks no longer name the other voters. A backup that shares no peer URL with the hosts is being moved.
     """
     source = plan.source
-    db = gates.bare_snapshot(survey, source) if source and (plan.restore or is_stored(source.db)) else None
+    db = (
+        gates.bare_snapshot(survey, source)
+        if source and (plan.restore or source.db_origin == "stored-backup")
+        else None
+    )
     if db is None or verdict.unsurveyed:  # the gates have dealt with the voters that the disks name
         return
     if any(member.sound_db and member.sound_db.peers and member.wal for member in survey.members):
@@ -47,5 +50,5 @@ def warnings(survey: Survey, source: Source) -> Iterator[Reason]:
     for code, subject, text in stores.gaps(survey):
         yield Reason(code=code, subject=subject, text=text if subject == "cluster" else f"{subject}: {text}")
     for snapshot in survey.snapshots:
-        if is_stored(snapshot.path) and not snapshot.sound_db:
+        if snapshot.data_origin == "stored-backup" and not snapshot.sound_db:
             yield skipped_warning(snapshot)

@@ -12,6 +12,7 @@ from requorum.evidence import identity
 from requorum.evidence.bases import skipped_warning
 from requorum.evidence.model import SnapshotEvidence, Unknown
 from requorum.evidence.store_search import StoreSearch
+from requorum.evidence.stores import cluster_in, id_in
 from requorum.hosts.location import Location
 from requorum.kubernetes.storage import cluster_uid
 from requorum.messages.long_lists import abridged
@@ -41,7 +42,7 @@ def resolve(files: DataFiles, search: StoreSearch, text: str) -> Named:
     """
     name, _, wanted = text.rpartition("/")
     stores = files.stores(search.stores)
-    names = [name or search.name] if name or search.name else sorted({*map(_name_in, stores.all_paths())})
+    names = [name or search.name] if name or search.name else sorted({*map(cluster_in, stores.all_paths())})
     lists = [StoredBackups(replace(search, name=item), files) for item in names]
     if wanted == LATEST:
         results = [latest(files, listed, listed.backups) for listed in lists]
@@ -67,7 +68,7 @@ def by_id(listed: StoredBackups, name: str, *, anywhere: bool) -> list[str]:
     """Return the backups whose ID ``name`` matches. With ``anywhere``, try the other clusters' if there is none."""
 
     def matching(paths: set[str]) -> list[str]:
-        return sorted(path for path in paths if selection.matches(path.partition("/")[2], name))
+        return sorted(path for path in paths if selection.matches(id_in(path), name))
 
     return matching(listed.paths) or (matching(listed.stores.all_paths()) if anywhere else [])
 
@@ -135,10 +136,6 @@ def _passed_over(backups: Sequence[Backup], runs: Sequence[Journal]) -> list[str
         if plan.source and plan.source.revision < earlier.manifest.revision
         if own_restores.built_cluster_id(plan) == parse_id(first.manifest.cluster_id)
     ]
-
-
-def _name_in(path: str) -> str:
-    return path.partition("/")[0]
 
 
 def _is_damaged(snapshot: SnapshotEvidence) -> bool:

@@ -32,8 +32,8 @@ from requorum.evidence.model import (
     Unknown,
 )
 from requorum.evidence.store_search import StoreSearch
-from requorum.evidence.stores import is_stored
 from requorum.hosts.connection import Connection, Connections, LocalConnection
+from requorum.hosts.location import origin_of
 from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.system import net
 from requorum.inventory.inventory import Host, Inventory
@@ -104,7 +104,7 @@ def survey_hosts(
 
     def snapshot_job() -> Supplied:
         names = (*inventory.snapshots, *snapshots)
-        if any(is_stored(str(name)) for name in names):
+        if any(origin_of(str(name)) == "stored-backup" for name in names):
             listing.wait()
         return expand_supplied(names, backups)
 

@@ -11,8 +11,8 @@ from requorum.distributions import detect
 from requorum.errors import Refused, UsageError
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.evidence.stores import is_stored
 from requorum.hosts.connection import LocalConnection
+from requorum.hosts.location import origin_of
 from requorum.hosts.system import processes
 from requorum.survey.readers import backups
 
@@ -28,7 +28,7 @@ class Inputs:
 
 def find(files: DataFiles, paths: Sequence[Path]) -> Inputs:
     """Locate and unpack the inputs. Raises UsageError if a path is unreadable, and Refused if etcd is using one."""
-    inputs, plain = Inputs(), [path for path in paths if not is_stored(str(path))]
+    inputs, plain = Inputs(), [path for path in paths if origin_of(str(path)) != "stored-backup"]
     for path in plain:
         _require_readable(path)
     contents = detect.expand_copy(plain)
@@ -89,7 +89,7 @@ def _add_directory(files: DataFiles, inputs: Inputs, path: Path) -> None:
 
 
 def _add_file(files: DataFiles, inputs: Inputs, path: Path) -> None:
-    if not path.is_file() and not is_stored(str(path)):
+    if not path.is_file() and origin_of(str(path)) != "stored-backup":
         raise UsageError(f"{path} is not a regular file", hint="copy its contents to a file, and pass that")
     if path.resolve().match("snap/db"):
         _require_stopped(path.resolve().parent)

@@ -14,7 +14,7 @@ from requorum.errors import RequorumError, Unreachable
 from requorum.etcdfiles import datadir, messages
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.evidence import backup_order
-from requorum.evidence.bases import Base, Holder, is_damaged
+from requorum.evidence.bases import Base, Holder, is_damaged, origin_of_db
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.model import BaseFit, DbEvidence, MergedWal, SalvagedDb, SnapshotEvidence, Survey, Unknown
 from requorum.evidence.salvage import KeySample, SalvageSummary
@@ -80,7 +80,9 @@ def _salvage(holder: Holder, survey: Survey, files: DataFiles, *, disable_auth: 
     db = data_dir.read_snapshot(local, "", in_full=True).sound_db
     if db is None:
         raise RequorumError("the result fails verification", hint="try `requorum salvage DIR -o FILE` on a copy")
-    base = Base(name=holder.name, member="", host=holder.host, db=db, wal_dir=holder.wal_dir)
+    base = Base(
+        name=holder.name, member="", host=holder.host, db=db, wal_dir=holder.wal_dir, data_origin=origin_of_db(holder)
+    )
     fit, merged, omitted = _plan_replay(base, combined.result, survey, files)
     if disable_auth and merged:  # without authentication, etcd would apply the writes that it denied
         omitted += merged.tail.to_index - merged.tail.from_index

@@ -1,11 +1,11 @@
 """The immutable, serializable types that make up a verdict."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final, Literal
 
 from requorum.evidence.member_state import MemberState
-from requorum.evidence.model import Comparison, IndexRange, WalSlice
+from requorum.evidence.model import Comparison, DataOrigin, IndexRange, WalSlice, origin_of
 from requorum.evidence.salvage import SalvageSummary
 from requorum.verdict.codes import (
     CauseCode,
@@ -167,6 +167,7 @@ class Source:
     - ``restore_bump``: the amount to add to the base's revision before the replay, as an earlier restore did.
     - ``salvage``: what survives of ``db``, if that file is damaged and a salvaged copy takes its place.
     - ``enables_auth``: whether entries that a restore takes from the WAL archive turn authentication on.
+    - ``db_origin``: where the file ``db`` comes from.
     """
 
     id: str
@@ -191,6 +192,16 @@ class Source:
     salvage: SalvageSummary | None = None
     restore_bump: int = 0
     enables_auth: bool = False
+    db_origin: DataOrigin = field(default="file", compare=False)  # older plans lack it
+
+    def __post_init__(self) -> None:
+        if self.db_origin == "file":
+            object.__setattr__(self, "db_origin", "member-disk" if self.member else origin_of(self.db))
+
+    @property
+    def data_origin(self) -> DataOrigin:
+        """Where the db to start from comes from: the file itself, or its salvage."""
+        return "salvage" if self.salvage else self.db_origin
 
     @property
     def from_snapshot(self) -> bool:

@@ -5,7 +5,6 @@ from typing import Literal
 
 from requorum.evidence.bases import SINCE_RESTORE
 from requorum.evidence.model import SnapshotEvidence, Survey
-from requorum.evidence.stores import is_stored
 from requorum.evidence.timelines import was_just_bootstrapped
 from requorum.messages.phrases import join_names
 from requorum.verdict.checks import leftovers
@@ -131,7 +130,7 @@ def _was_bootstrapped_over(snapshot: SnapshotEvidence, survey: Survey, case: Tim
     Stored backups have their own rule, and the data that a rollback set aside was given up on purpose.
     """
     db = snapshot.sound_db
-    if db is None or is_stored(snapshot.path) or rolled_back.records_of(survey, snapshot.path):
+    if db is None or snapshot.data_origin == "stored-backup" or rolled_back.records_of(survey, snapshot.path):
         return False
     return was_just_bootstrapped(case.cluster.counted) and any(peer.id in case.cluster.voters for peer in db.peers)
 

@@ -33,6 +33,7 @@ from requorum.evidence.stores import ArchivedWal
 from requorum.evidence.wal_timeline import Disk, Timeline, list_timelines
 from requorum.history.rewind.route import Rewind, Route, Users
 from requorum.hosts.connection import Connection
+from requorum.hosts.location import Location
 from requorum.hosts.parallel import parallel_map
 from requorum.messages.phrases import join_names
 from requorum.shell.shellwords import requorum
@@ -164,7 +165,7 @@ class Finder:
         """Return the archived entries after a backup, unless its records contradict those before them."""
         if archive.last <= base.db.consistent_index:
             return ()
-        if (copy := wal_copies.read_one("", archive.path, self._open, b"")) is None:
+        if (copy := wal_copies.read_one(Location("", archive.path), self._open, b"")) is None:
             self.obstacles.append(f"cannot read {archive.path}")
             return ()
         self._copies.append(copy)

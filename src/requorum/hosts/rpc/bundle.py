@@ -41,6 +41,7 @@ SENT = (
     "evidence/stores.py",
     "hosts/__init__.py",
     "hosts/credentials.py",
+    "hosts/location.py",
     "hosts/parallel.py",
     "hosts/timeouts.py",
     "hosts/workload_target.py",

@@ -11,7 +11,7 @@ from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError, UsageError
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.evidence.store_search import StoreSearch
-from requorum.evidence.stores import BACKUP_NAME, archive_path
+from requorum.evidence.stores import BACKUP_NAME, archive_path, cluster_in
 from requorum.history import reading
 from requorum.history.reading import Files
 from requorum.hosts.connection import LocalConnection
@@ -55,7 +55,7 @@ def fetch(
     if wanted == LATEST and (chosen := _in_the_past(replace(search, name=name or search.name), fetcher, reach)):
         return _with_archive(chosen, fetcher, exact=reach.time is not None)
     named = backup_names.resolve(fetcher, search, source)
-    listed = StoredBackups(replace(search, name=named.path.partition("/")[0]), fetcher)
+    listed = StoredBackups(replace(search, name=cluster_in(named.path)), fetcher)
     if wanted == LATEST and (chosen := archive_points.end_after(listed, named.path)):
         found = _with_archive(chosen, fetcher)
         if (time := reach.time or reach.since) is not None:
@@ -72,7 +72,7 @@ def _in_the_past(search: StoreSearch, fetcher: DataFiles, reach: Reach) -> Chose
     if reach == NEWEST:
         return None
     stores, time = fetcher.stores(search.stores), reach.time or reach.since
-    names = {search.name} if search.name else {path.partition("/")[0] for path in stores.all_paths()}
+    names = {search.name} if search.name else {cluster_in(path) for path in stores.all_paths()}
     if len(names) != 1:
         return None
     search = replace(search, name=names.pop())

@@ -16,7 +16,7 @@ from requorum.datafiles.files import DataFiles, is_in_use
 from requorum.datafiles.unpacking.names import without_suffix
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.evidence.store_search import StoreSearch
-from requorum.evidence.stores import BACKUP_NAME, is_stored
+from requorum.evidence.stores import BACKUP_NAME, cluster_in
 from requorum.hosts.location import Location, parse_location
 from requorum.hosts.system.commands import ProgramError
 from requorum.hosts.system.files import list_dir
@@ -116,7 +116,7 @@ class NamedInputs:
             self.caveats += named.caveats
             self.used_stores = True
             if text.rpartition("/")[2] == "latest":
-                self.latest_from = replace(search, name=named.path.partition("/")[0])
+                self.latest_from = replace(search, name=cluster_in(named.path))
             return Location("", named.path)
         return Location("", text)
 
@@ -127,8 +127,8 @@ class NamedInputs:
         """
         host, path = self.files.host(location.host), Path(location.path)
         with reading(str(location)):
-            if is_stored(location.path) or not location.host:
-                return path if is_stored(location.path) else layouts.set_aside_in(host, path)
+            if location.data_origin == "stored-backup" or not location.host:
+                return path if location.data_origin == "stored-backup" else layouts.set_aside_in(host, path)
             member = layouts.find(host, path)
             if not member and host.call(list_dir, path):
                 raise UsageError(f"{location} is not an etcd data dir", hint=f"name {FORMS}")
@@ -154,7 +154,7 @@ class NamedInputs:
         search = recovery_stores.search_to_name(inventory, self.where.stores, self.where.cluster)
         self.used_stores = True
         if not search.name:
-            names = sorted({path.partition("/")[0] for path in self.files.stores(search.stores).all_paths()})
+            names = sorted({cluster_in(path) for path in self.files.stores(search.stores).all_paths()})
             if len(names) > 1:
                 problem = f"the stores have backups of {len(names)} clusters ({abridged(names)})"
                 raise UsageError(problem, hint="name the cluster with `--cluster NAME`")

@@ -1,7 +1,6 @@
 """Confirm a new or resumed restore, and report its result."""
 
 from requorum.errors import Refused
-from requorum.evidence.stores import is_stored
 from requorum.hosts import location
 from requorum.messages.long_lists import grouped_warnings
 from requorum.messages.reasons import reasons_of
@@ -41,7 +40,7 @@ def reconfirm(context: Context, operator: Operator) -> None:
 
 def _require_same_snapshot(context: Context, agreed: Restore) -> None:
     source, journal = context.source, context.journal
-    if is_stored(source.db):
+    if source.db_origin == "stored-backup":
         mirrors.source_reader(context)  # its error names the missing key or store
     db = BackupReader(files=context.files, in_full=True).read_one(location.Location(source.host, source.db)).sound_db
     if db is None or db.status is None or db.status.hash != agreed.hash:

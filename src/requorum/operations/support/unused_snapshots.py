@@ -7,7 +7,7 @@ from fnmatch import fnmatchcase
 from requorum.backups.selection import LATEST, matches
 from requorum.datafiles.unpacking.names import without_suffix
 from requorum.evidence.model import Survey, Unknown
-from requorum.evidence.stores import is_stored
+from requorum.evidence.stores import id_in
 from requorum.hosts.location import Location, parse_location
 from requorum.operations.support.inputs import is_backup_name, is_remote
 from requorum.procedures import gates
@@ -42,9 +42,10 @@ def _locate(text: str, survey: Survey, hosts: Sequence[str]) -> Location:
     if is_backup_name(text):
         wanted = text.rpartition("/")[2]
         stored = sorted(
-            (item.path for item in survey.snapshots if is_stored(item.path) and not item.found), reverse=True
+            (item.path for item in survey.snapshots if item.data_origin == "stored-backup" and not item.found),
+            reverse=True,
         )
-        matching = (path for path in stored if wanted == LATEST or matches(path.partition("/")[2], wanted))
+        matching = (path for path in stored if wanted == LATEST or matches(id_in(path), wanted))
         return Location("", next(matching, text))
     location = parse_location(text, [*filter(None, hosts)])
     return Location("", text.partition(":")[2]) if is_remote(text) and not location.host else location

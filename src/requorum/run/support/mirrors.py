@@ -14,7 +14,6 @@ from requorum.datafiles.files import DataFiles
 from requorum.datafiles.workspace import UnpackedConnection
 from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
-from requorum.evidence.stores import is_stored
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.location import Location, parse_location
 from requorum.hosts.parallel import parallel_map
@@ -170,7 +169,7 @@ def survey_files(context: Context) -> DataFiles:
     plan, names = context.plan, context.connections.names()
     snapshots = [parse_location(snapshot, names) for snapshot in plan.snapshots if snapshot not in plan.packed]
     for backup in (parse_location(name, names) for name in plan.packed):
-        prunable = is_stored(backup.path) and not (plan.source and plan.source.db == backup.path)
+        prunable = backup.data_origin == "stored-backup" and not (plan.source and plan.source.db == backup.path)
         if backup.host not in context.journal.left_out and not prunable:
             _unpack(context, backup)
 

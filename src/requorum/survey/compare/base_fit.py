@@ -18,7 +18,6 @@ from requorum.evidence.backup_order import parse_time
 from requorum.evidence.bases import Base, KnownRestore
 from requorum.evidence.leftovers import RECEIVED_DB
 from requorum.evidence.model import BaseFit, Comparison, DbEvidence, MemberEvidence, Unknown, WalAlignment, WalCopy
-from requorum.evidence.stores import is_stored
 from requorum.evidence.wal_timeline import Timeline
 from requorum.hosts.system import commands, files, net
 from requorum.messages.phrases import format_count
@@ -281,7 +280,7 @@ def _describe_origin(
         if disk.name == base.name or (
             isinstance(disk, WalCopy) and (disk.host, disk.path) == (base.host, base.wal_dir)
         ):
-            if is_stored(base.db.path):
+            if base.data_origin == "stored-backup":
                 return "the WAL archive continues the backup's last entry"
             return "the db and the WAL are from the same data dir"
         if isinstance(disk, WalCopy):

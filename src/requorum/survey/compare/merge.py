@@ -22,7 +22,6 @@ from requorum.evidence.model import (
     WalSlice,
 )
 from requorum.evidence.ranges import count, union, within
-from requorum.evidence.stores import parse_archive_path
 from requorum.evidence.wal_timeline import Disk
 from requorum.hosts import activity
 from requorum.hosts.connection import Connection
@@ -112,7 +111,7 @@ def fetch_entries(slices: Iterable[WalSlice], locate_wal: WalLocator, max_bytes:
 
 def has_archived(slices: Iterable[WalSlice]) -> bool:
     """Return whether some entries come from the WAL archive, and so may be too many to hold in memory."""
-    return any(parse_archive_path(wal_slice.wal_dir) for wal_slice in slices)
+    return any(wal_slice.data_origin == "archive" for wal_slice in slices)
 
 
 @dataclass(frozen=True, slots=True)

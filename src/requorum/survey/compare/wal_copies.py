@@ -12,8 +12,8 @@ from dataclasses import replace
 from requorum.errors import RequorumError
 from requorum.evidence.leftovers import CUT_OFF_LOG, FOREIGN, LeftoverDir
 from requorum.evidence.model import MemberEvidence, SnapshotEvidence, WalCopy, known
-from requorum.evidence.stores import parse_archive_path
 from requorum.evidence.wal_timeline import Disk
+from requorum.hosts.location import Location
 from requorum.hosts.parallel import parallel_map
 from requorum.survey.compare.merge import OpenPath
 from requorum.survey.readers import bases, data_dir
@@ -41,9 +41,9 @@ def read_all(
     ``key`` must be the key with which the members' entries were hashed.
     """
 
-    in_use = {(_host_of(member), member.wal.wal_dir) for member in members if member.wal}
+    in_use = {Location(_host_of(member), member.wal.wal_dir) for member in members if member.wal}
     locations = [place for place in dict.fromkeys(_locations(members, snapshots, only_ahead)) if place not in in_use]
-    found = parallel_map(lambda place: read_one(*place, open_path, key), locations, limit=MAX_PARALLEL_READS)
+    found = parallel_map(lambda place: read_one(place, open_path, key), locations, limit=MAX_PARALLEL_READS)
     copies = [*itertools.islice(filter(None, found), MAX_COPIES)]
     disks: list[Disk] = [*members, *copies]
     return tuple(
@@ -54,15 +54,16 @@ def read_all(
     )
 
 
-def read_one(host: str, wal_dir: str, open_path: OpenPath, key: bytes) -> WalCopy | None:
+def read_one(place: Location, open_path: OpenPath, key: bytes) -> WalCopy | None:
     """Return a WAL copy, or None if it has no readable entry."""
-    segments = _ARCHIVE_SEGMENTS if parse_archive_path(wal_dir) else 0
+    host, wal_dir = place.host, place.path
+    segments = _ARCHIVE_SEGMENTS if place.data_origin == "archive" else 0
     try:
         reader = open_path(host, wal_dir)
         wal = known(reader.call(bases.read_wal_copy, wal_dir, key, segments=segments)) if reader.has_python else None
     except (RequorumError, OSError):
         return None
-    return WalCopy(host=host, path=wal_dir, wal=wal) if wal and wal.runs else None
+    return WalCopy(host=host, path=wal_dir, wal=wal, data_origin=place.data_origin) if wal and wal.runs else None
 
 
 def _host_of(member: MemberEvidence) -> str:
@@ -72,11 +73,14 @@ def _host_of(member: MemberEvidence) -> str:
 
 def _locations(
     members: Sequence[MemberEvidence], snapshots: Sequence[SnapshotEvidence], only_ahead: bool
-) -> Iterator[tuple[str, str]]:
-    """Yield the host and path of each place that may have a WAL of this cluster."""
+) -> Iterator[Location]:
+    """Yield each place that may have a WAL of this cluster."""
     for snapshot in snapshots:
-        if snapshot.wal_dir and (parse_archive_path(snapshot.wal_dir) or not (snapshot.found and only_ahead)):
-            yield snapshot.host, snapshot.wal_dir
+        place = Location(
+            snapshot.host, snapshot.wal_dir, "set-aside" if snapshot.data_origin == "set-aside" else "file"
+        )
+        if snapshot.wal_dir and (place.data_origin == "archive" or not (snapshot.found and only_ahead)):
+            yield place
     wals = [member.wal for member in members if member.wal]
     last = max((wal.last for wal in wals), default=(0, 0))
     for member in members:
@@ -102,7 +106,7 @@ def _locations(
                 for name in run.holds
                 if not (wals and name.startswith("rolled-back"))  # the operator discarded those writes
             ]
-        yield from ((_host_of(member), path) for path in paths)
+        yield from (Location(_host_of(member), path, "set-aside") for path in paths)
 
 
 def _is_of_cluster(directory: LeftoverDir, members: Sequence[MemberEvidence]) -> bool:

@@ -134,7 +134,10 @@ class BackupReader:
         if snapshot.readable_db and candidate.modified and not snapshot.packing and not connection.has_python:
             # The header was read from a partial local copy, which has the current time.
             snapshot = replace(snapshot, db=replace(snapshot.readable_db, modified=candidate.modified))
-        return replace(snapshot, host=host, found=candidate.found, wal_dir=snapshot.wal_dir or wal_dir)
+        origin = candidate.location.data_origin if candidate.role == "backup" else "set-aside"
+        return replace(
+            snapshot, host=host, found=candidate.found, wal_dir=snapshot.wal_dir or wal_dir, data_origin=origin
+        )
 
     def _read_file(self, connection: Connection, location: Location, *, in_full: bool) -> SnapshotEvidence:
         path, host = location.path, location.host

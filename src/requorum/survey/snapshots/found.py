@@ -6,7 +6,6 @@ from dataclasses import replace
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.leftovers import SearchedPlace
 from requorum.evidence.model import MemberEvidence, SnapshotEvidence, Unknown
-from requorum.evidence.stores import is_stored
 from requorum.hosts.location import Location
 from requorum.survey.member import leftovers
 from requorum.survey.snapshots import candidates, places, shortlist
@@ -37,7 +36,7 @@ def nearby(members: Sequence[MemberEvidence], disks: Disks, reader: BackupReader
         if not db.note and (disks.ids & set(db.ids) or (by_url and disks.identity.peer_urls & set(db.urls)))
     }
     return [
-        Candidate(location=location, found=True, in_use=dbs[location][1])
+        Candidate(location=location, found=True, role="superseded", in_use=dbs[location][1])
         for location in sorted(dbs, key=lambda location: dbs[location][0], reverse=True)
     ]
 
@@ -121,7 +120,7 @@ def read_fallbacks(
     """
 
     def is_current(candidate: Candidate) -> bool:
-        if candidate.header is None and is_stored(candidate.location.path):
+        if candidate.header is None and candidate.location.data_origin == "stored-backup":
             return True  # it has lost its manifest, so only its records can tell
         if disks.ids:
             return candidate.role != "rolled back" and disks.shares_ids(candidate.header)

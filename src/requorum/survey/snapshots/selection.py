@@ -11,7 +11,7 @@ from requorum.etcdfiles import datadir
 from requorum.evidence import identity
 from requorum.evidence.bases import salvaged_name
 from requorum.evidence.model import MemberEvidence, SnapshotEvidence
-from requorum.evidence.stores import ArchivedWal, StoreEvidence, is_stored
+from requorum.evidence.stores import ArchivedWal, StoreEvidence
 from requorum.hosts.location import Location
 from requorum.survey.snapshots import archives, candidates, found, shortlist
 from requorum.survey.snapshots.candidates import BackupReader, Candidate
@@ -48,9 +48,9 @@ class Supplied:
 
 def locate_supplied(name: str | Path, reader: BackupReader) -> Location:
     """Convert a local path or ``HOST:/PATH`` to an absolute location. A stored backup keeps its path."""
-    if is_stored(str(name)):
-        return Location("", str(name))
     location = parse_location(str(name), reader.files.hosts)
+    if location.data_origin == "stored-backup":
+        return location
     return location if location.host and location.is_absolute else Location("", str(Path(name).absolute()))
 
 
@@ -58,7 +58,7 @@ def expand_supplied(names: Sequence[str | Path], reader: BackupReader) -> Suppli
     """Read the files that are named one by one, and list the directories and globs."""
     named, listed, wals, problems = [], [], [], []
     locations = [locate_supplied(name, reader) for name in names]
-    unlisted = [Candidate(location=location) for location in locations if is_stored(location.path)]
+    unlisted = [Candidate(location=location) for location in locations if location.data_origin == "stored-backup"]
     for pattern, listing in reader.search([location for location in locations if location.is_absolute]).items():
         matches = [candidates.from_file(pattern.host, file) for file in listing.files]
         problem = listing.problem
@@ -239,7 +239,9 @@ class Selection:
             files = self._reader.search([location])[location].files
             matches = [candidates.from_file(location.host, file) for file in files if file.path == location.path]
         read = self._reader.read(matches or [Candidate(location=location)])  # an entry of an archive is not listed
-        self._add(snapshot for snapshot in read if matches or snapshot.readable_db or is_stored(name))
+        self._add(
+            snapshot for snapshot in read if matches or snapshot.readable_db or location.data_origin == "stored-backup"
+        )
 
     @property
     def snapshots(self) -> list[SnapshotEvidence]:

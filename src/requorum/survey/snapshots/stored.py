@@ -15,7 +15,7 @@ from requorum.evidence import backup_order
 from requorum.evidence.leftovers import LeftoverRun
 from requorum.evidence.model import DbEvidence, Peer, SnapshotEvidence, Unknown
 from requorum.evidence.store_search import StoreSearch
-from requorum.evidence.stores import BackupSummary, MissedBackup, StoreEvidence, StoreProblem
+from requorum.evidence.stores import BackupSummary, MissedBackup, StoreEvidence, StoreProblem, cluster_in, id_in
 from requorum.survey.readers.backups import ListedFile
 from requorum.survey.snapshots import candidates
 from requorum.survey.snapshots.candidates import Candidate
@@ -132,7 +132,7 @@ class StoredBackups:
 
     def other_names(self) -> tuple[str, ...]:
         """Return the newest backup under each name that the inventory does not use."""
-        newest = {path.partition("/")[0]: path for path in sorted(self.stores.all_paths())}
+        newest = {cluster_in(path): path for path in sorted(self.stores.all_paths())}
         return tuple(path for name, path in newest.items() if name not in (self.search.name, *self.search.siblings))
 
     def without_manifest(self, after: str) -> tuple[StoreProblem, ...]:
@@ -214,7 +214,7 @@ def candidate_of(backup: Backup) -> Candidate:
 
 
 def _candidate_without_header(path: str) -> Candidate:
-    file = ListedFile(path=path, size=0, modified=catalog.id_time(path.partition("/")[2]), header=None)
+    file = ListedFile(path=path, size=0, modified=catalog.id_time(id_in(path)), header=None)
     return replace(candidates.from_file("", file), found=True)
 
 

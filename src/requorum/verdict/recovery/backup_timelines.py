@@ -6,7 +6,6 @@ from dataclasses import replace
 from requorum.evidence import backup_order, revision_bumps
 from requorum.evidence.backup_order import db_of
 from requorum.evidence.model import BaseFit, Comparison, SnapshotEvidence, SnapshotTimeline, Survey
-from requorum.evidence.stores import is_stored
 from requorum.messages.phrases import format_duration
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
@@ -124,7 +123,9 @@ def _looks_just_restored(lower: SnapshotEvidence, higher: SnapshotEvidence) -> b
     db, higher_db = db_of(lower), db_of(higher)
     other_ids = {peer.id for peer in db.peers}.isdisjoint(peer.id for peer in higher_db.peers)
     fresh = db.consistent_index <= len(db.peers) + MAX_STARTUP_ENTRIES
-    return backup_order.was_restored_since(db, higher_db) and (other_ids or fresh or is_stored(lower.path))
+    return backup_order.was_restored_since(db, higher_db) and (
+        other_ids or fresh or lower.data_origin == "stored-backup"
+    )
 
 
 def describe_choice(survey: Survey, cluster: ClusterView, sources: Sequence[Source]) -> str:

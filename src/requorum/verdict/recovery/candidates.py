@@ -189,6 +189,7 @@ def to_source(candidate: Candidate) -> Source:
         last_resort=candidate.last_resort,
         salvage=candidate.salvage,
         restore_bump=end.restore_bump,
+        db_origin=base.data_origin if base else "file",
     )
 
 

@@ -7,7 +7,6 @@ doubt becomes the reason why the loss is unproven. docs/design/loss.md has a row
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from requorum.evidence.stores import parse_archive_path
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.recovery.candidates import Adjustment, Candidate
 
@@ -125,7 +124,7 @@ def no_bound(candidate: Candidate, facts: LossFacts) -> Adjustment | None:
 
 def missed_backup(candidate: Candidate, facts: LossFacts) -> Adjustment | None:
     """Withdraw the bound if a stored backup shows that the disks have lost writes."""
-    uses_archive = any(parse_archive_path(piece.member) for piece in candidate.pieces)
+    uses_archive = any(piece.data_origin == "archive" for piece in candidate.pieces)
     if uses_archive and candidate.loss.unknown_code == "replay-unconfirmed":
         return None  # it has no bound, and its own reason is what the operator must judge
     return Adjustment(effect="unbound", doubt=facts.missed_backup) if facts.missed_backup else None

@@ -125,7 +125,10 @@ def _may_add_writes(source: Source, best: Source) -> bool:
 
 def _candidate(salvaged: SalvagedDb, db: DbEvidence, survey: Survey) -> Candidate:
     member = next((member.name for member in survey.members if member.name == salvaged.name), "")
-    base = Base(name=salvaged.name, member=member, host=salvaged.host, db=db, wal_dir="")
+    base = Base(name=salvaged.name, member=member, host=salvaged.host, db=db, wal_dir="", data_origin="member-disk")
+    for snapshot in survey.snapshots:
+        if snapshot.name == salvaged.name:
+            base = replace(base, data_origin=snapshot.data_origin)
     source_id = salvage_id(salvaged.name, auth_disabled=bool(salvaged.summary and salvaged.summary.auth_disabled))
     incomplete = next(warnings(salvaged.summary), None) is not None
     count = Loss.unknown(Reason("db-salvaged", _INCOMPLETE if incomplete else _NO_BOUND))

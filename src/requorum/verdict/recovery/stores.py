@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import Literal
 
 from requorum.evidence.model import Survey, Unknown
-from requorum.evidence.stores import ArchivedWal, MissedBackup, StoreProblem, archive_path, is_stored
+from requorum.evidence.stores import ArchivedWal, MissedBackup, StoreProblem, archive_path, id_in
 from requorum.messages.long_lists import abridged
 from requorum.shell import shellwords
 from requorum.verdict.codes import Reason
@@ -74,7 +74,7 @@ def other_backup(survey: Survey) -> str:
     if not (others := survey.stores.others):
         return ""
     # The full NAME/ID would skip the check that protects hosts with data of their own.
-    return others[0].partition("/")[2] if len(others) == 1 else "NAME/latest"
+    return id_in(others[0]) if len(others) == 1 else "NAME/latest"
 
 
 def _skipped(survey: Survey) -> list[StoreProblem]:
@@ -140,7 +140,7 @@ def question(survey: Survey, known: Sequence[Finding], sources: Sequence[Source]
                 return describe(backup)
         elif db.code != "archive-damaged" or not sources[0].from_snapshot:
             return f"{describe(backup)}, but cannot be opened: {db.unknown}"
-    if survey.stores.rivals and sources and is_stored(sources[0].db) and not sources[0].loss.known:
+    if survey.stores.rivals and sources and sources[0].db_origin == "stored-backup" and not sources[0].loss.known:
         return f"the stores have backups of different Kubernetes clusters: {abridged(survey.stores.rivals)}"
     return ""
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from requorum.errors import RequorumError
 from requorum.evidence.key_files import KeyFile
+from requorum.evidence.stores import cluster_in, id_in
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files, ownership
 from requorum.procedures.model import Plan, PlanHost
@@ -34,7 +35,7 @@ def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
     lines = []
     origins = [(file.backup, file.entry.partition("/")[0]) for file in _files_of(plan, host.name) if file.backup]
     for backup, saved_host in dict.fromkeys(origins):
-        name, _, backup_id = backup.partition("/")
+        name, backup_id = cluster_in(backup), id_in(backup)
         get = shellwords.requorum("backup", "get", backup_id, backup_id, "--cluster", name)
         lines.append(
             comment(f"run `{get}` on your machine, and copy only {backup_id}/secrets/{saved_host} to this host")

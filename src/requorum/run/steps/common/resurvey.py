@@ -16,10 +16,10 @@ from requorum.etcd.binaries import Binaries
 from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import MemberEvidence, Survey
 from requorum.evidence.store_search import StoreSearch
-from requorum.evidence.stores import is_stored
 from requorum.history.rewind.finder import Finder
 from requorum.history.rewind.route import Route
 from requorum.hosts.connection import Connections
+from requorum.hosts.location import origin_of
 from requorum.inventory.inventory import Host, Inventory
 from requorum.messages.reasons import reasons_of, with_warnings
 from requorum.procedures import discarded, effective_plan, key_files, names, obstacles, restore
@@ -227,7 +227,8 @@ def replan(
             bump=agreed.bump,
             route=route,
             # An earlier release did not record its check of a stored backup in the plan.
-            from_other_cluster=agreed.restore.from_other_cluster or is_stored(agreed.restore.snapshot),
+            from_other_cluster=agreed.restore.from_other_cluster
+            or origin_of(agreed.restore.snapshot) == "stored-backup",
             served=agreed.restore.counted_to if agreed.restore.discarded.known else 0,
         )
         current = restore.update(agreed, current, survey)

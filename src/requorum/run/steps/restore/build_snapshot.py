@@ -11,7 +11,6 @@ from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.wal import waldir
 from requorum.evidence.identity import TEMPORARY_MEMBER_NAME
 from requorum.evidence.model import WalSlice
-from requorum.evidence.stores import is_stored
 from requorum.hosts import transfer
 from requorum.hosts.parallel import in_background
 from requorum.hosts.system import files
@@ -43,7 +42,7 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     source = plan.source
     assert source is not None
     work, peer = work_dir_of(member, plan.run), "http://127.0.0.1:PORT"
-    db = f"{work}/brought.db" if is_stored(source.db) or source.salvage else source.db or "empty.db"
+    db = f"{work}/brought.db" if source.data_origin in ("stored-backup", "salvage") else source.db or "empty.db"
     restore = [db, "--data-dir", f"{work}/bench/data"]
     restore += [
         "--name",
