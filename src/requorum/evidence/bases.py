@@ -17,13 +17,6 @@ from requorum.evidence.model import (
 from requorum.evidence.packing import Packing
 from requorum.messages.reasons import Reason
 
-SINCE_RESTORE = " + WAL since restore"
-"""The suffix of the source ID that replays a whole WAL onto the snapshot with whose restore that WAL begins."""
-SALVAGED = ": salvaged db"
-"""The suffix of the source ID of a salvaged db, with or without a replay."""
-WITHOUT_AUTH = " without authentication"
-"""The further suffix for the same salvage with authentication turned off."""
-
 Holder = MemberEvidence | SnapshotEvidence
 
 
@@ -128,22 +121,6 @@ def list_damaged(survey: Survey) -> list[Holder]:
     """Return the members and snapshots whose db is damaged."""
     holders: list[Holder] = [*(member for member in survey.members if member.data_dir), *survey.snapshots]
     return [*filter(is_damaged, holders)]
-
-
-def salvage_id(name: str, *, auth_disabled: bool = False) -> str:
-    """Return the source ID for the salvaged db of a member or snapshot."""
-    return name + SALVAGED + (WITHOUT_AUTH if auth_disabled else "")
-
-
-def salvaged_name(source_id: str) -> str:
-    """Return the member or snapshot whose salvaged db a source ID names, or "" for any other source."""
-    name, _, suffix = source_id.rpartition(SALVAGED)
-    return name if suffix in ("", WITHOUT_AUTH) else ""
-
-
-def is_salvage_id(source_id: str) -> bool:
-    """Return whether a source ID names a salvaged db."""
-    return bool(salvaged_name(source_id))
 
 
 def skipped_warning(snapshot: SnapshotEvidence) -> Reason:

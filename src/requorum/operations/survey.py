@@ -9,7 +9,7 @@ from requorum.datafiles.files import DataFiles, files_of
 from requorum.distributions import detect
 from requorum.errors import Refused, Unreachable, UsageError
 from requorum.etcd.binaries import Binaries
-from requorum.evidence import codec
+from requorum.evidence import codec, source_ids
 from requorum.evidence.model import OffHost, Survey, Unknown
 from requorum.evidence.store_search import StoreSearch
 from requorum.hosts.location import Location, origin_of
@@ -22,7 +22,6 @@ from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import own_restores
 from requorum.survey import gather
 from requorum.survey.readers import backups
-from requorum.survey.snapshots import selection
 from requorum.verdict.checks import leftovers
 from requorum.verdict.decide import decide
 from requorum.workbench.salvaged import with_salvaged_dbs
@@ -63,17 +62,18 @@ def resolve_source(survey: Survey, source: str) -> str:
 
     A trailing ``+ WAL`` is kept. Return ``source`` unchanged unless it identifies exactly one surveyed snapshot.
     """
-    location = selection.file_of(source)
+    readings = source_ids.named_snapshots(source)
     ids = [snapshot.name for snapshot in survey.snapshots]
-    if not location or f"snapshot {location}" in ids:
+    if any(source_ids.of_snapshot(named.file) in ids for named in readings):
         return source
-    for snapshot in survey.snapshots:
-        if snapshot.host:
-            matches = location == f"{snapshot.host}:{snapshot.path}"
-        else:
-            matches = Path(location).absolute() == Path(snapshot.path)
-        if matches and ids.count(snapshot.name) == 1:  # a survey saved by an earlier release can repeat an ID
-            return snapshot.name + source.removeprefix(f"snapshot {location}")
+    for named in readings:
+        for snapshot in survey.snapshots:
+            if snapshot.host:
+                matches = named.file == f"{snapshot.host}:{snapshot.path}"
+            else:
+                matches = Path(named.file).absolute() == Path(snapshot.path)
+            if matches and ids.count(snapshot.name) == 1:  # a survey saved by an earlier release can repeat an ID
+                return snapshot.name + named.suffix
     return source
 
 
@@ -137,7 +137,8 @@ def survey_named(
     """Like :func:`survey_dirs`, but the files stay open, and the survey has the paths of their local copies."""
     local_dirs, located = locate_inputs(named, dirs, snapshots)
     local_wals = named.local_paths(wal_dirs, stopped=True)
-    searching = named.where.stores or origin_of(selection.file_of(source)) == "stored-backup"
+    origins = {origin_of(snapshot.file) for snapshot in source_ids.named_snapshots(source)}
+    searching = named.where.stores or "stored-backup" in origins
     stores = named.store_search() if searching else named.latest_from
     return survey_files(
         named.files, local_dirs, located, local_wals, in_full=in_full, programs=programs, source=source, stores=stores

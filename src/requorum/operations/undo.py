@@ -10,6 +10,7 @@ from dataclasses import replace
 from functools import partial
 
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
+from requorum.evidence import source_ids
 from requorum.messages.reasons import Reason, add_warnings
 from requorum.operations import recover
 from requorum.operations.hosts import HostSelection
@@ -55,7 +56,7 @@ def undo_rollback(
             at.tell(f"warning: {gap}")
         snapshot = _build_snapshot(context, best, at)
     with run_hosts.open_plan_cluster(journal.plan, at, powered_off) as access:
-        source, repairs = f"snapshot {snapshot.path}", journal.plan.repairs
+        source, repairs = source_ids.of_snapshot(snapshot.path), journal.plan.repairs
         start = partial(
             recover.recover, access, operator, snapshots=[str(snapshot)], source=source, powered_off=powered_off
         )
@@ -158,7 +159,7 @@ def _build_snapshot(context: Context, best: DataExtent, selection: HostSelection
             build.build, recipe, work_dir / run_order.REPLAYED_SNAPSHOT, work_dir / "bench", context.binaries_of(member)
         )
     except (RequorumError, OSError) as err:
-        db_only = shellwords.requorum("recover", "--snapshot", str(db), "--source", f"snapshot {db.path}")
+        db_only = shellwords.requorum("recover", "--snapshot", str(db), "--source", source_ids.of_snapshot(db.path))
         raise RequorumError(
             f"the set-aside WAL on {member.host} could not be replayed: {err}",
             changed=UNCHANGED,

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from requorum.errors import NoSource, Refused, Unreachable, UsageError
+from requorum.evidence import source_ids
 from requorum.evidence.advice import advice_for
-from requorum.evidence.bases import salvaged_name
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.member_state import describe_not_examined, is_examined
 from requorum.evidence.model import DbEvidence, MemberEvidence, Survey, Unknown, known
@@ -382,7 +382,7 @@ def choose_source(survey: Survey, verdict: Verdict, source_id: str, powered_off:
     Raises UsageError for an unknown ID. Calls :func:`raise_no_source` if there is nothing to rebuild from.
     """
     for salvaged in survey.salvaged:
-        if salvaged.failure and salvaged.name == salvaged_name(source_id):
+        if salvaged.failure and salvaged.name == source_ids.salvaged_name(source_id):
             text = f"the salvage for {source_id!r} failed: {salvaged.failure}"
             raise Refused(text, code="disks-not-read", hint="fix the problem, then rerun the command")
     if not verdict.sources:
@@ -398,12 +398,9 @@ def choose_source(survey: Survey, verdict: Verdict, source_id: str, powered_off:
 
 def require_backups_opened(survey: Survey, verdict: Verdict, source_id: str) -> None:
     """Raise Refused if a backup that could not be unpacked may have writes that the recovery would lose."""
+    named = {reading.file for reading in source_ids.named_snapshots(source_id)}
     for snapshot in survey.snapshots:
-        if (
-            snapshot.data_origin == "stored-backup"
-            and isinstance(snapshot.db, Unknown)
-            and source_id.startswith(snapshot.name)
-        ):
+        if snapshot.data_origin == "stored-backup" and isinstance(snapshot.db, Unknown) and snapshot.path in named:
             text = f"cannot open the backup {snapshot.path}: {snapshot.db.unknown}"
             raise Refused(text, code="backup-not-unpacked", changed="nothing was changed")
     best = verdict.source if verdict.kind == model.REBUILD and not source_id else None

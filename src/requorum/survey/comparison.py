@@ -5,7 +5,8 @@ import secrets
 from collections.abc import Callable, Sequence
 
 from requorum.datafiles.files import DataFiles
-from requorum.evidence.bases import SINCE_RESTORE, KnownRestore
+from requorum.evidence import source_ids
+from requorum.evidence.bases import KnownRestore
 from requorum.evidence.model import (
     Comparison,
     Fork,
@@ -57,9 +58,9 @@ def compare_with_backups(
         if any(wal.restored_at for wal in disks.wals):
             known = [restore for restore in find_restores() if any(map(restore.created, disks.wals))]
     for restore in known:
-        selection.add_source(f"snapshot {Location(restore.host, restore.path)}")
-    selection.add_source(source)
-    restored_from = selection.name_of(source) if SINCE_RESTORE in source else ""
+        selection.add_file(str(Location(restore.host, restore.path)))
+    named = selection.add_named(source_ids.named_snapshots(source))
+    restored_from = selection.name_of(named.file) if named and named.since_restore else ""
     if selection.snapshots == snapshots and not (restored_from or known):
         return results
     return _compare_members(

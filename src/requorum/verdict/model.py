@@ -167,6 +167,7 @@ class Source:
     - ``restore_bump``: the amount to add to the base's revision before the replay, as an earlier restore did.
     - ``salvage``: what survives of ``db``, if that file is damaged and a salvaged copy takes its place.
     - ``enables_auth``: whether entries that a restore takes from the WAL archive turn authentication on.
+    - ``since_restore``: whether a whole WAL is replayed onto the snapshot with whose restore it begins.
     - ``db_origin``: where the file ``db`` comes from.
     """
 
@@ -192,6 +193,7 @@ class Source:
     salvage: SalvageSummary | None = None
     restore_bump: int = 0
     enables_auth: bool = False
+    since_restore: bool = False
     db_origin: DataOrigin = field(default="file", compare=False)  # older plans lack it
 
     def __post_init__(self) -> None:

@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from typing import Literal
 
-from requorum.evidence.bases import SINCE_RESTORE
 from requorum.evidence.model import SnapshotEvidence, Survey
 from requorum.evidence.timelines import was_just_bootstrapped
 from requorum.messages.phrases import join_names
@@ -140,7 +139,7 @@ def _ask_about_replay(survey: Survey, case: TimelineCase) -> Reason[TimelineStat
     for source in replays.find_open_replays(survey, case.sources, "replay-unconfirmed"):
         risk = (
             "the cluster was restored from another snapshot"
-            if SINCE_RESTORE in source.id
+            if source.since_restore
             else "a restore came between the two"
         )
         return Reason(

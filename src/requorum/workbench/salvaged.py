@@ -3,7 +3,8 @@
 from dataclasses import replace
 
 from requorum.datafiles.files import DataFiles
-from requorum.evidence.bases import is_salvage_id, list_damaged
+from requorum.evidence import source_ids
+from requorum.evidence.bases import list_damaged
 from requorum.evidence.model import Survey
 from requorum.verdict.decide import decide
 from requorum.verdict.recovery import salvages
@@ -11,7 +12,7 @@ from requorum.verdict.recovery import salvages
 
 def with_salvaged_dbs(survey: Survey, files: DataFiles, source: str) -> Survey:
     """Return a full survey with the salvages that may help, and with the one that the source ID ``source`` names."""
-    if not survey.verified or not (list_damaged(survey) or is_salvage_id(source)):
+    if not survey.verified or not (list_damaged(survey) or source_ids.salvaged_name(source)):
         return survey
     if not (holders := salvages.worth_salvaging(survey, decide(survey), source)):
         return survey

@@ -15,6 +15,7 @@ from requorum.errors import RequorumError, UsageError
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.replay.past import versions
+from requorum.evidence import source_ids
 from requorum.history import reading
 from requorum.history.model import Deletion, History
 from requorum.history.reading import Files
@@ -34,7 +35,6 @@ __all__ = ["LIVE", "Inputs", "Opened", "Opener", "opener"]
 
 LIVE = "live"
 _AT_TIME = re.compile(r"((?:[\w.-]+/)?latest)@(.*)")
-_SOURCE_ID = re.compile(r"snapshot |merged log |.*: ")
 _FORMS = "a data dir, db, snapshot, HOST:/PATH, backup ID, `latest`, member name, survey source ID, or `live`"
 
 
@@ -99,7 +99,7 @@ class Opener:
                 source, reach = match[1], Reach(time=times_and_names.parse_time(match[2]), required=True)
             except ValueError as err:
                 raise UsageError(f"{source}: {err}") from err
-        surveyed = _SOURCE_ID.match(source) and not os.path.lexists(source)
+        surveyed = source_ids.is_source_id(source) and not os.path.lexists(source)
         self._used_snapshots |= bool(past or surveyed)
         backups = []
         for name in self._inputs.snapshots if past and not surveyed else ():

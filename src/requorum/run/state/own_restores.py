@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from requorum.etcdfiles.raft import identity
 from requorum.evidence.backup_order import parse_time
-from requorum.evidence.bases import SINCE_RESTORE, KnownRestore
+from requorum.evidence.bases import KnownRestore
 from requorum.procedures.model import Plan
 from requorum.run.state import journal as journals
 
@@ -52,7 +52,7 @@ def recorded() -> list[KnownRestore]:
 def relied_on(plan: Plan) -> list[KnownRestore]:
     """Return the restore that a plan's source relies on, so that its run can be resumed without this machine."""
     source = plan.source
-    if source is None or SINCE_RESTORE not in source.id or source.last_resort:
+    if source is None or not source.since_restore or source.last_resort:
         return []
     why = "the run was planned from a record that the cluster was restored from this snapshot"
     return [

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 from requorum.backups.archive import layout
 from requorum.backups.archive.layout import Span
 from requorum.etcdfiles import datadir
-from requorum.evidence import identity
-from requorum.evidence.bases import salvaged_name
+from requorum.evidence import identity, source_ids
 from requorum.evidence.model import MemberEvidence, SnapshotEvidence
+from requorum.evidence.source_ids import NamedSnapshot
 from requorum.evidence.stores import ArchivedWal, StoreEvidence
 from requorum.hosts.location import Location
 from requorum.survey.snapshots import archives, candidates, found, shortlist
@@ -34,8 +34,6 @@ MAX_NAMED = 32
 """The number of files that are all read if they are named one by one. More are treated like a directory."""
 SPARES = 2
 """The number of extra backups to keep in a plan if a host has no Python. Its files are verified only after fencing."""
-WITH_WAL = " + WAL"
-"""The suffix of the source ID of a snapshot that the WAL is replayed onto."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,12 +99,6 @@ def _read_best(listed: Sequence[Candidate], disks: Disks, reader: BackupReader) 
     spares = 0 if verifiable or disks.live else SPARES
     best = shortlist.read_best(listed, disks, reader.read, reader.release, spares=spares)
     return best or reader.read(sorted(listed, key=lambda candidate: candidate.taken)[-1:])
-
-
-def file_of(source: str) -> str:
-    """Return FILE from the source ID ``snapshot FILE`` or ``snapshot FILE + WAL``, or "" for any other source."""
-    kind, _, name = (salvaged_name(source) or source).partition(WITH_WAL)[0].partition(" ")
-    return name if kind == "snapshot" else ""
 
 
 class Selection:
@@ -214,23 +206,28 @@ class Selection:
         self._add(self._problems)
         self._add_archives()
 
-    def name_of(self, source: str) -> str:
-        """Return the name of the backup that a source ID refers to, or an empty string if it was not read."""
-        file = file_of(source)
+    def name_of(self, file: str) -> str:
+        """Return the name of the backup in a file, or an empty string if it was not read."""
         location = locate_supplied(file, self._reader)
-        matches = (
-            item for item in self.snapshots if candidates.location_of(item) == location or file_of(item.name) == file
-        )
-        return next((snapshot.name for snapshot in matches), "")
+        for snapshot in self.snapshots:
+            if candidates.location_of(snapshot) == location or snapshot.name == source_ids.of_snapshot(file):
+                return snapshot.name
+        return ""
 
-    def add_source(self, source: str) -> None:
-        """Add the file that a source ID names, if it exists, whatever its rank and wherever it is."""
-        if (name := file_of(source)) and not self.name_of(source):
-            self._add_file(name)
-        if name and WITH_WAL in source:
-            self._add_archives(self.name_of(source))
+    def add_named(self, readings: Sequence[NamedSnapshot]) -> NamedSnapshot | None:
+        """Add the snapshot that ``--source`` names. Return the first of the ID's ``readings`` whose file exists."""
+        for named in readings:
+            self.add_file(named.file)
+            if name := self.name_of(named.file):
+                if named.with_wal:
+                    self._add_archives(name)
+                return named
+        return None
 
-    def _add_file(self, name: str) -> None:
+    def add_file(self, name: str) -> None:
+        """Add a file if it exists, whatever its rank and wherever it is."""
+        if self.name_of(name):
+            return
         location = locate_supplied(name, self._reader)
         matches = [candidate for candidate in (*self._found, *self._supplied) if candidate.location == location][:1]
         # The ID of a supplied snapshot usually omits its host.

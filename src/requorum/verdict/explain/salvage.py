@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator, Sequence
 
-from requorum.evidence.bases import WITHOUT_AUTH
+from requorum.evidence import source_ids
 from requorum.evidence.salvage import SalvageSummary
 from requorum.messages.phrases import format_count
 from requorum.messages.reasons import Reason
@@ -68,7 +68,7 @@ def warnings(salvage: SalvageSummary | None) -> Iterator[Reason]:
     elif salvage.root_user_lost:
         text = (
             "authentication is on, but the user root is lost, so you may be locked out; supply a backup that has the "
-            f"user, or choose the source whose ID ends in '{WITHOUT_AUTH.strip()}'"
+            f"user, or choose the source whose ID ends in '{source_ids.WITHOUT_AUTH.strip()}'"
         )
         yield Reason(code="salvage-auth-uncertain", subject="root", text=text)
     elif salvage.users_uncertain:

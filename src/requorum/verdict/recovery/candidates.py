@@ -61,7 +61,8 @@ class Candidate:
     - ``end``: the result of the replay. Without a replay, it starts and ends at the same index.
     - ``pieces``: the slices of a merged WAL. Without them, the entries come from the base's own WAL.
     - ``last_resort``: whether other evidence contradicts this data.
-    - ``guessed``: whether nothing shows that the cluster was restored from the base that the whole WAL is replayed onto.
+    - ``since_restore``: whether a whole WAL is replayed onto the snapshot with whose restore it begins.
+    - ``guessed``: whether nothing shows that the restore used this snapshot.
     - ``count``: the writes that it lacks, judged only by its own position on the disks' timeline.
     - ``entries_after``: an upper bound on the raft entries that followed the base, or None if no WAL shows one.
     - ``beyond_wals``: whether it continues past every member's WAL. The revision is then bumped in any case.
@@ -75,6 +76,7 @@ class Candidate:
     pieces: tuple[WalSlice, ...] = ()
     has_checksum: bool
     last_resort: bool = False
+    since_restore: bool = False
     guessed: bool = False
     salvage: SalvageSummary | None = None
     count: Loss
@@ -189,6 +191,7 @@ def to_source(candidate: Candidate) -> Source:
         last_resort=candidate.last_resort,
         salvage=candidate.salvage,
         restore_bump=end.restore_bump,
+        since_restore=candidate.since_restore,
         db_origin=base.data_origin if base else "file",
     )
 

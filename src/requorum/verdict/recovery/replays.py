@@ -4,9 +4,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from requorum.evidence import backup_order
-from requorum.evidence.bases import SINCE_RESTORE, find_base, list_bases
+from requorum.evidence.bases import find_base, list_bases
 from requorum.evidence.model import BaseFit, MergedWal, Survey, WalCopy
 from requorum.evidence.ranges import count, within
+from requorum.evidence.source_ids import SINCE_RESTORE, WITH_WAL
 from requorum.evidence.timelines import is_restored_backup
 from requorum.evidence.wal_timeline import ends_at_archive
 from requorum.verdict.cluster.view import ClusterView
@@ -76,6 +77,7 @@ def replay(merged: MergedWal, survey: Survey, cluster: ClusterView, baseline: Lo
         holder=None if base else next((member for member in survey.members if member.name == merged.follows), None),
         end=result,
         pieces=merged.pieces,
+        since_restore=_is_since_restore(merged, survey),
         has_checksum=base is not None and base.has_checksum,
         count=loss,
         entries_after=entries_after(base_index, baseline, cluster),
@@ -128,7 +130,9 @@ def assumed_restores(
             candidate = replay(assumed.merged, survey, cluster, baseline)
             # Plain puts do not show a bump, so clients may have seen revisions far above the replay's.
             reached = 0 if fit.bump else candidate.revision + FALLBACK_BUMP
-            candidate = replace(candidate, id=fit.base + SINCE_RESTORE, guessed=True, reached=reached)
+            candidate = replace(
+                candidate, id=fit.base + SINCE_RESTORE, since_restore=True, guessed=True, reached=reached
+            )
             yield as_last_resort(candidate, Loss.unknown(Reason("replay-unconfirmed", fit.why)))
 
 
@@ -298,16 +302,22 @@ def _separate_replay(candidate: Candidate, bare: Candidate | None, copy: WalCopy
     return replace(candidate, count=loss, beyond_wals=True)
 
 
+def _is_since_restore(merged: MergedWal, survey: Survey) -> bool:
+    """Return whether the operator or a run's record says that the WAL begins with the restore of this snapshot."""
+    fit = survey.fit_of(merged.base, merged.follows)
+    return bool(fit and fit.stated) and all(member.name != merged.base for member in survey.members)
+
+
 def _source_id(merged: MergedWal, survey: Survey) -> str:
     members = {member.name for member in survey.members}
     suffix = "" if merged.follows in members else f" ({merged.follows})"
     if merged.base in members:
         return f"merged log on {merged.base}'s db{suffix}"
-    if (fit := survey.fit_of(merged.base, merged.follows)) and fit.stated:
+    if _is_since_restore(merged, survey):
         return f"{merged.base}{SINCE_RESTORE}{suffix}"
     if merged.base:
         is_first = merged is next((other for other in survey.merged if other.base == merged.base), None)
-        return f"{merged.base} + WAL" + ("" if is_first else f" ({merged.follows})")
+        return merged.base + WITH_WAL + ("" if is_first else f" ({merged.follows})")
     holders = {wal_slice.member for wal_slice in merged.pieces}
     return (
         f"{holders.pop()}: log from its first entry"

@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.evidence.bases import Base, Holder, list_damaged, salvage_id, salvaged_name
+from requorum.evidence import source_ids
+from requorum.evidence.bases import Base, Holder, list_damaged
 from requorum.evidence.model import DbEvidence, MemberEvidence, SalvagedDb, Survey, known
 from requorum.messages.phrases import format_count
 from requorum.verdict.cluster.origin import find_origin
@@ -35,7 +36,7 @@ def worth_salvaging(survey: Survey, verdict: Verdict, source_id: str) -> list[Ho
     elif any(source.loss.at_most == 0 for source in verdict.sources):
         wanted = [holder for holder in wanted if _hides_its_end(holder, verdict.sources[0])]
     holders: list[Holder] = [*survey.members, *survey.snapshots]
-    return [holder for holder in holders if holder in wanted or holder.name == salvaged_name(source_id)]
+    return [holder for holder in holders if holder in wanted or holder.name == source_ids.salvaged_name(source_id)]
 
 
 def _hides_its_end(holder: Holder, best: Source) -> bool:
@@ -129,7 +130,9 @@ def _candidate(salvaged: SalvagedDb, db: DbEvidence, survey: Survey) -> Candidat
     for snapshot in survey.snapshots:
         if snapshot.name == salvaged.name:
             base = replace(base, data_origin=snapshot.data_origin)
-    source_id = salvage_id(salvaged.name, auth_disabled=bool(salvaged.summary and salvaged.summary.auth_disabled))
+    source_id = source_ids.of_salvage(
+        salvaged.name, auth_disabled=bool(salvaged.summary and salvaged.summary.auth_disabled)
+    )
     incomplete = next(warnings(salvaged.summary), None) is not None
     count = Loss.unknown(Reason("db-salvaged", _INCOMPLETE if incomplete else _NO_BOUND))
     if salvaged.superseded_by:

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import Literal
 
+from requorum.evidence import source_ids
 from requorum.evidence.model import Survey, Unknown
 from requorum.evidence.stores import ArchivedWal, MissedBackup, StoreProblem, archive_path, id_in
 from requorum.messages.long_lists import abridged
@@ -107,7 +108,7 @@ def missed(survey: Survey, known: Sequence[Finding]) -> MissedBackup | None:
     if backup.archive_is_ahead:
         return backup
     members = {member.name for member in survey.members}  # a fit with the archive or a copy says nothing of the disks
-    fits = [fit for fit in survey.fits if fit.base == f"snapshot {backup.path}" and fit.follows in members]
+    fits = [fit for fit in survey.fits if fit.base == source_ids.of_snapshot(backup.path) and fit.follows in members]
     in_wal = any(fit.kind == "proven" for fit in fits)
     return None if in_wal and not _continues_disks(backup, known) else backup
 
