@@ -11,7 +11,7 @@ from requorum.datafiles.files import files_of
 from requorum.hosts.connection import Connections, LocalConnection
 from requorum.hosts.ssh.address import HERE
 from requorum.survey.readers import backups
-from requorum.survey.snapshots import selection, shell_listing
+from requorum.survey.snapshots import shell_listing, supplied
 from requorum.survey.snapshots.candidates import BackupReader
 from tests.contract.test_shell_parity import local_shell
 
@@ -62,7 +62,7 @@ def test_backup_on_a_host_without_python_is_copied_with_its_wal(shelf, tmp_path)
     copies = Copies()
     mirror = copies.mirror(local_shell(), tmp_path / "copies", lambda *_: None)
     reader = BackupReader(files=files_of(Connections({"m1": HERE})).through({"m1": mirror}), in_full=True)
-    (snapshot,) = reader.read(selection.expand_supplied([f"m1:{shelf}/copy"], reader).listed)
+    (snapshot,) = reader.read(supplied.expand_supplied([f"m1:{shelf}/copy"], reader).listed)
     assert snapshot.sound_db.status.live_keys
     assert list(mirror.path(snapshot.wal_dir).glob("*.wal"))
     copies.close()

@@ -239,12 +239,12 @@ def _parse_danger(saved: str) -> Json:
     return finding if code == UNSPECIFIED else {**finding, "code": code}
 
 
-def _source(data: Json) -> Json:
+def _upgrade_source(data: Json) -> Json:
     return {"since_restore": " + WAL since restore" in str(data.get("id")), **data}
 
 
 _CONVERTERS: dict[str, Callable[[Json], Json]] = {
-    "Source": _source,
+    "Source": _upgrade_source,
     "Unknown": _upgrade_unknown,
     "LogEvidence": _upgrade_wal,
     "Comparison": _upgrade_comparison,

@@ -57,7 +57,8 @@ from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import causes, data_dir, disk_layout
 from requorum.survey.snapshots import places
 from requorum.survey.snapshots.candidates import BackupReader
-from requorum.survey.snapshots.selection import Selection, Supplied, expand_supplied
+from requorum.survey.snapshots.selection import Selection
+from requorum.survey.snapshots.supplied import Supplied, expand_supplied
 
 if TYPE_CHECKING:
     from requorum.survey.snapshots.stored import StoredBackups

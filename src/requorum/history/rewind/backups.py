@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from requorum.evidence.model import Unknown
 from requorum.evidence.store_search import StoreSearch
 from requorum.history.rewind.finder import Finder
-from requorum.survey.snapshots import candidates, found, selection
+from requorum.survey.snapshots import candidates, found, supplied
 from requorum.survey.snapshots.candidates import BackupReader, Candidate
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.stored import StoredBackups
@@ -22,7 +22,7 @@ def choose(finder: Finder, places: Sequence[str], search: StoreSearch, local: Se
     members, revision = finder.survey.members, finder.revision
     disks, reader = Disks.of(members), BackupReader(files=finder.files, in_full=True)
     listed = found.search(found.usual_places(members, reader, local), members, disks, reader, "")[0]
-    for pattern, listing in reader.search([selection.locate_supplied(place, reader) for place in places]).items():
+    for pattern, listing in reader.search([supplied.locate_supplied(place, reader) for place in places]).items():
         listed += [candidates.from_file(pattern.host, file) for file in listing.files]
     stored = StoredBackups(search, reader.files, refresh=True)
     finder.obstacles += [f"cannot read the backup store {item.subject}: {item.text}" for item in stored.failures]

@@ -1,4 +1,8 @@
-"""Find the backups that nobody supplied, and decide which of them a survey should include."""
+"""Find the backups that nobody supplied, and decide which of them a survey should include.
+
+:func:`search` lists the usual places, and reads only headers. :func:`read_ahead` then opens the backups that have more
+than the disks, and :func:`read_fallbacks` those that can stand in for damaged disks.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -13,6 +17,7 @@ from requorum.survey.snapshots.candidates import BackupReader, Candidate
 from requorum.survey.snapshots.disks import Disks, member_ids
 
 Wanted = dict[Location, tuple[MemberEvidence | None, places.Place]]
+"""The patterns to search, each with its member and what is usually kept there."""
 MAX_NEARBY = 8
 """The maximum number of dbs in and next to the data dirs that every survey reads."""
 
@@ -101,12 +106,14 @@ def _mark_rolled_back(listed: Sequence[Candidate], members: Sequence[MemberEvide
 def read_ahead(listed: Sequence[Candidate], disks: Disks, reader: BackupReader) -> list[SnapshotEvidence]:
     """Read the best backups that are ahead of every disk, unless a rollback explains their lead."""
     given_up = [candidate.header for candidate in listed if candidate.role == "rolled back" and candidate.header]
-    ahead = [
-        candidate
-        for candidate in listed
-        if candidate.role == "backup" and (db := candidate.header) and db.sound and disks.are_behind(candidate)
-        if not any(member_ids(db) & member_ids(other) and db.revision <= other.revision for other in given_up)
-    ]
+    ahead = []
+    for candidate in listed:
+        db = candidate.header
+        if candidate.role != "backup" or db is None or not db.sound or not disks.are_behind(candidate):
+            continue
+        # A timer may have backed up a cluster that the operator then rolled back on purpose.
+        if not any(member_ids(db) & member_ids(other) and db.revision <= other.revision for other in given_up):
+            ahead.append(candidate)
     return shortlist.read_best(ahead, disks, reader.read, reader.release)
 
 
@@ -118,28 +125,34 @@ def read_fallbacks(
     Backups of this incarnation come first. Any other must be more recent than the usable dbs and found backups.
     Data that was given up on purpose never competes with a member's db, a supplied backup, or one that a WAL continues.
     """
-
-    def is_current(candidate: Candidate) -> bool:
-        if candidate.header is None and candidate.location.data_origin == "stored-backup":
-            return True  # it has lost its manifest, so only its records can tell
-        if disks.ids:
-            return candidate.role != "rolled back" and disks.shares_ids(candidate.header)
-        return candidate.role == "backup"
-
-    best = shortlist.read_best([*filter(is_current, listed)], disks, reader.read, reader.release)
+    current = [candidate for candidate in listed if _may_be_current(candidate, disks)]
+    best = shortlist.read_best(current, disks, reader.read, reader.release)
     usable = [snapshot for snapshot in (*chosen, *best) if snapshot.sound_db]
     locations = set(map(candidates.location_of, usable))
     newest = max([disks.written, *(candidate.taken for candidate in listed if candidate.location in locations)])
-    has_base = any(snapshot.sound_db and disks.shares_ids(snapshot.sound_db) for snapshot in usable)
-    has_data = disks.dbs or (disks.wals and has_base) or any(not snapshot.found for snapshot in usable)
-    others = [
-        candidate
-        for candidate in listed
-        if not is_current(candidate) and candidate.taken > newest and (candidate.role == "backup" or not has_data)
-    ]
-    best += shortlist.read_best(others, disks, reader.read, reader.release)
-    return [
-        snapshot
-        for snapshot in best
-        if not (isinstance(snapshot.db, Unknown) and snapshot.db.code in (*NO_DATA_CODES, "invalid"))
-    ]
+    # Another incarnation matters only if it ran later, as when the disks are from before a restore.
+    later = [other for other in listed if not _may_be_current(other, disks) and other.taken > newest]
+    if _has_data(usable, disks):
+        later = [other for other in later if other.role == "backup"]
+    best += shortlist.read_best(later, disks, reader.read, reader.release)
+    return [snapshot for snapshot in best if not _is_no_backup(snapshot)]
+
+
+def _may_be_current(candidate: Candidate, disks: Disks) -> bool:
+    """Return whether a backup may be of the same incarnation of the cluster as the disks."""
+    if candidate.header is None and candidate.location.data_origin == "stored-backup":
+        return True  # it has lost its manifest, so only its records can tell
+    if disks.ids:
+        return candidate.role != "rolled back" and disks.shares_ids(candidate.header)
+    return candidate.role == "backup"
+
+
+def _has_data(usable: Sequence[SnapshotEvidence], disks: Disks) -> bool:
+    """Return whether there is a member's db, a supplied backup, or a backup that a WAL may continue."""
+    if disks.dbs or any(not snapshot.found for snapshot in usable):
+        return True
+    return bool(disks.wals) and any(disks.shares_ids(snapshot.sound_db) for snapshot in usable)
+
+
+def _is_no_backup(snapshot: SnapshotEvidence) -> bool:
+    return isinstance(snapshot.db, Unknown) and snapshot.db.code in (*NO_DATA_CODES, "invalid")

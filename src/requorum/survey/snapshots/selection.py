@@ -1,4 +1,11 @@
-"""Assemble the snapshots of one survey from the supplied and the found backups."""
+"""Decide which backups one survey reads. There may be thousands, and reading one can take minutes.
+
+1. Every survey reads what could show that the disks are not the latest data: see :class:`Selection`.
+2. If the disks cannot supply every write, it adds the best of the other backups: :meth:`Selection.add_fallbacks`.
+3. Last, it adds the file that ``--source`` names: :meth:`Selection.add_named`.
+
+A stored backup brings the entries that the WAL archive has after it.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -16,89 +23,10 @@ from requorum.hosts.location import Location
 from requorum.survey.snapshots import archives, candidates, found, shortlist
 from requorum.survey.snapshots.candidates import BackupReader, Candidate
 from requorum.survey.snapshots.disks import Disks
+from requorum.survey.snapshots.supplied import Supplied, locate_supplied, read_best
 
 if TYPE_CHECKING:
     from requorum.survey.snapshots.stored import StoredBackups
-
-import contextlib
-from dataclasses import dataclass
-from pathlib import Path
-
-from requorum.datafiles import layouts
-from requorum.errors import RequorumError
-from requorum.evidence.model import Unknown
-from requorum.hosts.location import parse_location
-from requorum.survey.readers import backups
-
-MAX_NAMED = 32
-"""The number of files that are all read if they are named one by one. More are treated like a directory."""
-SPARES = 2
-"""The number of extra backups to keep in a plan if a host has no Python. Its files are verified only after fencing."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Supplied:
-    """The evidence of the named files and failed searches, and the ``listed`` backups that remain to choose from."""
-
-    snapshots: Sequence[SnapshotEvidence]
-    listed: Sequence[Candidate]
-
-
-def locate_supplied(name: str | Path, reader: BackupReader) -> Location:
-    """Convert a local path or ``HOST:/PATH`` to an absolute location. A stored backup keeps its path."""
-    location = parse_location(str(name), reader.files.hosts)
-    if location.data_origin == "stored-backup":
-        return location
-    return location if location.host and location.is_absolute else Location("", str(Path(name).absolute()))
-
-
-def expand_supplied(names: Sequence[str | Path], reader: BackupReader) -> Supplied:
-    """Read the files that are named one by one, and list the directories and globs."""
-    named, listed, wals, problems = [], [], [], []
-    locations = [locate_supplied(name, reader) for name in names]
-    unlisted = [Candidate(location=location) for location in locations if location.data_origin == "stored-backup"]
-    for pattern, listing in reader.search([location for location in locations if location.is_absolute]).items():
-        matches = [candidates.from_file(pattern.host, file) for file in listing.files]
-        problem = listing.problem
-        if wal := listing.is_directory and _wal_without_db(pattern, reader):
-            wals.append(wal)
-        if [match.location for match in matches] == [pattern]:
-            named += matches
-        elif matches:
-            listed += [replace(match, origin=str(pattern)) for match in matches]
-        elif wal:
-            pass
-        elif listing.is_directory or backups.is_glob(pattern.path):
-            text = "no backup was found in this directory" if listing.is_directory else "no backup matches this pattern"
-            problem = problem or Unknown(code="absent", unknown=text)
-        elif problem is None:
-            unlisted.append(Candidate(location=pattern))  # reading it gives the exact reason
-        if problem:
-            problems.append(SnapshotEvidence(path=pattern.path, host=pattern.host, db=problem))
-    if len(named) > MAX_NAMED:
-        named, listed = [], [*named, *listed]
-    return Supplied(snapshots=[*reader.read([*named, *unlisted]), *wals, *problems], listed=listed)
-
-
-def _wal_without_db(directory: Location, reader: BackupReader) -> SnapshotEvidence | None:
-    """Return the evidence for a WAL directory, or for a data dir that has lost its db."""
-    with contextlib.suppress(RequorumError, OSError):  # the listing reports a failure
-        member = layouts.find(reader.files.host(directory.host), Path(directory.path))
-        if member and member.wal_dir and not member.db:
-            wal_dir = str(member.wal_dir)
-            return SnapshotEvidence(path=directory.path, host=directory.host, db=candidates.ONLY_WAL, wal_dir=wal_dir)
-    return None
-
-
-def _read_best(listed: Sequence[Candidate], disks: Disks, reader: BackupReader) -> list[SnapshotEvidence]:
-    """Read the best of the listed backups. If all belong to other clusters, read the newest, so that it is reported."""
-    if disks.live and not reader.in_full:
-        # A quick survey compares no records, so it would take an abandoned timeline for writes that the cluster lost.
-        listed = [*filter(disks.predate, listed)] or listed
-    verifiable = all(reader.files.host(host).has_python for host in {candidate.location.host for candidate in listed})
-    spares = 0 if verifiable or disks.live else SPARES
-    best = shortlist.read_best(listed, disks, reader.read, reader.release, spares=spares)
-    return best or reader.read(sorted(listed, key=lambda candidate: candidate.taken)[-1:])
 
 
 class Selection:
@@ -122,27 +50,35 @@ class Selection:
         self._read: dict[Location, SnapshotEvidence] = {}
         self._archives: dict[str, ArchivedWal] = {}
         member_dbs = {found.locate(member, path, reader) for member in members for path in _db_paths(member)}
+
         self._add(given.snapshots)
         self._supplied = self._without(given.listed, member_dbs)
-        self._add(_read_best(self._supplied, disks, reader))
-        wanted = found.usual_places(members, reader, local_places)
-        self.searched = found.describe(wanted)
-        listed, self._problems = found.search(wanted, members, disks, reader, own_run)
+        self._add(read_best(self._supplied, disks, reader))
+
+        places = found.usual_places(members, reader, local_places)
+        self.searched = found.describe(places)
+        listed, self._problems = found.search(places, members, disks, reader, own_run)
         known = {*member_dbs, *self._read}
         self._found = self._without(listed, known)
-        owner = disks
-        if not (disks.ids or disks.identity.peer_urls):  # only the supplied backups identify the cluster
-            dbs = filter(None, (snapshot.sound_db for snapshot in self._read.values()))
-            urls = frozenset(url for db in dbs for url in identity.of_db(db).peer_urls)
-            owner = replace(disks, identity=replace(disks.identity, peer_urls=urls))
-        nearby = [candidate for candidate in found.nearby(members, owner, reader) if candidate.location not in known]
-        self._add(reader.read(nearby[: found.MAX_NEARBY]))
+        self._add_nearby(members, known)
         self._add(found.read_ahead(self._found, disks, reader))
+
         if stored:
             self._found += self._without(stored.candidates(disks), known)
             ahead = shortlist.read_best(stored.ahead(disks), disks, reader.read, reader.release)
             self._add(stored.without_needless(ahead, disks))
             self._add_archives()
+
+    def _add_nearby(self, members: Sequence[MemberEvidence], known: set[Location]) -> None:
+        """Add this cluster's dbs in and next to the data dirs."""
+        owner = self._disks
+        if not (owner.ids or owner.identity.peer_urls):
+            # The disks were wiped, so only the supplied backups identify the cluster.
+            dbs = filter(None, (snapshot.sound_db for snapshot in self._read.values()))
+            urls = frozenset(url for db in dbs for url in identity.of_db(db).peer_urls)
+            owner = replace(owner, identity=replace(owner.identity, peer_urls=urls))
+        nearby = [db for db in found.nearby(members, owner, self._reader) if db.location not in known]
+        self._add(self._reader.read(nearby[: found.MAX_NEARBY]))
 
     def _add(self, snapshots: Iterable[SnapshotEvidence]) -> None:
         for snapshot in self._reader.with_other_entries([*snapshots]):
