@@ -9,7 +9,7 @@ from requorum.evidence.model import (
     Survey,
     Unknown,
 )
-from requorum.verdict import model, start_checks
+from requorum.verdict import model, source_list, start_checks
 from requorum.verdict.cause import find_cause
 from requorum.verdict.checks import backup_search, failed_start, hidden_data, leftovers, packing
 from requorum.verdict.checks import start as start_findings
@@ -30,16 +30,16 @@ from requorum.verdict.explain.text import (
     loss_text,
     start_summary,
 )
-from requorum.verdict.loss.cross_check import cross_check_source, cross_check_start
+from requorum.verdict.loss.cross_check import cross_check_start
 from requorum.verdict.loss.quorum_proof import build_quorum_proof, start_loss
 from requorum.verdict.loss.torn_tail import drop_torn_tails
 from requorum.verdict.model import Finding, QuorumProof, Source, StartAsIs, Verdict
-from requorum.verdict.recovery import ranking, replays, salvages, stores
-from requorum.verdict.recovery.candidates import Candidate, to_source
-from requorum.verdict.recovery.ranking import TimelineCase
+from requorum.verdict.recovery import excluded_disks, salvages, stores
+from requorum.verdict.recovery.candidates import Candidate
 from requorum.verdict.recovery.start_as_is import start_as_is
+from requorum.verdict.recovery.timeline_case import TimelineCase, evaluate_timeline
 from requorum.verdict.rules import Clusters, Facts, ReadState, Rule, TimelineState, rule_for
-from requorum.verdict.timeline_choice import choose_timeline, describe_missing_db, longest_branch, manual_choice_reason
+from requorum.verdict.timeline_choice import choose_timeline, manual_choice_reason
 
 _ONLY_UNCOUNTED_DISKS = (
     "every disk that has data was excluded from the recovery (the findings explain why); you must decide "
@@ -64,6 +64,7 @@ class _Observed:
     no_start: Reason[NoStartCode] | None
     candidates: Sequence[Candidate]
     sources: tuple[Source, ...]
+    first_source_by: str
     disagreement: str
     unread: Reason[ReadState] | None
     hazards: tuple[str, ...] = ()
@@ -100,7 +101,7 @@ def decide(survey: Survey, *, keep_source: str = "", only_set_aside: Doubt | Non
     if len(views) == 1:
         survey, torn_tails = drop_torn_tails(survey, views[0])
         views = cluster_views(survey) if torn_tails else views
-    cases = [ranking.rank_timeline(survey, view, keep_source) for view in views]
+    cases = [evaluate_timeline(survey, view, keep_source) for view in views]
     case, choice = choose_timeline(survey, cases)
     cluster = case.cluster
     observed = _observe(survey, case, cases, choice)
@@ -131,9 +132,9 @@ def decide(survey: Survey, *, keep_source: str = "", only_set_aside: Doubt | Non
         refusal = failed_start.refusal(survey, observed.start.members, observed.sources) or refusal
     candidates = observed.candidates
     if observed.disagreement and outcome == model.UNDECIDED:
-        candidates = ranking.with_cross_check(survey, cluster, candidates, observed.disagreement)
-        if not observed.live.serving:
-            candidates = ranking.with_uncounted(candidates, ranking.uncounted_dbs(survey, cases))
+        candidates = source_list.with_disagreement(survey, cluster, candidates, observed.disagreement)
+        if not observed.live.serving:  # the operator must now choose, and the missed writes may be on such a disk
+            candidates = excluded_disks.append(candidates, excluded_disks.candidates(survey, cases))
     return Verdict(
         kind=rule.outcome,
         cluster=cluster_name(survey.cluster, cluster.cluster_id),
@@ -143,7 +144,7 @@ def decide(survey: Survey, *, keep_source: str = "", only_set_aside: Doubt | Non
         proof=proof,
         findings=findings,
         start=observed.start if rule.outcome == model.START_AS_IS else None,
-        sources=ranking.to_sources(candidates, only_set_aside),
+        sources=source_list.to_sources(candidates, only_set_aside),
         unsurveyed=cluster.unsurveyed,
         refusal=refusal.text,
         refusal_hint=refusal.hint,
@@ -162,6 +163,7 @@ def decide(survey: Survey, *, keep_source: str = "", only_set_aside: Doubt | Non
         since=find_origin(cluster),
         member_states=tuple(map(state_of, survey.members)),
         cause=find_cause(survey, findings),
+        first_source_by=observed.first_source_by,
     )
 
 
@@ -191,58 +193,37 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
     """Compute the inputs to the rule table for the chosen timeline."""
     cluster = case.cluster
     live = check_live_cluster(survey, cluster, _snapshots_ahead(case))
-    start, no_start = start_as_is(survey, cluster, case.baseline)
-    if start is not None and (ahead := _ahead_of_disks(case)):
-        start, no_start = None, ahead
-    if start is not None and (missed := survey.stores.missed) and missed.archive_is_ahead:
-        start, no_start = None, Reason("snapshot-ahead", stores.describe(missed))
-    question = manual_choice_reason(survey, case, cases, can_start=start is not None)
-    if question is None and (text := stores.question(survey, case.findings, case.sources)):
-        question = Reason("stored backup", f"{text}; you must choose which data to keep")
-    if question is None and choice == "open":
-        question = Reason("open", _TIMELINES_DIVERGE)
-    uncounted = [] if live.serving else ranking.uncounted_dbs(survey, cases)
-    clusters = cluster.ambiguous
-    excluded_ahead = ranking.uncounted_ahead(case, uncounted)
-    has_source = any(source.member or not excluded_ahead for other in cases for source in other.sources)
-    if clusters is None and not cluster.tie and uncounted and not has_source:
-        clusters = Reason("uncounted", _ONLY_UNCOUNTED_DISKS)
+    start, no_start = _safe_start(survey, case)
+    excluded = [] if live.serving else excluded_disks.candidates(survey, cases)
+
+    # What must the operator decide? That determines which sources are listed.
+    clusters = _cluster_question(case, cases, excluded)
     tie = cluster.tie and f"the members' data differs, and no majority of them agrees: {cluster.tie}"
-    ambiguous = text_of(cluster.ambiguous) or tie
-    if ambiguous or ((clusters or question) and len(cases) > 1):
-        intact = ranking.across_timelines(cases, ambiguous or describe_missing_db(case, cases))
-        if choice == "open" and not ambiguous:
-            intact = ranking.most_complete_first(intact, longest_branch(cases))
-    else:
-        intact = [*case.candidates] or uncounted
-    if clusters or question:
-        intact = ranking.with_uncounted(intact, uncounted)
-        intact = ranking.most_complete_first(intact, ranking.last_successor(survey, case, excluded_ahead))
-    intact = ranking.inflated_last(survey, intact)
-    disagreement = ""
+    question = _data_question(survey, case, cases, choice, can_start=start is not None)
+    situation = source_list.Situation(
+        survey=survey,
+        case=case,
+        cases=cases,
+        excluded=excluded,
+        ambiguous=text_of(cluster.ambiguous) or tie,
+        asks_cluster=clusters is not None,
+        asks_data=question is not None,
+        branches_diverge=choice == "open",
+        can_start=start is not None,
+    )
+    candidates, first_source_by = source_list.list_candidates(situation)
+    sources = source_list.to_sources(candidates)
+
+    # The order is final. Count the loss of what would be done a second time.
+    unread = _unread_data(survey)
     if start is not None:
         disagreement = cross_check_start(survey, start)
-    elif intact:
-        disagreement = cross_check_source(survey, to_source(intact[0]), cluster.cluster_id)
-    unread = (
-        _unread_dbs(survey)
-        or leftovers.unread_data_reason(survey)
-        or packing.unread_reason(survey)
-        or stores.unread_reason(survey)
-        or failed_start.unread_reason(survey)
-    )
-    unclear = bool(clusters or tie or len(cases) > 1 or stores.missed(survey, case.findings))
-    unclear = unclear or any(finding.code == "snapshot-unconfirmed" for finding in case.findings)
-    if question is not None and start is None:
-        intact = ranking.most_complete_first(intact, replays.most_complete(survey, case.sources))
-    if question is not None and (replay := replays.beyond_unused_restore(survey, cluster, case.sources)):
-        intact = ranking.most_complete_first(intact, replay.id)
-    candidates = ranking.with_salvages(survey, cluster, None if unclear else case.baseline, intact)
-    sources = ranking.to_sources(candidates)
-    if start is None:
+    else:
+        disagreement = source_list.cross_check(survey, cluster, candidates)
+        # A volume that is not mounted may hold newer data than every source, so that question comes before any other.
         question = hidden_data.question(survey, sources) or question
-    if question is None and start is None and not disagreement:
-        question = salvages.question(survey, sources, text_of(unread))
+        if question is None and not disagreement:
+            question = salvages.question(survey, sources, text_of(unread))
     return _Observed(
         clusters=clusters,
         live=live,
@@ -252,8 +233,61 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
         no_start=no_start,
         candidates=candidates,
         sources=sources,
+        first_source_by=first_source_by,
         disagreement=disagreement,
         unread=unread or salvages.unread_reason(survey) or backup_search.unread_reason(survey),
+    )
+
+
+def _safe_start(survey: Survey, case: TimelineCase) -> tuple[StartAsIs | None, Reason[NoStartCode] | None]:
+    """Return how the members can start on their own files without losing a write, or else why they cannot."""
+    start, no_start = start_as_is(survey, case.cluster, case.baseline)
+    if start is None:
+        return None, no_start
+    # Disks that were reverted together, as by VM snapshots, look intact. Only evidence from elsewhere shows the loss.
+    if ahead := _ahead_of_disks(case):
+        return None, ahead
+    if (missed := survey.stores.missed) and missed.archive_is_ahead:
+        return None, Reason("snapshot-ahead", stores.describe(missed))
+    return start, no_start
+
+
+def _cluster_question(
+    case: TimelineCase, cases: Sequence[TimelineCase], excluded: Sequence[Candidate]
+) -> Reason[Clusters] | None:
+    """Return why the operator must say which disks are the cluster, or None."""
+    if case.cluster.ambiguous:
+        return case.cluster.ambiguous
+    if case.cluster.tie or not excluded:
+        return None
+    sources = [source for other in cases for source in other.sources]
+    if excluded_disks.ahead_of(case, excluded):
+        # An old backup must not win unasked just because the disks with later data were excluded.
+        sources = [source for source in sources if source.member]
+    return None if sources else Reason("uncounted", _ONLY_UNCOUNTED_DISKS)
+
+
+def _data_question(
+    survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], choice: TimelineState, *, can_start: bool
+) -> Reason[TimelineState] | None:
+    """Return the first reason why the operator must choose which data to keep, or None."""
+    if question := manual_choice_reason(survey, case, cases, can_start=can_start):
+        return question
+    if text := stores.question(survey, case.findings, case.sources):
+        return Reason("stored backup", f"{text}; you must choose which data to keep")
+    if choice == "open":
+        return Reason("open", _TIMELINES_DIVERGE)
+    return None
+
+
+def _unread_data(survey: Survey) -> Reason[ReadState] | None:
+    """Return the first place that could not be read. It may hold the newest data, so nothing may be called gone."""
+    return (
+        _unread_dbs(survey)
+        or leftovers.unread_data_reason(survey)
+        or packing.unread_reason(survey)
+        or stores.unread_reason(survey)
+        or failed_start.unread_reason(survey)
     )
 
 

@@ -136,6 +136,16 @@ class Loss:
         """Whether the loss has a known upper bound."""
         return self.at_most >= 0
 
+    @property
+    def proven(self) -> bool:
+        """Whether the loss has an upper bound that no unread disk can exceed."""
+        return self.known and not self.unproven
+
+    @property
+    def known_exactly(self) -> bool:
+        """Whether ``at_most`` is the number of lost writes, and not only a bound."""
+        return self.known and self.exact
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RolledBackWrites:
@@ -336,6 +346,7 @@ class Verdict:
     - ``since``: how far back the loss is counted, or None if no WAL reaches back to the cluster's beginning.
     - ``member_states``: whether each member is serving, is down or was not examined. Older verdicts lack it.
     - ``cause``: why members are down, or None if none was shown to be.
+    - ``first_source_by``: the criterion that put the first source above the second, or empty.
     """
 
     schema: Literal["requorum/Verdict/v1"] = "requorum/Verdict/v1"
@@ -366,6 +377,7 @@ class Verdict:
     since: Origin | None = None
     member_states: tuple[MemberState, ...] = ()
     cause: Cause | None = None
+    first_source_by: str = ""
 
     @property
     def all_serving(self) -> bool:

@@ -12,7 +12,7 @@ from requorum.verdict.explain import rolled_back
 from requorum.verdict.loss.incarnations import other_incarnation_dbs
 from requorum.verdict.loss.proof_gaps import has_pre_fork_majority
 from requorum.verdict.recovery import backup_timelines, replays
-from requorum.verdict.recovery.ranking import TimelineCase
+from requorum.verdict.recovery.timeline_case import TimelineCase
 from requorum.verdict.rules import TimelineState
 
 MAX_EARLY_FORK_INDEX = 32

@@ -26,6 +26,7 @@ from requorum.verdict.checks.members import describe_unusable, is_inaccessible, 
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.summary import Headline, describe_tie, summarize
 from requorum.verdict.model import Finding, Source, Verdict
+from requorum.verdict.recovery import ranking
 from requorum.verdict.rules import describe_facts, rule_reason
 
 _SHOWN: ContextVar[dict[Hashable, object] | None] = ContextVar("shown", default=None)
@@ -166,6 +167,8 @@ class _VerdictPage:
             rule = f"{verdict.rule} ({verdict.rule_code})" if verdict.rule_code else verdict.rule
             for line in (f"rule {rule}: {rule_reason(verdict.rule_code)}", *verdict.proof):
                 self.screen.item("- ", line)
+            if verdict.first_source_by and not verdict.has_quorum:
+                self.screen.item("- ", ranking.explain(verdict.first_source_by))
         elif (omitted or verdict.proof) and _should_print("footer"):
             self._separate(omit)
             self.screen.print(f"add --explain to see {', '.join(omitted) or 'the reasoning'}")

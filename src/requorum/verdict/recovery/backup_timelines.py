@@ -128,12 +128,20 @@ def _looks_just_restored(lower: SnapshotEvidence, higher: SnapshotEvidence) -> b
     )
 
 
+def find_rivals(survey: Survey, cluster: ClusterView, base: str, trusted: Collection[str]) -> list[SnapshotTimeline]:
+    """Return the conflicting timelines of ``trusted`` snapshots, if ``base`` is on one and the disks do not confirm it."""
+    rivals = [timeline for timeline in survey.snapshot_timelines if _has_own_writes(timeline, survey, trusted)]
+    own = next((timeline for timeline in rivals if base in timeline.snapshots), None)
+    if len(rivals) < 2 or own is None or _is_on_disks(own, survey, cluster):
+        return []
+    return rivals
+
+
 def describe_choice(survey: Survey, cluster: ClusterView, sources: Sequence[Source]) -> str:
     """Describe the candidates if the best source is one of several conflicting snapshots. Otherwise return ""."""
     trusted = {source.base for source in sources if not source.last_resort}
-    rivals = [timeline for timeline in survey.snapshot_timelines if _has_own_writes(timeline, survey, trusted)]
-    best = next((timeline for timeline in rivals if sources[0].base in timeline.snapshots), None)
-    if len(rivals) < 2 or best is None or _is_on_disks(best, survey, cluster):
+    rivals = find_rivals(survey, cluster, sources[0].base, trusted) if sources else []
+    if not rivals:
         return ""
     return "the snapshots may be from different timelines: " + "; ".join(_describe(rival, survey) for rival in rivals)
 

@@ -8,6 +8,7 @@ of other evidence. Two invariants hold:
 - :func:`to_source` is the only constructor of :class:`Source`.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Literal
 
@@ -61,9 +62,11 @@ class Candidate:
     - ``end``: the result of the replay. Without a replay, it starts and ends at the same index.
     - ``pieces``: the slices of a merged WAL. Without them, the entries come from the base's own WAL.
     - ``last_resort``: whether other evidence contradicts this data.
+    - ``excluded``: whether it is from a disk that no timeline counts.
     - ``since_restore``: whether a whole WAL is replayed onto the snapshot with whose restore it begins.
     - ``guessed``: whether nothing shows that the restore used this snapshot.
     - ``count``: the writes that it lacks, judged only by its own position on the disks' timeline.
+    - ``ranked_by``: the loss with the adjustments that count for the order of the sources, if there are any.
     - ``entries_after``: an upper bound on the raft entries that followed the base, or None if no WAL shows one.
     - ``beyond_wals``: whether it continues past every member's WAL. The revision is then bumped in any case.
     - ``reached``: the highest revision that clients may have seen, on any timeline.
@@ -76,11 +79,13 @@ class Candidate:
     pieces: tuple[WalSlice, ...] = ()
     has_checksum: bool
     last_resort: bool = False
+    excluded: bool = False
     since_restore: bool = False
     guessed: bool = False
     salvage: SalvageSummary | None = None
     count: Loss
     adjustments: tuple[Adjustment, ...] = ()
+    ranked_by: Loss | None = None
     since: Origin | None = None
     entries_after: int | None = None
     beyond_wals: bool = False
@@ -103,6 +108,16 @@ class Candidate:
         return self.holder.name if self.holder else self.db_member
 
     @property
+    def from_snapshot(self) -> bool:
+        """Whether the base is a snapshot or another db that no member uses."""
+        return self.base is not None and not self.member
+
+    @property
+    def uses_backup(self) -> bool:
+        """Whether its db or any of its entries come from elsewhere than the members' disks."""
+        return self.from_snapshot or any(piece.data_origin != "member-disk" for piece in self.pieces)
+
+    @property
     def kind(self) -> Literal["own log", "merged log", "bare db", "snapshot"]:
         """The kind of source (see :class:`Source`)."""
         if self.pieces:
@@ -115,6 +130,11 @@ class Candidate:
     def revision(self) -> int:
         """The predicted revision. It is an upper bound unless :attr:`revision_exact` is true."""
         return self.end.revision
+
+    @property
+    def kept_revisions(self) -> int:
+        """The number of revisions that it is expected to have in full."""
+        return self.revision - (self.salvage.lost_revisions if self.salvage else 0)
 
     @property
     def revision_exact(self) -> bool:
@@ -130,6 +150,23 @@ class Candidate:
         if self.kept_until and not loss.proven_none:
             loss = replace(loss, kept_until=self.kept_until)
         return replace(loss, since=self.since) if self.since and loss.known else loss
+
+    @property
+    def ranked_loss(self) -> Loss:
+        """The loss by which it is compared with other candidates."""
+        return self.ranked_by or self.count
+
+    def ranked_by_current_loss(self) -> "Candidate":
+        """Return the candidate, to be compared by its loss as it is now. Later adjustments do not change the order."""
+        return replace(self, ranked_by=self.loss)
+
+
+def without_repeats(candidates: Iterable[Candidate]) -> list[Candidate]:
+    """Keep the first candidate with each ID. One base can be planned for several WALs, and for several timelines."""
+    first: dict[str, Candidate] = {}
+    for candidate in candidates:
+        first.setdefault(candidate.id, candidate)
+    return list(first.values())
 
 
 def bare(base: Base, source_id: str, count: Loss, index: int = 0) -> Candidate:
@@ -198,4 +235,4 @@ def to_source(candidate: Candidate) -> Source:
 
 def loss_order(loss: Loss) -> tuple[bool, int, bool, bool]:
     """Return a sort key that puts bounded losses first, smallest first. Ties favor proven counts, then exact ones."""
-    return not loss.known, loss.at_most, bool(loss.unproven) or not loss.known, not (loss.exact and loss.known)
+    return not loss.known, loss.at_most, not loss.proven, not loss.known_exactly

@@ -1,6 +1,5 @@
 """Provide the candidates that start from a member's db: alone, or with the member's own WAL."""
 
-from collections.abc import Collection
 from dataclasses import replace
 
 from requorum.evidence.bases import Base, is_damaged, list_bases
@@ -75,17 +74,6 @@ def rejected_dbs(survey: Survey, cluster: ClusterView, baseline: LossBaseline) -
             if merged.base == member.name and merged.follows in counted and merged.tail.revision > own[0].revision:
                 found.append(candidates.as_last_resort(replays.replay(merged, survey, cluster, baseline), own[0].count))
     return found
-
-
-def uncounted_dbs(survey: Survey, counted: Collection[str]) -> list[Candidate]:
-    """Return the intact dbs of the members that are not in ``counted``, as last resorts, highest revision first.
-
-    Examples are the dbs of removed members, copied disks and accidental one-member clusters.
-    """
-    doubt: Doubt = Reason("not-counted", "the disk cannot be trusted to contain this cluster's data")
-    excluded = [member for member in survey.members if member.sound_db and member.name not in counted]
-    found = [candidate for member in excluded for candidate in last_resorts(member, doubt)]
-    return sorted(found, key=lambda candidate: (-candidate.revision, candidate.id))
 
 
 def last_resorts(member: MemberEvidence, doubt: Doubt) -> list[Candidate]:

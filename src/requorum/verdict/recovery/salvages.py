@@ -16,7 +16,7 @@ from requorum.verdict.loss.cross_check import cross_check_source
 from requorum.verdict.loss.incarnations import other_incarnation_dbs
 from requorum.verdict.loss.proof_gaps import server_log_high_water
 from requorum.verdict.model import Loss, Source, Verdict
-from requorum.verdict.recovery import candidates
+from requorum.verdict.recovery import candidates, ranking
 from requorum.verdict.recovery.candidates import Candidate, to_source
 from requorum.verdict.recovery.snapshots import is_foreign
 from requorum.verdict.rules import ReadState, TimelineState
@@ -69,10 +69,7 @@ def salvaged_dbs(
                 candidate = _with_bound(candidate, salvaged, db, survey, cluster, baseline)
             offered.append(candidate)
     reached = max([reached, survey.stores.highest_revision, *(candidate.revision for candidate in offered)])
-    offered.sort(
-        key=lambda item: (item.count.at_most != 0, _is_superseded(item), -_kept(item), item.last_resort, item.id)
-    )
-    return [replace(candidate, reached=reached) for candidate in offered]
+    return ranking.order((replace(candidate, reached=reached) for candidate in offered), ranking.Facts())
 
 
 def reach_served_revision(survey: Survey, cluster: ClusterView, sources: Sequence[Source]) -> bool:
@@ -87,19 +84,10 @@ def _served_revision(survey: Survey, cluster: ClusterView) -> int:
     return max(survey.seen_revision, server_log_high_water(cluster, "revision")[0])
 
 
-def _is_superseded(candidate: Candidate) -> bool:
-    return candidate.count.unknown_code == "snapshot-superseded"
-
-
 def without_guesses(intact: Sequence[Candidate], salvaged: Sequence[Candidate]) -> list[Candidate]:
     """Drop the replays onto a guessed snapshot that reach no further than a complete salvage of a member's db."""
     end = max((item.end.to_index for item in salvaged if item.member and not item.last_resort), default=-1)
     return [candidate for candidate in intact if not (candidate.guessed and candidate.end.to_index <= end)]
-
-
-def _kept(candidate: Candidate) -> int:
-    """Return the number of revisions that a candidate is expected to have in full."""
-    return candidate.revision - (candidate.salvage.lost_revisions if candidate.salvage else 0)
 
 
 def outranks(salvage: Candidate, best: Candidate) -> bool:
@@ -107,13 +95,13 @@ def outranks(salvage: Candidate, best: Candidate) -> bool:
 
     A member's db is of the WAL's timeline. If ``best`` may be of another one, its higher revision does not count.
     """
-    if _is_superseded(salvage) or not _may_add_writes(to_source(salvage), to_source(best)):
+    if salvage.count.unknown_code == "snapshot-superseded" or not _may_add_writes(to_source(salvage), to_source(best)):
         return False
     if salvage.member and best.loss.unknown_code in ("snapshot-other-incarnation", "replay-unconfirmed"):
         refuted = salvage.end.to_index == best.end.to_index and salvage.revision < best.revision
         if refuted or (not salvage.last_resort and salvage.end.to_index >= best.end.to_index):
             return True
-    return _kept(salvage) > best.revision
+    return salvage.kept_revisions > best.revision
 
 
 def _may_add_writes(source: Source, best: Source) -> bool:

@@ -1,0 +1,66 @@
+"""Provide the candidates from disks that no timeline counts: removed members, copies and accidental clusters."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from requorum.evidence import identity
+from requorum.evidence.backup_order import was_restored_since
+from requorum.evidence.model import Survey
+from requorum.verdict.codes import Doubt, Reason
+from requorum.verdict.recovery import members, ranking
+from requorum.verdict.recovery.candidates import Candidate
+from requorum.verdict.recovery.timeline_case import TimelineCase
+
+
+def candidates(survey: Survey, cases: Sequence[TimelineCase]) -> list[Candidate]:
+    """Return the intact dbs that no timeline uses, as last resorts, best first. A timeline without candidates uses none."""
+    counted = {member.name for case in cases if case.candidates for member in case.cluster.counted}
+    doubt: Doubt = Reason("not-counted", "the disk cannot be trusted to contain this cluster's data")
+    found: list[Candidate] = []
+    for member in survey.members:
+        if member.sound_db and member.name not in counted:
+            found += (replace(candidate, excluded=True) for candidate in members.last_resorts(member, doubt))
+    return ranking.order(found, ranking.Facts())
+
+
+def append(listed: Sequence[Candidate], excluded: Sequence[Candidate]) -> list[Candidate]:
+    """Append the dbs of excluded disks to ``listed``, skipping any that are already listed."""
+    names = {candidate.db_member for candidate in listed}
+    return [*listed, *(candidate for candidate in excluded if candidate.member not in names)]
+
+
+def ahead_of(case: TimelineCase, excluded: Sequence[Candidate]) -> list[Candidate]:
+    """Return this cluster's excluded dbs that have a higher revision than the best candidate.
+
+    The best candidate must have no writes of its own: it is a backup, or its cluster has made none since a restore.
+    """
+    best = case.candidates[0] if case.candidates else None
+    if best is None or best.base is None or best.pieces:
+        return []
+    if best.member and any(member.wal is None or member.wal.possible_writes for member in case.cluster.counted):
+        return []
+    ours = identity.of_db(best.base.db)
+    higher = [other for other in excluded if other.revision > best.revision]
+    return [other for other in higher if other.base and ours.same_cluster(identity.of_db(other.base.db))]
+
+
+def last_successor(survey: Survey, case: TimelineCase, excluded: Sequence[Candidate]) -> str:
+    """Follow the best candidate through the excluded dbs that may continue it, or that a later restore created.
+
+    Return the ID of the last one, or an empty string.
+    """
+    if not (ahead := ahead_of(case, excluded)):
+        return ""
+    last = case.candidates[0]
+    for other in reversed(ahead):
+        if other.base and last.base and other.revision > last.revision:
+            continues = not _records_differ(survey, other.base.name, last.base.name)
+            last = other if continues or was_restored_since(other.base.db, last.base.db) else last
+    return last.id if last in ahead else ""
+
+
+def _records_differ(survey: Survey, one: str, other: str) -> bool:
+    return any(
+        comparison.of_records and len({item.value for item in comparison.stands if item.member in (one, other)}) > 1
+        for comparison in survey.compared
+    )

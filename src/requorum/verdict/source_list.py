@@ -1,0 +1,138 @@
+"""Decide which candidates a verdict lists, and gather the facts by which ``recovery/ranking.py`` orders them."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from requorum.evidence.model import Survey
+from requorum.verdict.cluster.view import ClusterView
+from requorum.verdict.codes import Doubt, Reason
+from requorum.verdict.loss.baseline import LossBaseline
+from requorum.verdict.loss.cross_check import count_missed_writes, cross_check_source
+from requorum.verdict.model import Source
+from requorum.verdict.recovery import excluded_disks, loss_rules, ranking, replays, salvages, stores
+from requorum.verdict.recovery.candidates import Candidate, to_source, without_repeats
+from requorum.verdict.recovery.loss_rules import LossFacts, adjust
+from requorum.verdict.recovery.timeline_case import TimelineCase
+from requorum.verdict.timeline_choice import describe_missing_db, longest_branch
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Situation:
+    """The chosen timeline ``case`` among all ``cases``, and what is left for the operator to decide.
+
+    - ``excluded``: the candidates from disks that no timeline counts.
+    - ``ambiguous``: why it is unknown which cluster, or which of the members' differing data, to count losses against.
+    - ``asks_cluster``, ``asks_data``: whether the operator must say which disks are the cluster, or which data to keep.
+    - ``branches_diverge``: whether each of several timelines has writes of its own, and none was chosen.
+    """
+
+    survey: Survey
+    case: TimelineCase
+    cases: Sequence[TimelineCase]
+    excluded: Sequence[Candidate]
+    ambiguous: str
+    asks_cluster: bool
+    asks_data: bool
+    branches_diverge: bool
+    can_start: bool
+
+    @property
+    def asks(self) -> bool:
+        """Whether the operator must choose, and so must see every alternative."""
+        return self.asks_cluster or self.asks_data
+
+    @property
+    def lists_all_timelines(self) -> bool:
+        """Whether the candidates of every timeline are listed, and not only those of ``case``."""
+        return bool(self.ambiguous) or (self.asks and len(self.cases) > 1)
+
+
+def list_candidates(situation: Situation) -> tuple[list[Candidate], str]:
+    """Return the candidates in their final order, and the criterion that put the first above the second."""
+    intact = _intact_candidates(situation)
+    salvaged = salvages.salvaged_dbs(situation.survey, situation.case.cluster, _salvage_baseline(situation), intact)
+    intact = salvages.without_guesses(intact, salvaged)
+    intact = adjust(intact, [loss_rules.salvage_ahead], LossFacts(salvages=salvaged))
+
+    facts = _ranking_facts(situation)
+    if salvaged and (rival := ranking.best(intact, facts)):
+        facts = replace(facts, fuller_salvage={salvage.id for salvage in salvaged if salvages.outranks(salvage, rival)})
+    ordered = ranking.order([*intact, *salvaged], facts)
+    return ordered, ranking.deciding(ordered, facts)
+
+
+def _intact_candidates(situation: Situation) -> list[Candidate]:
+    if situation.lists_all_timelines:
+        intact = _of_all_timelines(situation)
+    else:
+        intact = [*situation.case.candidates] or [*situation.excluded]
+    return excluded_disks.append(intact, situation.excluded) if situation.asks else intact
+
+
+def _of_all_timelines(situation: Situation) -> list[Candidate]:
+    found = without_repeats(candidate for case in situation.cases for candidate in case.candidates)
+    if ambiguity := situation.ambiguous or describe_missing_db(situation.case, situation.cases):
+        found = adjust(found, [loss_rules.ambiguous], LossFacts(ambiguous=Reason("ambiguous", ambiguity)))
+    # A count whose bound was withdrawn still orders its own timeline, but cannot be compared with another's.
+    return [candidate.ranked_by_current_loss() for candidate in found]
+
+
+def _salvage_baseline(situation: Situation) -> LossBaseline | None:
+    """Return the state to count a salvage's loss against, or None if the disks may not show the latest one."""
+    case = situation.case
+    if situation.asks_cluster or situation.ambiguous or len(situation.cases) > 1:
+        return None
+    if stores.missed(situation.survey, case.findings):
+        return None
+    if any(finding.code == "snapshot-unconfirmed" for finding in case.findings):
+        return None
+    return case.baseline
+
+
+def _ranking_facts(situation: Situation) -> ranking.Facts:
+    survey, case = situation.survey, situation.case
+    applied_twice = {member.name for member in survey.members if member.readable_db and member.readable_db.reapplied}
+    facts = replace(case.ranking_facts, several_timelines=situation.lists_all_timelines, applied_twice=applied_twice)
+
+    # None of these is proven to be right. Each may come first only because the operator has to confirm it.
+    if situation.asks_data and (replay := replays.beyond_unused_restore(survey, case.cluster, case.sources)):
+        facts = replace(facts, before_unused_restore=replay.id)
+    if situation.asks_data and not situation.can_start:
+        facts = replace(facts, unconfirmed_replay=replays.most_complete(survey, case.sources))
+    if situation.asks:
+        facts = replace(facts, later_excluded_disk=excluded_disks.last_successor(survey, case, situation.excluded))
+    if situation.branches_diverge and not situation.ambiguous:
+        facts = replace(facts, longest_branch=longest_branch(situation.cases))
+    return facts
+
+
+def _to_recount(ordered: Sequence[Candidate]) -> Source | None:
+    """Return the first source that states a loss. A salvage states one only if the cross-check has already agreed."""
+    for candidate in ordered:
+        if candidate.loss.known and not candidate.salvage:
+            return to_source(candidate)
+    return None
+
+
+def cross_check(survey: Survey, cluster: ClusterView, ordered: Sequence[Candidate]) -> str:
+    """Count the first stated loss again, by another method. Describe a disagreement, or return an empty string."""
+    source = _to_recount(ordered)
+    return cross_check_source(survey, source, cluster.cluster_id) if source else ""
+
+
+def with_disagreement(
+    survey: Survey, cluster: ClusterView, ordered: Sequence[Candidate], disagreement: str
+) -> list[Candidate]:
+    """Correct every known loss by the writes that only the cross-check found. The order stays."""
+    source = _to_recount(ordered)
+    facts = LossFacts(
+        disagreement=Reason("cross-check-disagrees", disagreement),
+        missed_writes=count_missed_writes(survey, source, cluster.cluster_id) if source else 0,
+    )
+    return adjust(ordered, [loss_rules.cross_check_disagrees], facts)
+
+
+def to_sources(ordered: Sequence[Candidate], only_set_aside: Doubt | None = None) -> tuple[Source, ...]:
+    """Return the final sources. ``only_set_aside`` is given if the surveyed data dirs are not the cluster's last."""
+    facts = LossFacts(only_set_aside=only_set_aside)
+    return tuple(map(to_source, adjust(ordered, [loss_rules.only_set_aside], facts)))
