@@ -20,9 +20,9 @@ from requorum.procedures.model import Plan, Restore
 from requorum.verdict.checks import leftovers, packing
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import describe_kept_until, describe_source
-from requorum.verdict.model import Loss, Verdict
-from requorum.verdict.recovery.candidates import FALLBACK_BUMP, to_source
-from requorum.verdict.recovery.loss_rules import SALVAGED_WITH_LOSSES
+from requorum.verdict.model import Loss, Source, Verdict
+from requorum.verdict.recovery import loss_rules
+from requorum.verdict.recovery.candidates import Candidate, to_source
 from requorum.verdict.recovery.snapshots import candidate_of
 
 UNCHANGED = "nothing was changed"
@@ -126,71 +126,106 @@ def make_plan(
     - ``from_other_cluster``: whether another cluster's snapshot may replace data on these hosts.
     """
     snapshot = usable_snapshot(survey, verdict, location) if location else None
-    base = find_base(survey, route.source.base) if route else None
-    db = snapshot.readable_db if snapshot else base.db if base else None
-    moved = check_cluster(survey, verdict, location, db, allowed=from_other_cluster) if snapshot and db else []
-    suppliers = {part.member for part in route.source.slices} if route else set()
-    for written in (db, *(member.sound_db for member in survey.members if member.name in suppliers)):
+    candidate = _candidate(snapshot, route, max(discarded.highest_revision(survey, run), earlier_revision))
+    db = _base_db(survey, snapshot, candidate)
+
+    warnings: list[Reason] = []
+    if snapshot and db:
+        warnings += check_cluster(survey, verdict, location, db, allowed=from_other_cluster)
+        warnings += _warnings(survey, replace(snapshot, wal_dir="") if route else snapshot, db, lineage)
+    for written in (db, *_dbs_beside_entries(survey, candidate)):
         gates.check_restore(survey, verdict, written, powered_off, without)
-    # A restore adds the bump to the revision of the last record. The margin covers writes that left no trace.
-    highest = max(discarded.highest_revision(survey, run), earlier_revision)
-    if route:
-        bump = bump or max(highest - route.source.revision, 0) + FALLBACK_BUMP
-        source = replace(route.source, loss=_NOT_FINAL, bump=bump)
-        # Count it like a snapshot that was taken at that revision, and has no place in any WAL.
-        counted = replace(source, id=snapshot.name if snapshot else source.id, kind="snapshot", base="")
-    else:
-        assert snapshot is not None
-        assert db is not None
-        bump = bump or highest - min(db.revision, db.last_revision) + FALLBACK_BUMP
-        counted = source = replace(to_source(candidate_of(snapshot, _NOT_FINAL)), bump=bump)
-    loss = discarded.count(survey, verdict, counted, lineage, rewound=bool(route))
-    if served and not (loss.known and loss.exact):
-        loss = discarded.recount(survey, counted, lineage, served) or loss
-    if db and db.lacks_records:
-        loss = loss.unbounded(SALVAGED_WITH_LOSSES)
+
+    source = to_source(candidate)
+    if bump:  # the operator has agreed to it, and the data may be staged already
+        source = replace(source, bump=bump)
+    counted = _as_snapshot(source, snapshot) if route else source
+    count = discarded.count(survey, verdict, counted, lineage, rewound=bool(route))
+    if served and not count.known_exactly:
+        count = discarded.recount(survey, counted, lineage, served) or count
+    (adjusted,) = loss_rules.adjust([replace(candidate, count=count)], loss_rules.OF_THE_BASE, loss_rules.LossFacts())
+
     plan = recover.plan_from_source(
         # A restore discards served revisions on purpose, so they need no warning.
         replace(survey, seen_revision=0),
         verdict,
-        replace(source, loss=loss),
+        replace(source, loss=adjusted.loss),
         run=run,
         bin_dir=bin_dir,
         powered_off=powered_off,
         without=without,
     )
-    serving = gates.members_with_leader(survey)
+    restore = Restore(
+        snapshot=location,
+        hash=_hash_of(snapshot),
+        lineage=lineage,
+        discarded=adjusted.loss,
+        serving=gates.members_with_leader(survey),
+        counted_to=discarded.serving_revision(survey),
+        entry=snapshot.packing.entry if snapshot and snapshot.packing else "",
+        at=route.rewind if route else None,
+        from_other_cluster=from_other_cluster,
+    )
+    return add_warnings(_as_restore(plan, restore, source, survey), *warnings)
+
+
+def _candidate(snapshot: SnapshotEvidence | None, route: Route | None, highest: int) -> Candidate:
+    """Return the data to restore. ``highest`` is the highest revision that clients may have seen."""
+    if route:
+        return replace(route.candidate, count=_NOT_FINAL, goes_back=True, reached=highest)
+    assert snapshot is not None
+    assert snapshot.readable_db is not None
+    # etcd adds the bump to the revision of the last record, which compaction can leave below the db's revision.
+    shortfall = max(snapshot.readable_db.revision - snapshot.readable_db.last_revision, 0)
+    return replace(candidate_of(snapshot, _NOT_FINAL), goes_back=True, reached=highest + shortfall)
+
+
+def _base_db(survey: Survey, snapshot: SnapshotEvidence | None, candidate: Candidate) -> DbEvidence | None:
+    """Return the db that the restore starts from, or None for an empty store."""
+    if snapshot:
+        return snapshot.readable_db
+    base = find_base(survey, candidate.base_name)
+    return base.db if base else None
+
+
+def _dbs_beside_entries(survey: Survey, candidate: Candidate) -> list[DbEvidence | None]:
+    """Return the dbs of the members whose entries are replayed. They show which version of etcd wrote those entries."""
+    suppliers = {piece.member for piece in candidate.pieces}
+    return [member.sound_db for member in survey.members if member.name in suppliers]
+
+
+def _as_snapshot(source: Source, snapshot: SnapshotEvidence | None) -> Source:
+    """Describe a chosen revision like a snapshot that was taken at that revision, and has no place in any WAL."""
+    return replace(source, id=snapshot.name if snapshot else source.id, kind="snapshot", base="")
+
+
+def _hash_of(snapshot: SnapshotEvidence | None) -> str:
+    db = snapshot.readable_db if snapshot else None
+    return db.status.hash if db and db.status else ""
+
+
+def _as_restore(plan: Plan, restore: Restore, source: Source, survey: Survey) -> Plan:
+    """Turn the plan for a rebuild into that of a restore. ``source`` has no counted loss."""
+    # The members' own NOSPACE alarm goes away with their data, unless their entries are replayed.
+    full = any("NOSPACE" in alarm for alarm in source.alarms) or bool(source.slices and plan.full)
     plan = replace(
         plan,
-        summary=f"restore revision {source.revision}" if route else f"restore {location}",
-        least_revision=source.revision + plan.bump if route and source.revision_exact else plan.least_revision,
+        summary=f"restore revision {source.revision}" if restore.at else f"restore {restore.snapshot}",
         proof=(),
-        named=bool(snapshot),
-        snapshots=(location,) if snapshot else (),
+        named=bool(restore.snapshot),
+        snapshots=(restore.snapshot,) if restore.snapshot else (),
         seen_revision=survey.seen_revision,
-        full=any("NOSPACE" in alarm for alarm in source.alarms) or bool(source.slices and plan.full),
-        restore=Restore(
-            snapshot=location,
-            hash=db.status.hash if snapshot and db and db.status else "",
-            lineage=lineage,
-            discarded=loss,
-            serving=serving,
-            counted_to=discarded.serving_revision(survey),
-            entry=snapshot.packing.entry if snapshot and snapshot.packing else "",
-            at=route.rewind if route else None,
-            from_other_cluster=from_other_cluster,
-        ),
+        full=full,
+        restore=restore,
     )
-    if serving:
-        plan = replace(plan, source=source, loss_at_most=source.loss.at_most)
-    elif not gates.is_down(survey):
+    if restore.at and source.revision_exact:
+        plan = replace(plan, least_revision=source.revision + plan.bump)
+    if restore.serving:  # clients are still writing, so the plan must promise no number
+        return replace(plan, source=source, loss_at_most=source.loss.at_most)
+    if not gates.is_down(survey):
         text = f"the restore stops a cluster that may be serving: {describe_not_examined(survey)}"
-        plan = add_warnings(plan, Reason(code="members-not-examined", text=text))
-    if snapshot is None or db is None:
-        return plan
-    return add_warnings(
-        plan, *moved, *_warnings(survey, replace(snapshot, wal_dir="") if route else snapshot, db, lineage)
-    )
+        return add_warnings(plan, Reason(code="members-not-examined", text=text))
+    return plan
 
 
 def _warnings(survey: Survey, snapshot: SnapshotEvidence, db: DbEvidence, lineage: Lineage) -> Iterator[Reason]:

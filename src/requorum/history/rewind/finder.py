@@ -42,7 +42,7 @@ from requorum.survey.readers import bases as base_reader
 from requorum.survey.snapshots import archives
 from requorum.survey.snapshots.stored import StoredBackups
 from requorum.verdict.model import Loss, Verdict
-from requorum.verdict.recovery.candidates import Candidate, to_source
+from requorum.verdict.recovery.candidates import Candidate, unpredictable
 
 FIRST_WRITE = 2
 
@@ -148,9 +148,10 @@ class Finder:
         result = self._predict(base, slices) if slices else None
         self.revision = result.revision if result else base.db.revision
         route = self._route(base, slices, self.revision, "revision")
+        if result and result.doubts:
+            route = replace(route, candidate=unpredictable(route.candidate, result.doubts[0]))
         route = replace(
             route,
-            source=replace(route.source, revision_exact=not (result and result.doubts)),
             rewind=replace(route.rewind, index=archive.last, kept_until=archive.complete_at),
         )
         traced = pairwise.trace_lineage(self.survey, snapshot, self._trusted, self.files)
@@ -158,8 +159,10 @@ class Finder:
 
     def _through_archive(self, route: Route, archive: ArchivedWal, of_base: Lineage) -> Route:
         source = route.source
-        source = replace(source, enables_auth=source.from_index < archive.auth_enabled_at <= source.to_index)
-        return replace(route, source=source, lineage=self._lineage_through(route, of_base))
+        candidate = replace(
+            route.candidate, enables_auth=source.from_index < archive.auth_enabled_at <= source.to_index
+        )
+        return replace(route, candidate=candidate, lineage=self._lineage_through(route, of_base))
 
     def _archived_slices(self, base: Base, archive: ArchivedWal) -> tuple[WalSlice, ...]:
         """Return the archived entries after a backup, unless its records contradict those before them."""
@@ -304,7 +307,7 @@ class Finder:
             count=Loss(at_most=-1, exact=False, why=(), unproven=""),  # the restore counts the loss, and sets the bump
         )
         rewind = Rewind(revision=self.revision, reaches=reaches, users=users)
-        return Route(source=to_source(candidate), rewind=rewind, lineage=Lineage(shared=self.revision, unbroken=True))
+        return Route(candidate=candidate, rewind=rewind, lineage=Lineage(shared=self.revision, unbroken=True))
 
 
 def _up_to(slices: Sequence[WalSlice], index: int) -> tuple[WalSlice, ...]:

@@ -5,6 +5,7 @@ from typing import Literal
 
 from requorum.evidence.lineage import Lineage
 from requorum.verdict.model import Source
+from requorum.verdict.recovery.candidates import Candidate, to_source
 
 Users = Literal["current", "db", "snapshot", "revision"]
 
@@ -34,8 +35,13 @@ class Rewind:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Route:
-    """A source whose loss and bump are still to be set, and the history that its result shares with the cluster."""
+    """A candidate whose loss is still to be counted, and the history that its result shares with the cluster."""
 
-    source: Source
+    candidate: Candidate
     rewind: Rewind
     lineage: Lineage
+
+    @property
+    def source(self) -> Source:
+        """The data to restore, without its loss and bump."""
+        return to_source(self.candidate)

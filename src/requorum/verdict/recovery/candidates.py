@@ -70,6 +70,7 @@ class Candidate:
     - ``entries_after``: an upper bound on the raft entries that followed the base, or None if no WAL shows one.
     - ``beyond_wals``: whether it continues past every member's WAL. The revision is then bumped in any case.
     - ``reached``: the highest revision that clients may have seen, on any timeline.
+    - ``goes_back``: whether the operator asked to restore it, whatever came after it.
     """
 
     id: str
@@ -91,6 +92,8 @@ class Candidate:
     beyond_wals: bool = False
     reached: int = 0
     kept_until: str = ""
+    goes_back: bool = False
+    enables_auth: bool = False
 
     @property
     def base_name(self) -> str:
@@ -188,6 +191,11 @@ def unpredictable(candidate: Candidate, why: str) -> Candidate:
 
 def revision_bump(candidate: Candidate) -> int:
     """Return how much to bump the revision, so that no revision that a client has seen is used again."""
+    reached = max([candidate.reached, *(adjustment.reached for adjustment in candidate.adjustments)])
+    gap = reached - candidate.revision
+    if candidate.goes_back:
+        # Clients can write until the fence, so no WAL bounds what they will have seen.
+        return FALLBACK_BUMP + max(gap, 0)
     loss = candidate.loss
     if loss.proven_none and not candidate.beyond_wals:
         return 0
@@ -197,8 +205,6 @@ def revision_bump(candidate: Candidate) -> int:
     else:
         bump = FALLBACK_BUMP
     # An earlier bump wrote no entries, so only the revisions show it.
-    reached = max([candidate.reached, *(adjustment.reached for adjustment in candidate.adjustments)])
-    gap = reached - candidate.revision
     return bump + gap if gap >= MIN_BUMP else bump
 
 
@@ -229,6 +235,7 @@ def to_source(candidate: Candidate) -> Source:
         salvage=candidate.salvage,
         restore_bump=end.restore_bump,
         since_restore=candidate.since_restore,
+        enables_auth=candidate.enables_auth,
         db_origin=base.data_origin if base else "file",
     )
 

@@ -179,5 +179,7 @@ BEFORE_RANKING: tuple[Rule, ...] = (
     other_incarnation,
 )
 """The rules whose result can differ between the candidates of a timeline, and so decides their order."""
-AFTER_RANKING: tuple[Rule, ...] = (no_bound, missed_backup, salvaged_with_losses)
+OF_THE_BASE: tuple[Rule, ...] = (salvaged_with_losses,)
+"""The rules that need no evidence from the disks. They also apply to the restore of a serving cluster."""
+AFTER_RANKING: tuple[Rule, ...] = (no_bound, missed_backup, *OF_THE_BASE)
 """The rules that only withdraw bounds. They come after the ranking, for which the counts still serve."""
