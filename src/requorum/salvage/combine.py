@@ -14,6 +14,7 @@ from pathlib import Path
 
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.messages import Entry
+from requorum.etcdfiles.wal import waldir
 from requorum.salvage.model import NothingToSalvage, SalvageResult
 from requorum.salvage.read.examine import examine
 from requorum.salvage.read.remains import DbRemains
@@ -66,6 +67,18 @@ class Combined:
     """The dbs that may have lost later writes than the snapshot has. It is empty if the caller chose the base."""
 
 
+@dataclass(frozen=True)
+class _Inputs:
+    """The files of a salvage, by role. ``others`` are open, and never include ``base``."""
+
+    base: Path
+    others: Mapping[Path, DbRemains]
+    unreadable: Mapping[Path, str]
+    wal: RaftLog
+    """The WAL that helped to choose the base. It is empty if none did."""
+    base_proven: bool
+
+
 def combine(
     dbs: Sequence[Path],
     wal_dirs: Sequence[Path],
@@ -87,74 +100,144 @@ def combine(
     ``progress`` receives byte counts that add up to the db's size. Raises NothingToSalvage or OSError.
     """
     wals = raft_log.read_wals(wal_dirs)
-    unreadable = {wal_dir: "no WAL file can be read" for wal_dir in wal_dirs if wal_dir not in wals}
-    base = primary or (dbs[0] if len(dbs) == 1 else None)
-    wal, proven, cut_short = RaftLog(), True, list[Path]()
-
-    def root_check(path: Path) -> Callable[[DbRemains], bool]:
-        return functools.partial(audit.has_stale_root, path=path, wals=wals)
-
     with contextlib.ExitStack() as stack:
-        others: dict[Path, DbRemains] = {}
-        for path in dict.fromkeys(path for path in dbs if path != base):
-            try:
-                others[path] = stack.enter_context(examine(path, has_stale_root=root_check(path)))
-            except (NothingToSalvage, OSError) as err:
-                unreadable[path] = str(err)
-        if base is None:
-            if not others:
-                raise NothingToSalvage("; ".join(dict.fromkeys(unreadable[path] for path in dbs)) or "there is no db")
-            lead = min(others, key=lambda path: _rank(others[path]))
-            wal = raft_log.log_of(others[lead], lead, wals)
-            base, proven = _choose_base(lead, others, wal)
-            del others[base]
-        if target.exists() and os.path.exists(base) and target.samefile(base):
-            raise OSError(errno.EINVAL, "the output would replace the damaged db", str(target))
-        meter = _Progress(base.stat().st_size if os.path.exists(base) else 0, progress)
+        inputs = _open_inputs(stack, dbs, primary, wal_dirs, wals)
+        base, others, wal = inputs.base, inputs.others, inputs.wal
+        _refuse_overwrite(base, target)
+        meter = _Progress(_size_of(base), progress)
         db = stack.enter_context(
             examine(
                 base,
-                has_stale_root=root_check(base),
+                has_stale_root=_root_check(base, wals),
+                # If the newest root is lost and there is no WAL, nothing else can supply the later records.
                 keep_newest=with_tail and not wals,
                 advance=meter.advance,
                 spool_dir=target.parent,
             )
         )
-        wal = wal if wal.dirs else raft_log.log_of(db, base, wals)
-        repair = Repair(db, base, {str(path): other_db for path, other_db in others.items()}, wal)
+        if not wal.dirs:
+            wal = raft_log.log_of(db, base, wals)
+
+        repair = Repair(db, base, {str(path): other for path, other in others.items()}, wal)
         repair.run(tail_mode if with_tail else None)
+        cut_short: tuple[Path, ...] = ()
         if not primary:
-            if wals and not wal.dirs and db.gaps and not db.last_key:
-                raise NothingToSalvage("no key survives, so nothing links a db to a WAL")
-            cut_short += _cut_short(db, {base: db, **others}, wal, dbs)
+            _refuse_empty_unlinked_db(db, wal, wals)
+            cut_short = tuple(_cut_short(db, {base: db, **others}, wal, dbs))
         if compact_gaps:
             repair.compact_gaps()
         if disable_auth:
             repair.disable_auth()
+
         findings = repair.findings
-        lacks_records = bool(db.gaps or findings.applied.incomplete_up_to) or db.file.has_loss_mark
-        result = write_snapshot(db, target, meter.advance, lacks_records=mark_losses and lacks_records)
+        result = write_snapshot(db, target, meter.advance, lacks_records=mark_losses and _lacks_records(db, findings))
         meter.reach(meter.total)
-    caught_up = 0 < wal.last == result.consistent_index and result.revision >= result.newest_revision_seen
-    if caught_up and result.term > 1 and not wal.end_lost and result.auth_enabled is None and result.auth.exact:
-        result = replace(result, auth_enabled=False)
-    if not result.auth_enabled and any(at in findings.omitted_entries for at in wal.events if wal.may_enable_auth(at)):
-        result = replace(result, auth_enabled=None)
-    rolled_back = not proven or bool(cut_short) or (result.rolled_back and (wal.end_lost or not caught_up))
+
+    result = replace(result, auth_enabled=_auth_setting(result, wal, findings))
+    rolled_back = _may_lack_last_writes(result, wal, cut_short, base_proven=inputs.base_proven)
     later = [*wal.between(result.consistent_index, wal.last)]
     return Combined(
         result=replace(result, rolled_back=rolled_back),
         base=base,
         left_for_etcd=later[: tail.count_for_etcd(result, later)],
         etcd_version=db.buckets["cluster"].get(b"clusterVersion", b"").decode().rpartition(".")[0],
-        base_proven=proven,
-        cut_short=tuple(cut_short),
+        base_proven=inputs.base_proven,
+        cut_short=cut_short,
         findings=findings,
-        revisions={path: db.revision for path, db in others.items()},
-        unreadable=unreadable,
+        revisions={path: other.revision for path, other in others.items()},
+        unreadable=inputs.unreadable,
         wal_dirs=tuple(wal.dirs),
         wal_end_lost=wal.end_lost or 0 < wal.last < result.consistent_index,
     )
+
+
+def _open_inputs(
+    stack: contextlib.ExitStack,
+    dbs: Sequence[Path],
+    primary: Path | None,
+    wal_dirs: Sequence[Path],
+    wals: Mapping[Path, waldir.Log],
+) -> _Inputs:
+    """Choose the base, and open the other dbs on ``stack``. Raises NothingToSalvage if there is no db to choose."""
+    base = primary
+    if base is None and len(dbs) == 1:
+        base = dbs[0]
+
+    unreadable = {wal_dir: "no WAL file can be read" for wal_dir in wal_dirs if wal_dir not in wals}
+    others: dict[Path, DbRemains] = {}
+    for path in dict.fromkeys(dbs):
+        if path == base:
+            continue
+        try:
+            others[path] = stack.enter_context(examine(path, has_stale_root=_root_check(path, wals)))
+        except (NothingToSalvage, OSError) as err:
+            unreadable[path] = str(err)
+    if base is not None:
+        return _Inputs(base, others, unreadable, RaftLog(), base_proven=True)
+
+    if not others:
+        raise NothingToSalvage("; ".join(dict.fromkeys(unreadable[path] for path in dbs)) or "there is no db")
+    lead = min(others, key=lambda path: _rank(others[path]))
+    wal = raft_log.log_of(others[lead], lead, wals)
+    base, proven = _choose_base(lead, others, wal)
+    del others[base]
+    return _Inputs(base, others, unreadable, wal, base_proven=proven)
+
+
+def _root_check(path: Path, wals: Mapping[Path, waldir.Log]) -> Callable[[DbRemains], bool]:
+    """Return a test for a stale root page in the db at ``path``. A replay from such a root would repeat entries."""
+    return functools.partial(audit.has_stale_root, path=path, wals=wals)
+
+
+def _size_of(path: Path) -> int:
+    return path.stat().st_size if os.path.exists(path) else 0
+
+
+def _refuse_overwrite(base: Path, target: Path) -> None:
+    if target.exists() and os.path.exists(base) and target.samefile(base):
+        raise OSError(errno.EINVAL, "the output would replace the damaged db", str(target))
+
+
+def _refuse_empty_unlinked_db(db: DbRemains, wal: RaftLog, wals: Mapping[Path, waldir.Log]) -> None:
+    """Raise NothingToSalvage if ``db`` lost every record, and none of the supplied ``wals`` could be linked to it."""
+    lost_every_record = db.gaps and not db.last_key
+    if lost_every_record and wals and not wal.dirs:
+        raise NothingToSalvage("no key survives, so nothing links a db to a WAL")
+
+
+def _lacks_records(db: DbRemains, findings: Findings) -> bool:
+    if db.gaps or findings.applied.incomplete_up_to:
+        return True
+    return db.file.has_loss_mark  # the input is itself the result of a salvage that lost records
+
+
+def _is_caught_up(result: SalvageResult, wal: RaftLog) -> bool:
+    """Return whether ``result`` reaches the end of a WAL that lost no last entries, and every revision that was seen."""
+    if wal.end_lost:
+        return False
+    return 0 < wal.last == result.consistent_index and result.revision >= result.newest_revision_seen
+
+
+def _auth_setting(result: SalvageResult, wal: RaftLog, findings: Findings) -> bool | None:
+    """Return whether the cluster had authentication enabled, or None if that is unknown."""
+    if result.auth_enabled:
+        return True
+    # An entry that was left out may have turned it on.
+    if any(index in findings.omitted_entries for index in wal.events if wal.may_enable_auth(index)):
+        return None
+    # A lost commit may have turned it on, unless the WAL has supplied every entry. The term must be current too,
+    # because etcd 3.4 leaves it stale and can change authentication without saving its index.
+    if _is_caught_up(result, wal) and result.term > 1 and result.auth.exact:
+        return False
+    return result.auth_enabled
+
+
+def _may_lack_last_writes(result: SalvageResult, wal: RaftLog, cut_short: Sequence[Path], *, base_proven: bool) -> bool:
+    # An input that lost its end may have been newer than the result.
+    if cut_short or not base_proven:
+        return True
+    # A db that lost its last transaction is current again once the WAL has supplied the rest.
+    return result.rolled_back and not _is_caught_up(result, wal)
 
 
 def _cut_short(result: DbRemains, dbs: Mapping[Path, DbRemains], wal: RaftLog, named: Sequence[Path]) -> Iterator[Path]:
