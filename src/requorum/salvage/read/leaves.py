@@ -89,48 +89,110 @@ def parse(raw: bytes, key: bytes, start: int) -> Fields | None:
 
 def read(file: pages.PageFile, raw: bytes, pgid: int | None) -> list[Item]:
     """Return all items of a leaf, or none if its element table is damaged. ``pgid`` is None for an inline leaf."""
+    items = _read_table(file, raw, pgid)
+    # An inline leaf has no page of its own, and a matching checksum rules out damage.
+    if items and pgid is not None and not file.has_valid_checksum:
+        _check_last_item(items, raw, file.page_size)
+        _condemn_unreadable(items, file, pgid)
+    _note_suspects(items, file, raw)
+    return items
+
+
+def _read_table(file: pages.PageFile, raw: bytes, pgid: int | None) -> list[Item]:
+    """Return one item for each element of a leaf's table, in order, or none if the table is damaged.
+
+    The loop runs for every record of a db, so it avoids calls for a well-formed one.
+    """
     items: list[Item] = []
     previous = b""
     for start, middle, end in pages.elements(raw) or ():
-        if middle - start not in (17, 18):
+        if middle - start not in (17, 18):  # the size of a revision key, without or with the mark of a deletion
             return []
         key = raw[start:middle]
-        valid_key = len(key) == middle - start and KEY.fullmatch(key)
-        fields = parse(raw, key, middle) if valid_key else None
-        verdict, suspect = values.DAMAGED, False
+        if len(key) != middle - start or not KEY.fullmatch(key):
+            _condemn_before_garbage(items, raw, key, middle)
+            items.append(Item(key, start, end, b"", values.DAMAGED))
+            continue
+
+        fields = parse(raw, key, middle)
         if fields and fields[6] == end <= len(raw):
-            large = end - start > values.SECTOR and pgid is not None and not file.has_valid_checksum
-            verdict = values.assess(raw, fields[4], fields[5], file.page_size) if large else values.SOUND
-            if large and verdict == values.SOUND and _holds_record(raw, fields[4], fields[5], file.page_size):
-                verdict = values.UNVERIFIED
-            if verdict == values.SOUND and not file.has_valid_checksum and _is_undecodable(raw, fields):
-                verdict = values.UNVERIFIED
-            suspect = verdict == values.DAMAGED
-        elif valid_key and middle == end and key[9:] == bytes(8):
-            verdict = values.SOUND  # the empty record that --bump-revision writes
-        elif fields and fields[6] <= len(raw) < end:
-            if pgid is not None and _is_last(raw, Item(key, start, fields[6], b"", verdict), file.page_size):
-                return []  # the record is whole, and its size in the table is wrong
-            file.suspects.add(key)
-        elif items and not valid_key and middle < len(raw) and not parse(raw, key, middle):
-            _condemn(items, -1)  # the damage may begin inside the previous value
-        items.append(Item(key, start, end, fields[0] if fields and fields[2] else b"", verdict, suspect))
+            verdict = values.SOUND if file.has_valid_checksum else _assess_value(file, raw, pgid, start, fields)
+            items.append(Item(key, start, end, fields[0] if fields[2] else b"", verdict, verdict == values.DAMAGED))
+        elif item := _irregular_item(file, raw, pgid, (start, middle, end), fields):
+            verdict = item.verdict
+            items.append(item)
+        else:
+            return []
+
         if verdict != values.DAMAGED:
-            if key[:17] <= previous:
+            if key[:17] <= previous:  # bbolt sorts its keys, so one of them was altered
                 _condemn_unordered(items)
             previous = key[:17]
-    if items and pgid is not None and not file.has_valid_checksum:
-        if not _ends_cleanly(raw, items[-1], file.page_size):
-            _condemn(items, -1, suspect=items[-1].suspect or items[-1].verdict != values.DAMAGED)
-        elif items[-1].verdict == values.SOUND and values.ends_like_another_page(raw, items[-1].start, items[-1].end):
-            items[-1] = items[-1]._replace(verdict=values.UNVERIFIED)
-        for number, item in enumerate(items) if file.bad_blocks.starts else ():
-            if _is_unreadable(file, pgid, item):
-                _condemn(items, number)
+    return items
+
+
+def _assess_value(file: pages.PageFile, raw: bytes, pgid: int | None, start: int, fields: Fields) -> int:
+    """Return the verdict on the value of the well-formed record at ``start``, which no checksum confirms."""
+    name, _, _, _, value_start, value_end, end = fields
+    # A large record can lose a sector or an overflow page and still parse.
+    if end - start > values.SECTOR and pgid is not None:
+        verdict = values.assess(raw, value_start, value_end, file.page_size)
+        if verdict != values.SOUND:
+            return verdict
+        if _holds_record(raw, value_start, value_end, file.page_size):
+            return values.UNVERIFIED
+    # A Kubernetes object that the API server could not decode may have altered bytes.
+    if decoding.is_malformed(name, raw[value_start:value_end]):
+        return values.UNVERIFIED
+    return values.SOUND
+
+
+def _irregular_item(
+    file: pages.PageFile, raw: bytes, pgid: int | None, element: tuple[int, int, int], fields: Fields | None
+) -> Item | None:
+    """Return the item for an element with a valid key but no KeyValue of its size, or None if the table is at fault."""
+    start, middle, end = element
+    key = raw[start:middle]
+    name = fields[0] if fields and fields[2] else b""
+    if middle == end and key[9:] == bytes(8):
+        return Item(key, start, end, name, values.SOUND)  # the empty record that --bump-revision writes
+    if fields and fields[6] <= len(raw) < end:
+        as_parsed = Item(key, start, fields[6], b"", values.DAMAGED)
+        if pgid is not None and _is_last(raw, as_parsed, file.page_size):
+            return None  # the record is whole, and its size in the table is wrong
+        file.suspects.add(key)
+    return Item(key, start, end, name, values.DAMAGED)
+
+
+def _condemn_before_garbage(items: list[Item], raw: bytes, invalid_key: bytes, middle: int) -> None:
+    """Reject the last item if the next element has lost both its key and its KeyValue, which starts at ``middle``."""
+    if items and middle < len(raw) and not parse(raw, invalid_key, middle):
+        _condemn(items, -1)  # the damage may begin inside the previous value
+
+
+def _check_last_item(items: list[Item], raw: bytes, page_size: int) -> None:
+    """Lower the verdict on the last item if the leaf looks torn. No later record would reveal that."""
+    last = items[-1]
+    if not _ends_cleanly(raw, last, page_size):
+        _condemn(items, -1, suspect=last.suspect or last.verdict != values.DAMAGED)
+    elif last.verdict == values.SOUND and values.ends_like_another_page(raw, last.start, last.end):
+        items[-1] = last._replace(verdict=values.UNVERIFIED)
+
+
+def _condemn_unreadable(items: list[Item], file: pages.PageFile, pgid: int) -> None:
+    """Reject the items that touch a block that the disk could not read."""
+    if not file.bad_blocks.starts:
+        return
+    for number, item in enumerate(items):
+        if _is_unreadable(file, pgid, item):
+            _condemn(items, number)
+
+
+def _note_suspects(items: list[Item], file: pages.PageFile, raw: bytes) -> None:
+    """Add the rejected records that are well-formed to ``file.suspects``."""
     for item in items:
         if item.verdict == values.DAMAGED and item.end <= len(raw) and parse(raw, item.key, item.start + len(item.key)):
             file.suspects.add(item.key)
-    return items
 
 
 def carve(file: pages.PageFile, raw: bytes, pgid: int) -> Iterator[Item]:
