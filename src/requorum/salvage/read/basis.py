@@ -66,35 +66,78 @@ def choose(file: pages.PageFile, damage: dict[int, str]) -> Basis:
 
 def _search(file: pages.PageFile, named: Root | None, *, is_last: bool) -> Basis:
     """Look for root pages in the whole file. ``is_last`` says that ``named``, a meta page's root, was the newest."""
+    # Damage to the newest root may have spared both the tree and the consistent index.
     if named and is_last and "key" in named.buckets and not buckets.read(file, named, "meta").lost:
         return Basis(named)
+
     scan = Orphans(file, bytearray(file.pages))
     scan.search_fragments()
+    # From here on, ``found`` is in order of age, with the newest root last.
     found = sorted(scan.roots, key=lambda root: (_age(root), _auth_rank(file, root), root == named))
     best = found[-1] if found else None
 
-    def is_newest(root: Root) -> bool:
-        return root.last is not None and (root.last >= scan.newest or root.compact >= main_of(scan.newest))
-
-    # Damage that took a meta page may also have taken a newer root.
-    doubt = bool(scan.blank) or 2 in scan.unexplained[:1] or file.truncated
-    doubt = doubt or bool(scan.root_like - {root.pgid for root in found})
-    if best and not is_last and is_newest(best) and best != named:
-        tree = KeyTree(file, best).walk()
-        doubt = doubt or bool(tree.gaps)
-        # A freed root can point to the reused page of a later tree. One raft entry adds at most one revision.
-        plausible = any(
-            root.last is not None and 0 <= main_of(best.last or START) - main_of(root.last) <= best.index - root.index
-            for root in found[:-1]
-        )
-        if not doubt or (plausible and (not named or named.whole)):
-            return _among(file, best, found, rolled_back=doubt or bool(named and not named.whole))
+    # A lost meta page may have named a later root than the surviving one does.
+    if best and best != named and not is_last and (basis := _from_unnamed_root(scan, found, named)):
+        return basis
     if named and named.whole:
-        return _among(file, named, found, rolled_back=doubt or not is_newest(named) or best != named)
+        return _from_named_root(scan, found, named)
+    return _from_untrusted_root(best, named, is_last=is_last)
+
+
+def _from_unnamed_root(scan: Orphans, found: list[Root], named: Root | None) -> Basis | None:
+    """Return the last of ``found``, which no meta page names, as the basis. Return None if it cannot be trusted."""
+    file, best = scan.file, found[-1]
+    if not _has_newest_record(best, scan):
+        return None
+    named_is_damaged = named is not None and not named.whole
+    tree = KeyTree(file, best).walk()
+    if not tree.gaps and not _may_have_lost_root(scan):
+        return _among(file, best, found, rolled_back=named_is_damaged)
+    # A freed root can point to the reused page of a later tree.
+    if not named_is_damaged and any(_can_follow(best, earlier) for earlier in found[:-1]):
+        return _among(file, best, found, rolled_back=True)
+    return None
+
+
+def _from_named_root(scan: Orphans, found: list[Root], named: Root) -> Basis:
+    """Return a meta page's intact root as the basis. It counts as rolled back on any sign of a later transaction."""
+    is_current = found[-1:] == [named] and _has_newest_record(named, scan) and not _may_have_lost_root(scan)
+    return _among(scan.file, named, found, rolled_back=not is_current)
+
+
+def _from_untrusted_root(best: Root | None, named: Root | None, *, is_last: bool) -> Basis:
+    """Return a basis of unknown age, for a file that has lost every root that a meta page names."""
     root = best or named or Root(0)
-    if named and is_last and named.last is not None:
-        root = replace(root, buckets=root.buckets | {"key": named.buckets["key"]}, key_offset=named.key_offset)
-    return Basis(replace(root, whole=False), rolled_back=True, root_untrusted=True, remnant=named if is_last else None)
+    remnant = named if is_last else None
+    # If the last transaction's damaged root still leads to its tree, that tree is newer than a freed root's.
+    if remnant and remnant.last is not None:
+        root = replace(root, buckets=root.buckets | {"key": remnant.buckets["key"]}, key_offset=remnant.key_offset)
+    return Basis(replace(root, whole=False), rolled_back=True, root_untrusted=True, remnant=remnant)
+
+
+def _has_newest_record(root: Root, scan: Orphans) -> bool:
+    """Return whether the tree of ``root`` reaches the file's newest record, or was compacted up to it."""
+    if root.last is None:
+        return False
+    return root.last >= scan.newest or root.compact >= main_of(scan.newest)
+
+
+def _may_have_lost_root(scan: Orphans) -> bool:
+    """Return whether the damage that took a meta page may also have taken a newer root."""
+    if scan.blank or scan.file.truncated:
+        return True
+    if 2 in scan.unexplained[:1]:  # the damage continues past the two meta pages
+        return True
+    damaged_roots = scan.root_like - {root.pgid for root in scan.roots}
+    return bool(damaged_roots)
+
+
+def _can_follow(root: Root, earlier: Root) -> bool:
+    """Return whether the entries between two roots explain their trees. One raft entry adds at most one revision."""
+    if earlier.last is None:
+        return False
+    added = main_of(root.last or START) - main_of(earlier.last)
+    return 0 <= added <= root.index - earlier.index
 
 
 def _age(root: Root) -> tuple[int, int, int, bytes]:
