@@ -1,10 +1,11 @@
 """Decide which members an orderly startup can start as is, and plan the startup."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.evidence.model import MANUAL_FENCE_PREFIX, MemberEvidence, Survey, is_power_run
+from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.messages.phrases import format_duration
 from requorum.messages.reasons import Reason, with_warnings
 from requorum.procedures import gates, outlines, shutdown
@@ -45,67 +46,106 @@ def decide(survey: Survey, verdict: Verdict, *, interrupted: bool, forced: bool)
     - ``interrupted``: whether a shutdown or startup is unfinished, which explains why the members are stopped.
     - ``forced``: whether ``--force`` was given. If so, the caller has removed the shutdown record from the survey.
     """
-    record, serving = shutdown_record.active_record(survey.members), gates.members_with_leader(survey)
-    changed = {
-        member.name: reason
-        for member in survey.members
-        if record and (reason := shutdown_record.describe_mismatch(member, record))
-    }
-    if verdict.has_quorum and not changed.keys() & serving:
-        down = {
-            member.name: changed.get(member.name) or _join_blocker(survey, member)
-            for member in survey.members
-            if member.name not in serving
-        }
-        return Decision(
-            action="start",
-            reason="etcd was already serving",
-            start=tuple(name for name, reason in down.items() if not reason),
-            skipped=tuple((name, reason) for name, reason in down.items() if reason),
-        )
+    record = shutdown_record.active_record(survey.members)
+    changed = _changed_disks(survey, record)
+    serving = gates.members_with_leader(survey)
+    # A quorum may have started at boot. It is trusted only if none of its disks contradicts the shutdown record.
+    if verdict.has_quorum and changed.keys().isdisjoint(serving):
+        return _join_live_cluster(survey, serving, changed)
     if record and changed:
-        details = "; ".join(f"{name}: {reason}" for name, reason in changed.items())
+        return _refuse_changed_disks(record, changed)
+    if fenced := _manually_fenced(survey):
         return Decision(
             action="refuse",
-            reason=f"the disks do not match the shutdown record from {shutdown_record.format_time(record)}: {details}",
+            reason=f"etcd was fenced manually on {', '.join(fenced)}; run `requorum fence --lift` to lift the fence",
         )
-    if manually_fenced := [
-        member.name for member in survey.members if _blocking_fence(member).startswith(MANUAL_FENCE_PREFIX)
-    ]:
-        return Decision(
-            action="refuse",
-            reason=f"etcd was fenced manually on {', '.join(manually_fenced)}; run `requorum fence --lift` to lift the fence",
-        )
-    all_names = tuple(member.name for member in survey.members)
-    undisturbed = not serving and not identify_members(survey).moved and not any(map(_blocking_fence, survey.members))
-    as_is = verdict.kind == model.START_AS_IS and verdict.start is not None and not verdict.refusal
-    all_can_start = as_is and verdict.start is not None and not verdict.start.left_behind
-    if (
-        undisturbed
-        and all_can_start
-        and record
-        and all(shutdown_record.is_unchanged(member, record) for member in survey.members)
-    ):
-        subject = f"the disks of {', '.join(all_names)} are" if verdict.unsurveyed else "every disk is"
-        reason = f"{subject} unchanged since the shutdown of {shutdown_record.format_time(record)}"
-        return Decision(action="start", reason=reason, start=all_names)
-    if undisturbed and all_can_start and (interrupted or forced):
-        return Decision(action="start", reason="the members can start as is", start=all_names)
-    record_problem = (
-        "the disks cannot be verified from the shutdown record alone"
-        if record
-        else "`--force` ignores the shutdown record (if there is one)"
-        if forced
-        else "no shutdown record was found"
+
+    # Starting a stopped cluster is safe only after a "start as is" verdict.
+    record_problem = _describe_record_problem(record, forced=forced)
+    if verdict.kind != model.START_AS_IS or verdict.start is None or verdict.refusal:
+        return _refuse_verdict(survey, verdict, record_problem)
+
+    all_can_start = not verdict.start.left_behind and _is_undisturbed(survey)
+    if all_can_start and (start := _start_directly(survey, verdict, record, explained=interrupted or forced)):
+        return start
+    return Decision(action="recover", reason=f"{record_problem}, but the members can start as is")
+
+
+def _changed_disks(survey: Survey, record: ShutdownRecord | None) -> dict[str, str]:
+    """Map each member whose disk contradicts the shutdown record to a description of the difference."""
+    if record is None:
+        return {}
+    changed = {}
+    for member in survey.members:
+        if mismatch := shutdown_record.describe_mismatch(member, record):
+            changed[member.name] = mismatch
+    return changed
+
+
+def _join_live_cluster(survey: Survey, serving: Collection[str], changed: Mapping[str, str]) -> Decision:
+    """Decide to start the members that can join the ``serving`` ones, and to skip the rest."""
+    blockers = {}
+    for member in survey.members:
+        if member.name not in serving:
+            blockers[member.name] = changed.get(member.name) or _join_blocker(survey, member)
+    return Decision(
+        action="start",
+        reason="etcd was already serving",
+        start=tuple(name for name, blocker in blockers.items() if not blocker),
+        skipped=tuple((name, blocker) for name, blocker in blockers.items() if blocker),
     )
-    if as_is:
-        return Decision(action="recover", reason=f"{record_problem}, but the members can start as is")
+
+
+def _refuse_changed_disks(record: ShutdownRecord, changed: Mapping[str, str]) -> Decision:
+    details = "; ".join(f"{name}: {reason}" for name, reason in changed.items())
+    return Decision(
+        action="refuse",
+        reason=f"the disks do not match the shutdown record from {shutdown_record.format_time(record)}: {details}",
+    )
+
+
+def _manually_fenced(survey: Survey) -> list[str]:
+    return [member.name for member in survey.members if _blocking_fence(member).startswith(MANUAL_FENCE_PREFIX)]
+
+
+def _describe_record_problem(record: ShutdownRecord | None, *, forced: bool) -> str:
+    """Return why the shutdown record does not justify a direct start."""
+    if record:
+        return "the disks cannot be verified from the shutdown record alone"
+    if forced:
+        return "`--force` ignores the shutdown record (if there is one)"
+    return "no shutdown record was found"
+
+
+def _refuse_verdict(survey: Survey, verdict: Verdict, record_problem: str) -> Decision:
+    # With half of the members missing, the likely cause is hosts that are still off.
     if len(verdict.unsurveyed) >= len(survey.members):
         return Decision(
             action="refuse",
             reason=f"too few members are available without {', '.join(verdict.unsurveyed)}; power on more hosts first",
         )
     return Decision(action="refuse", reason=f"{record_problem}, and the verdict is '{verdict.kind}': {verdict.summary}")
+
+
+def _is_undisturbed(survey: Survey) -> bool:
+    """Return whether no member is serving, has moved, or has a fence that a startup must not lift."""
+    if gates.members_with_leader(survey) or identify_members(survey).moved:
+        return False
+    return not any(map(_blocking_fence, survey.members))
+
+
+def _start_directly(
+    survey: Survey, verdict: Verdict, record: ShutdownRecord | None, *, explained: bool
+) -> Decision | None:
+    """Decide to start every member if ``record`` confirms each disk, or the stop is ``explained`` in another way."""
+    names = tuple(member.name for member in survey.members)
+    if record and all(shutdown_record.is_unchanged(member, record) for member in survey.members):
+        subject = f"the disks of {', '.join(names)} are" if verdict.unsurveyed else "every disk is"
+        reason = f"{subject} unchanged since the shutdown of {shutdown_record.format_time(record)}"
+        return Decision(action="start", reason=reason, start=names)
+    if explained:
+        return Decision(action="start", reason="the members can start as is", start=names)
+    return None
 
 
 def _blocking_fence(member: MemberEvidence) -> str:
