@@ -52,74 +52,41 @@ def replace_plan(
     name = resolve_member(resolver, name, new_host=new_host, powered_off=powered_off)
     new_host = new_host and resolver.host(new_host, "--with")
     survey = _with_listed_names(survey, resolver)
-    live = [member for member in survey.members if is_serving_voter(member) and member.name != name]
-    for member in survey.members:
-        if member.name == name and (reason := reason_to_keep_disk(survey, member)):
-            stop_first = (
-                (
-                    f"{name} is running. It may only appear to be ahead because it was queried after the other "
-                    "members. Stop it and rerun the command. If the command is refused again, "
-                )
-                if is_running(member)
-                else ""
-            )
-            raise Refused(
-                f"cannot replace {name}: {reason}",
-                code="stopped-disk-ahead",
-                hint=f"{stop_first}keep the disk until you know which has the correct data: the disk or the "
-                "live cluster. To abandon the disk, move its data dir aside and rerun the command. "
-                f"Alternatively, {gates.fence_hint(verdict)} (planning reads every disk in full)",
-            )
+    _refuse_disk_ahead(survey, verdict, name)
+
+    # ``live`` never includes the member to replace. ``old`` is its entry in ``listed``, or None if it has none.
+    live = _other_serving_voters(survey, name)
     listed = _member_list(live)
-    unreachable_ids = {
-        peer_id for node in resolver.nodes if node.member == name and not node.reachable for peer_id in node.ids
-    }
-    old = next((peer for peer in listed if peer.name == name), None)
-    old = old or next((peer for peer in listed if not peer.name and peer.id in unreachable_ids), None)
-    members = [planned_member(member, "keep", "", survey, bin_dir, run) for member in live]
-    if (
-        not new_host
-        and all(member.pod_image for member in members)
-        and (lost := _lost_kubeadm_host(survey, name, powered_off))
-    ):
-        old = old or next((peer for peer in listed if peer.name == lost), None)
+    old = _find_by_name(listed, name) or _find_unnamed(listed, resolver, name)
+    kept = tuple(planned_member(member, "keep", "", survey, bin_dir, run) for member in live)
+
+    static_pods = all(member.pod_image for member in kept)
+    if static_pods and not new_host and (lost := _lost_kubeadm_host(survey, name, powered_off)):
+        old = old or _find_by_name(listed, lost)
         _require_quorum(survey, listed, old, name)
-        plan = new_plan(survey, verdict, run, bin_dir, tuple(members), tuple(powered_off))
-        return _removal_plan(
-            replace(plan, least_revision=_highest_revision(live)), (old and old.name) or lost, old, listed
-        )
+        plan = new_plan(survey, verdict, run, bin_dir, kept, tuple(powered_off))
+        return _removal_plan(replace(plan, least_revision=_highest_revision(live)), lost, old, listed)
+
     target = _find_target(survey, name, new_host)
     old = old or _find_by_peer_url(survey, listed, target, name)
     _refuse_healthy_member(survey, listed, name)
     _require_quorum(survey, listed, old, name)
     _check_identity(listed, old, target, name)
     _check_can_join(survey, listed, old, target, name, new_host, powered_off)
-    if target.leftovers and target.leftovers.held:  # these files can be neither compared nor set aside
-        raise Refused(displaced_refusal([target.name]), code="open-files-displaced", changed="nothing was changed")
-    if refusal := settings.coded_refusal(survey, [target]):
-        raise Refused(refusal.text, code=refusal.code, hint=refusal.hint)
-    assert target.known_config
-    # The serving members must dial the new one to send it a snapshot.
-    new_names = names.addresses_of(target.known_config.peer_urls)
-    unable = [member.name for member in live if not set(member.unresolved).isdisjoint(new_names)]
-    obstacles.require_none(survey, verdict, [target.name, *unable])
-    remaining = [peer for peer in listed if peer is not old]
-    urls = target.known_config.peer_urls
-    initial_cluster = [f"{peer.name}={url}" for peer in remaining for url in peer.peer_urls if peer.name]
-    initial_cluster += [f"{target.known_config.name}={url}" for url in urls]
-    members.append(planned_member(target, "replace", down_reason(survey, name), survey, bin_dir, run))
-    plan = with_warnings(
-        replace(
-            new_plan(survey, verdict, run, bin_dir, tuple(members), tuple(powered_off)),
-            kind="replace member",
-            summary=f"replace {name}: {down_reason(survey, name)}",
-            replaces=old.id if old else 0,
-            joins=",".join(initial_cluster),
-            least_revision=_highest_revision(live),
-        ),
-        (*_initial_cluster_warning(name, new_host, target), *_not_compared_warning(survey, name)),
+    _check_can_start(survey, verdict, target, live)
+
+    reason = down_reason(survey, name)
+    successor = planned_member(target, "replace", reason, survey, bin_dir, run)
+    plan = replace(
+        new_plan(survey, verdict, run, bin_dir, (*kept, successor), tuple(powered_off)),
+        kind="replace member",
+        summary=f"replace {name}: {reason}",
+        replaces=old.id if old else 0,
+        joins=_initial_cluster(listed, old, target),
+        least_revision=_highest_revision(live),
     )
-    return with_phases(plan, REPLACE)
+    warnings = (*_initial_cluster_warning(name, new_host, target), *_not_compared_warning(survey, name))
+    return with_phases(with_warnings(plan, warnings), REPLACE)
 
 
 def resolve_member(
@@ -153,6 +120,42 @@ def _with_listed_names(survey: Survey, resolver: names.NameResolver) -> Survey:
     return replace(survey, members=tuple(members))
 
 
+def _refuse_disk_ahead(survey: Survey, verdict: Verdict, name: str) -> None:
+    """Raise Refused if the member's disk may hold writes that the live cluster has lost."""
+    for member in survey.members:
+        if member.name == name and (reason := reason_to_keep_disk(survey, member)):
+            stop_first = ""
+            if is_running(member):
+                stop_first = (
+                    f"{name} is running. It may only appear to be ahead because it was queried after the other "
+                    "members. Stop it and rerun the command. If the command is refused again, "
+                )
+            raise Refused(
+                f"cannot replace {name}: {reason}",
+                code="stopped-disk-ahead",
+                hint=f"{stop_first}keep the disk until you know which has the correct data: the disk or the "
+                "live cluster. To abandon the disk, move its data dir aside and rerun the command. "
+                f"Alternatively, {gates.fence_hint(verdict)} (planning reads every disk in full)",
+            )
+
+
+def _other_serving_voters(survey: Survey, name: str) -> list[MemberEvidence]:
+    return [member for member in survey.members if is_serving_voter(member) and member.name != name]
+
+
+def _initial_cluster(listed: Sequence[Peer], old: Peer | None, successor: MemberEvidence | None = None) -> str:
+    """Return the value of ``initial-cluster`` after ``old`` has left and any ``successor`` has joined."""
+    entries: list[str] = []
+    for peer in listed:
+        if peer is not old and peer.name:
+            entries += [f"{peer.name}={url}" for url in peer.peer_urls]
+    if successor:
+        config = successor.known_config
+        assert config  # _check_can_join refuses a host without one
+        entries += [f"{config.name}={url}" for url in config.peer_urls]
+    return ",".join(entries)
+
+
 def _highest_revision(live: Sequence[MemberEvidence]) -> int:
     return max(member.status.revision for member in live if member.status)
 
@@ -170,8 +173,9 @@ def _lost_kubeadm_host(survey: Survey, name: str, powered_off: Sequence[str]) ->
     return evidence.host if evidence.absent and evidence.host in empty_hosts else ""
 
 
-def _removal_plan(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer]) -> Plan:
+def _removal_plan(plan: Plan, host: str, old: Peer | None, listed: Sequence[Peer]) -> Plan:
     """Return a plan that only removes the member, so that ``kubeadm join`` can add its successor."""
+    name = old.name if old and old.name else host
     join_hint = (
         f"first run `kubectl delete node {quote(name)}`. Next, on {plan.speaker.host}, run "
         "`kubeadm token create --print-join-command "
@@ -192,9 +196,7 @@ def _removal_plan(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer
             summary=f"remove {name}, whose host is lost",
             lost=name,
             replaces=old.id,
-            joins=",".join(
-                f"{peer.name}={url}" for peer in listed if peer is not old and peer.name for url in peer.peer_urls
-            ),
+            joins=_initial_cluster(listed, old),
         ),
         (
             Reason(
@@ -307,6 +309,19 @@ def _find_target(survey: Survey, name: str, new_host: str) -> MemberEvidence:
             hint="bring the host back or add it to the inventory, or choose a new host with `--with HOST`",
         )
     return member
+
+
+def _find_by_name(listed: Sequence[Peer], name: str) -> Peer | None:
+    return next((peer for peer in listed if peer.name == name), None)
+
+
+def _find_unnamed(listed: Sequence[Peer], resolver: names.NameResolver, name: str) -> Peer | None:
+    """Look up an unreachable member by its ID. etcd lists no name for a member that was added but never started."""
+    ids: set[int] = set()
+    for node in resolver.nodes:
+        if node.member == name and not node.reachable:
+            ids.update(node.ids)
+    return next((peer for peer in listed if not peer.name and peer.id in ids), None)
 
 
 def _find_by_peer_url(survey: Survey, listed: Sequence[Peer], target: MemberEvidence, name: str) -> Peer | None:
@@ -473,6 +488,19 @@ def _check_can_join(
             code="member-unreachable",
             hint=f"add `--powered-off {quote(current.host)}` if you are certain that the host is off",
         )
+
+
+def _check_can_start(survey: Survey, verdict: Verdict, target: MemberEvidence, live: Sequence[MemberEvidence]) -> None:
+    """Raise Refused if the target's open files, its settings or a host's obstacle would stop the new member."""
+    if target.leftovers and target.leftovers.held:  # these files can be neither compared nor set aside
+        raise Refused(displaced_refusal([target.name]), code="open-files-displaced", changed="nothing was changed")
+    if refusal := settings.coded_refusal(survey, [target]):
+        raise Refused(refusal.text, code=refusal.code, hint=refusal.hint)
+    assert target.known_config  # _check_can_join refuses a host without one
+    # The serving members must dial the new one to send it a snapshot.
+    addresses = names.addresses_of(target.known_config.peer_urls)
+    cannot_dial = [member.name for member in live if addresses.intersection(member.unresolved)]
+    obstacles.require_none(survey, verdict, [target.name, *cannot_dial])
 
 
 REPLACE: Outline = [
