@@ -2,12 +2,12 @@
 
 import contextlib
 import secrets
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from requorum.datafiles.files import DataFiles
 from requorum.evidence import timelines
-from requorum.evidence.model import MemberEvidence, Survey
+from requorum.evidence.model import DbEvidence, MemberEvidence, Survey
 from requorum.history.losses import reading
 from requorum.hosts.connection import Connection
 from requorum.procedures.model import Plan
@@ -61,36 +61,82 @@ def _queries(plan: Plan, survey: Survey, records: Kept | None, budget: int) -> I
 
     A query for another timeline has no revision, because only the entry at which it forked is known.
     """
-    members = [member for member in survey.members if not member.wal or member.wal.cluster_id == plan.cluster_id]
-    dbs = [holder.readable_db for holders in (members, survey.snapshots) for holder in holders if holder.readable_db]
-    guarded = any(db.auth_enabled or db.alarms for db in dbs) or any(
-        member.wal and member.wal.auth_enabled_at for member in members
-    )
+    members = _members_of_cluster(survey, plan.cluster_id)
     kept, index = _kept_wal(plan, survey)
-    # The member whose data is kept may itself be a deposed leader.
-    heads = [member for member in members if not kept or timelines.is_on_timeline(kept, member, survey.forks)]
+    heads = _timeline_heads(survey, members, kept)
     served = plan.restore.counted_to if plan.restore else 0
     revision = records.after if records else _extent(plan)[2]
+    guarded = _may_have_rejected_writes(survey, members)
     common = Query(db="", wal_dir="", revision=revision, kept=records, guarded=guarded, budget=budget)
+
     for member in sorted(members, key=_progress, reverse=True):
-        db, query = member.sound_db, replace(common, wal_dir=member.wal.wal_dir if member.wal else "")
+        wal_query = replace(common, wal_dir=member.wal.wal_dir if member.wal else "")
+        query: Query | None = None
         if served:
-            if db and member.status and member.status.leader:
-                yield member.host, replace(query, db=db.path, served=served)
+            query = _live_query(wal_query, member, served)
         elif kept and not timelines.is_on_timeline(member, kept, survey.forks):
-            query = replace(query, revision=-1, index=timelines.find_fork_point(member, kept, survey.forks) - 1)
-            if db and not db.reapplied:
-                query = replace(query, db=db.path, applied=db.applied_index)
-            yield member.host, query
+            query = _fork_query(wal_query, member, timelines.find_fork_point(member, kept, survey.forks))
         elif plan.source:
-            if any(timelines.is_superseded(member, other, survey.forks) for other in heads):
-                query = replace(query, wal_dir="")  # a deposed leader's last entries never took effect
-            if db and not db.reapplied:
-                yield member.host, replace(query, db=db.path, index=index, applied=db.applied_index)
-            elif member.wal and 0 <= index < member.wal.last_index:
-                yield member.host, replace(query, index=index)
-            elif member.readable_db and not db:
-                yield member.host, replace(common, db=member.readable_db.path)
+            if any(timelines.is_superseded(member, head, survey.forks) for head in heads):
+                wal_query = replace(wal_query, wal_dir="")  # a deposed leader's last entries never took effect
+            query = _tail_query(wal_query, member, index)
+        if query is not None:
+            yield member.host, query
+
+
+def _members_of_cluster(survey: Survey, cluster_id: int) -> list[MemberEvidence]:
+    """Return the members, except those whose WAL belongs to another cluster."""
+    return [member for member in survey.members if not member.wal or member.wal.cluster_id == cluster_id]
+
+
+def _timeline_heads(
+    survey: Survey, members: Sequence[MemberEvidence], kept: MemberEvidence | None
+) -> Sequence[MemberEvidence]:
+    """Return the members that continue the timeline of ``kept``, which may itself be a deposed leader."""
+    if kept is None:
+        return members
+    return [member for member in members if timelines.is_on_timeline(kept, member, survey.forks)]
+
+
+def _may_have_rejected_writes(survey: Survey, members: Sequence[MemberEvidence]) -> bool:
+    """Return whether authentication or an alarm may have rejected writes that are in a WAL."""
+    dbs = [member.readable_db for member in members] + [snapshot.readable_db for snapshot in survey.snapshots]
+    if any(db.auth_enabled or db.alarms for db in dbs if db):
+        return True
+    return any(member.wal.auth_enabled_at for member in members if member.wal)
+
+
+def _live_query(query: Query, member: MemberEvidence, served: int) -> Query | None:
+    """Return the query for a serving member's writes up to revision ``served``, where the plan stopped counting."""
+    db = member.sound_db
+    if db and member.status and member.status.leader:
+        return replace(query, db=db.path, served=served)
+    return None
+
+
+def _fork_query(query: Query, member: MemberEvidence, fork_point: int) -> Query:
+    """Return the query for the writes of a member on another timeline."""
+    query = replace(query, revision=-1, index=fork_point - 1)
+    if db := _trusted_db(member):
+        return replace(query, db=db.path, applied=db.applied_index)
+    return query
+
+
+def _tail_query(query: Query, member: MemberEvidence, index: int) -> Query | None:
+    """Return the query for a member's writes after the kept data, which ends at entry ``index`` (-1 if unknown)."""
+    if db := _trusted_db(member):
+        return replace(query, db=db.path, index=index, applied=db.applied_index)
+    if member.wal and 0 <= index < member.wal.last_index:
+        return replace(query, index=index)
+    if member.readable_db and not member.sound_db:  # only a damaged db is left to name the lost keys
+        return replace(query, db=member.readable_db.path, wal_dir="")
+    return None
+
+
+def _trusted_db(member: MemberEvidence) -> DbEvidence | None:
+    """Return the member's intact db, unless it applied entries twice, which inflates its revisions."""
+    db = member.sound_db
+    return db if db and not db.reapplied else None
 
 
 def _progress(member: MemberEvidence) -> tuple[tuple[int, int], int]:
