@@ -69,34 +69,88 @@ def find(
     Raises Refused if a member would be left without usable certificates. A fault that affects only Kubernetes causes a
     warning, because it must not hold up etcd's recovery.
     """
-    members = {member.host: member for member in survey.members}
-    skipped = {host.name: "it is unreachable" for host in survey.hosts if host.unreachable}
-    skipped |= {member.host: "it is excluded" for member in survey.members if member.name in without}
-    names = [host.name for host in survey.hosts if host.name not in skipped]
-    read = dict(zip(names, parallel_map(lambda name: _read_host(files, name, members.get(name)), names), strict=True))
-    hosts = [host for host in read.values() if isinstance(host, _Host) and host.keys.paths.needed]
-    unread = {name: why for name, why in read.items() if isinstance(why, str)} | (skipped if replace_roots else {})
-    in_need = [host for host in hosts if key_files.lacking(host.keys)]
-    wanted = in_need or ((restored or replace_roots) and hosts)
-    manifests = _manifests(files, survey, search, restored, every=bool(in_need) or not restored) if wanted else []
+    skipped = _skipped_hosts(survey, without)
+    hosts, unread = _read_hosts(files, survey, skipped)
+    if replace_roots:  # a skipped host keeps its old CAs, so the operator must be told
+        unread |= skipped
+
+    manifests = _manifests_to_compare(files, survey, search, hosts, restored, replace_roots=replace_roots)
     if not manifests:
         if replace_roots:
             hint = "name a stored backup that was taken with `include_secrets`, or add `--store URL`"
             raise UsageError("--replace-keys found no keys to compare", changed="nothing was changed", hint=hint)
         return Repairs()
-    if not restoring and (running := {host.keys.host for host in in_need if _may_be_serving(host)}):
+
+    # A cluster that lost its certificates may still be serving. Only a restore is meant to stop such a cluster.
+    if not restoring and (running := _running_without_keys(hosts)):
         why = "etcd is running there, and may have a leader"
-        return Repairs(problems=_not_compared(dict.fromkeys(sorted(running), why)))
+        return Repairs(problems=_not_compared(dict.fromkeys(running, why)))
+
     try:
         hosts = _with_same_roots(files, [_with_saved(files, host, manifests) for host in hosts], manifests)
     except RequorumError as err:
-        if replace_roots or any(set(key_files.lacking(host.keys)) & set(host.keys.paths.etcd) for host in hosts):
+        if replace_roots or any(map(_lacks_etcd_keys, hosts)):
             raise
+        # etcd has its own files, so a backup that cannot be opened must not hold up its recovery.
         return Repairs(problems=_not_compared({"the hosts": err.message}))
+
     choice = key_files.choose([host.keys for host in hosts], restoring=restoring, replace_roots=replace_roots)
-    chosen = [file for host in hosts for file in _files(files.host(host.keys.host), host, choice.paths[host.keys.host])]
-    unique = {(file.host, file.path): file for file in chosen}
-    return Repairs(tuple(unique.values()), (*choice.warnings, *_not_compared(unread)))
+    return Repairs(_files_to_write(files, hosts, choice.paths), (*choice.warnings, *_not_compared(unread)))
+
+
+def _skipped_hosts(survey: Survey, without: Collection[str]) -> dict[str, str]:
+    """Map each host that is left alone to the reason."""
+    unreachable = {host.name: "it is unreachable" for host in survey.hosts if host.unreachable}
+    excluded = {member.host: "it is excluded" for member in survey.members if member.name in without}
+    return unreachable | excluded
+
+
+def _read_hosts(files: DataFiles, survey: Survey, skipped: Collection[str]) -> tuple[list[_Host], dict[str, str]]:
+    """Return the hosts that use certificates or keys, and the error of each host that could not be read."""
+    members = {member.host: member for member in survey.members}
+    names = [host.name for host in survey.hosts if host.name not in skipped]
+    read = dict(zip(names, parallel_map(lambda name: _read_host(files, name, members.get(name)), names), strict=True))
+    hosts: list[_Host] = []
+    unread: dict[str, str] = {}
+    for name, result in read.items():
+        if isinstance(result, str):
+            unread[name] = result
+        elif result.keys.paths.needed:
+            hosts.append(result)
+    return hosts, unread
+
+
+def _manifests_to_compare(
+    files: DataFiles, survey: Survey, search: StoreSearch, hosts: Sequence[_Host], restored: str, *, replace_roots: bool
+) -> list[Manifest]:
+    """Return the backups whose keys matter to ``hosts``, in order of preference. If none can, no store is read."""
+    if not hosts:
+        return []
+    if any(key_files.lacking(host.keys) for host in hosts):  # any backup may hold the last copy of a lost file
+        return _manifests(files, survey, search, restored, every=True)
+    if restored or replace_roots:  # no file is lost, but the hosts' keys may differ from the backup's
+        return _manifests(files, survey, search, restored, every=not restored)
+    return []
+
+
+def _running_without_keys(hosts: Sequence[_Host]) -> list[str]:
+    return sorted(host.keys.host for host in hosts if key_files.lacking(host.keys) and _may_be_serving(host))
+
+
+def _lacks_etcd_keys(host: _Host) -> bool:
+    return not set(key_files.lacking(host.keys)).isdisjoint(host.keys.paths.etcd)
+
+
+def _files_to_write(
+    files: DataFiles, hosts: Sequence[_Host], paths: Mapping[str, Sequence[str]]
+) -> tuple[KeyFile, ...]:
+    """Return the files and directories for each host's ``paths``. Each appears once, even if several links lead to it."""
+    unique: dict[tuple[str, str], KeyFile] = {}
+    for host in hosts:
+        name = host.keys.host
+        for file in _files(files.host(name), host, paths[name]):
+            unique[file.host, file.path] = file
+    return tuple(unique.values())
 
 
 def _not_compared(reasons: Mapping[str, str]) -> tuple[Reason, ...]:
