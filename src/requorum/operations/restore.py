@@ -10,9 +10,11 @@ from requorum.datafiles import layouts
 from requorum.datafiles.files import files_of, label
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.evidence.model import Survey, known
+from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import is_side_file
 from requorum.history.rewind import backups
-from requorum.history.rewind.finder import FIRST_WRITE, out_of_reach
+from requorum.history.rewind.finder import FIRST_WRITE, Finder, out_of_reach
+from requorum.history.rewind.route import Route
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.location import Location, parse_location
 from requorum.hosts.system import files
@@ -29,6 +31,7 @@ from requorum.procedures.model import Plan
 from requorum.proof import access
 from requorum.reports.plan import PlanReport
 from requorum.reports.runs import Recovery
+from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import resurvey
 from requorum.run.support import rewind
@@ -118,45 +121,30 @@ def plan_restore(
     Raises UsageError if ``snapshot`` names several files, NoSource if it is damaged, and Refused if a safety check
     fails or ``at`` is out of reach.
     """
-    stored = None
-    if at_time is not None:
-        stored, at = _point_at(world, snapshot, powered_off, at_time)
-    if at is not None and at < FIRST_WRITE:
-        raise UsageError(f"invalid revision {at}; a cluster's first write has revision {FIRST_WRITE}")
-    places = [str(place) for place in (*world.inventory.snapshots, *kept.snapshots(world.inventory))]
-    world = replace(world, inventory=replace(world.inventory, snapshots=()))
-    if stored := stored or restore_backup.choose(world, snapshot, powered_off):
-        location = stored.path
-        world = replace(world, inventory=replace(world.inventory, snapshots=(location,)))
-        judged, excluded = plans.survey_for_plan(world, (), powered_off, without, seen_revision, stores=stored.search)
-    else:
-        location = _single_file(world, snapshot) if snapshot or not at else ""
-        named = [location] if location else []
-        judged, excluded = plans.survey_for_plan(world, named, powered_off, without, seen_revision, stores=False)
+    stored, at = _resolve_point(world, snapshot, powered_off, at, at_time)
+    places = _snapshot_places(world)
+    world = _with_snapshots(world)  # a restore surveys no snapshot but its own
+    stored = stored or restore_backup.choose(world, snapshot, powered_off)
+    location = _locate(world, snapshot, stored, at)
+    if stored:
+        world = _with_snapshots(world, location)
+
+    judged, excluded = _survey(world, location, stored, powered_off, without, seen_revision)
     refusals.require_no_distribution(judged.survey)
-    search = stored.search if stored else recovery_stores.search_to_name(world.inventory, world.where.stores)
-    survey, verdict = judged.survey, judged.verdict
-    off = plans.expand_powered_off(world, survey, powered_off)
-    plans.require_powered_off(world, survey, off)
-    route, caveats = None, [*stored.caveats] if stored else []
-    if stored and (chosen := stored.archived) and not at:
-        finder = resurvey.finder_for(survey, verdict, 0, files_of(world.connections))
-        route, archive = rewind.require_archived_route(finder, verdict, location, chosen.index, partial=at_time is None)
-        if problem := archive.problem or chosen.hole:
-            text = stores.describe_gap(replace(archive, problem=problem))
-            caveats.append(Reason(code="wal-archive-gap", subject=location, text=text))
-    elif stored and stored.unused_archive and not at:
-        caveats.append(Reason(code="wal-archive-not-used", subject=location, text=stored.unused_archive))
-    elif at:
-        finder = resurvey.finder_for(survey, verdict, at, files_of(world.connections), search)
-        route = rewind.require_route(finder, verdict, location) if location else finder.from_members()
-        if route is None:
-            local = on_this_machine(world.inventory)
-            if not (backup := backups.choose(finder, places, replace(search, automatic=True), local)):
-                raise out_of_reach(finder)
+    search = _store_search(world, stored)
+    off = plans.expand_powered_off(world, judged.survey, powered_off)
+    plans.require_powered_off(world, judged.survey, off)
+
+    # Without a route, the snapshot is restored exactly as it is.
+    route: Route | None = None
+    archive_warnings: list[Reason] = []
+    if at:
+        finder = resurvey.finder_for(judged.survey, judged.verdict, at, files_of(world.connections), search)
+        route = rewind.require_route(finder, judged.verdict, location) if location else finder.from_members()
+        if route is None:  # the members cannot reach the revision, so start again from a backup that can
             return plan_restore(
                 world,
-                backup,
+                _require_backup(world, finder, places, search),
                 powered_off=powered_off,
                 without=without,
                 seen_revision=seen_revision,
@@ -164,30 +152,140 @@ def plan_restore(
                 from_other_cluster=from_other_cluster,
                 replace_keys=replace_keys,
             )
+    elif stored:
+        # ``latest`` may stop at a gap in the archive, but a requested time must be reached.
+        route, archive_warnings = _archived_route(world, judged, stored, partial=at_time is None)
+
+    restored = location if stored else ""
     judged, repairs = plans.with_key_files(
-        world, judged, search, excluded, restoring=True, restored=location if stored else "", replace_roots=replace_keys
+        world, judged, search, excluded, restoring=True, restored=restored, replace_roots=replace_keys
     )
+    named_in_full = stored is not None and snapshot == stored.path
+    plan = _make_plan(
+        world, judged, location, route, off, excluded, from_other_cluster=from_other_cluster or named_in_full
+    )
+    if snapshot and not route:
+        plan = add_warnings(plan, *_unused_wal(world, snapshot, plan, judged.survey))
+    plan = _with_key_repairs(plan, repairs, search, replace_keys=replace_keys)
+    if stored:
+        plan = add_warnings(replace(plan, stores=search), *stored.caveats, *archive_warnings)
+    return plans.complete(world, judged, access.check_for_recovery(plan, judged.survey, world.connections))
+
+
+def _resolve_point(
+    access: ClusterAccess, snapshot: str, powered_off: Sequence[str], at: int | None, at_time: float | None
+) -> tuple[restore_backup.Choice | None, int | None]:
+    """Return the point of the WAL archive or the revision to go back to, if any. At most one of them is set."""
+    stored = None
+    if at_time is not None:
+        stored, at = _point_at(access, snapshot, powered_off, at_time)
+    if at is not None and at < FIRST_WRITE:
+        raise UsageError(f"invalid revision {at}; a cluster's first write has revision {FIRST_WRITE}")
+    return stored, at
+
+
+def _snapshot_places(access: ClusterAccess) -> list[str]:
+    return [str(place) for place in (*access.inventory.snapshots, *kept.snapshots(access.inventory))]
+
+
+def _with_snapshots(access: ClusterAccess, *locations: str) -> ClusterAccess:
+    return replace(access, inventory=replace(access.inventory, snapshots=locations))
+
+
+def _locate(access: ClusterAccess, snapshot: str, stored: restore_backup.Choice | None, at: int | None) -> str:
+    """Return the location of the data to restore, or an empty string if the operator gave only a revision."""
+    if stored:
+        return stored.path
+    if at and not snapshot:
+        return ""
+    return _single_file(access, snapshot)
+
+
+def _survey(
+    access: ClusterAccess,
+    location: str,
+    stored: restore_backup.Choice | None,
+    powered_off: Sequence[str],
+    without: Sequence[str],
+    seen_revision: int,
+) -> tuple[SurveyAndVerdict, tuple[str, ...]]:
+    """Survey the cluster and the data to restore. Return the result, and the members that ``without`` names."""
+    if stored:  # the inventory of ``access`` lists the backup
+        return plans.survey_for_plan(access, (), powered_off, without, seen_revision, stores=stored.search)
+    named = [location] if location else []
+    return plans.survey_for_plan(access, named, powered_off, without, seen_revision, stores=False)
+
+
+def _store_search(access: ClusterAccess, stored: restore_backup.Choice | None) -> StoreSearch:
+    """Return the stores to use. The restore of a file or a revision may also need their keys or WAL archive."""
+    if stored:
+        return stored.search
+    return recovery_stores.search_to_name(access.inventory, access.where.stores)
+
+
+def _require_backup(access: ClusterAccess, finder: Finder, places: Sequence[str], search: StoreSearch) -> str:
+    """Return the location of a backup that leads to the revision of ``finder``. Raises Refused if there is none."""
+    backup = backups.choose(finder, places, replace(search, automatic=True), on_this_machine(access.inventory))
+    if not backup:
+        raise out_of_reach(finder)
+    return backup
+
+
+def _archived_route(
+    access: ClusterAccess, judged: SurveyAndVerdict, stored: restore_backup.Choice, *, partial: bool
+) -> tuple[Route | None, list[Reason]]:
+    """Return the route through the WAL archive after a backup, if any, and a warning if archived writes are left out."""
+    chosen = stored.archived
+    if not chosen:
+        if stored.unused_archive:
+            return None, [Reason(code="wal-archive-not-used", subject=stored.path, text=stored.unused_archive)]
+        return None, []
+    finder = resurvey.finder_for(judged.survey, judged.verdict, 0, files_of(access.connections))
+    route, archive = rewind.require_archived_route(finder, judged.verdict, stored.path, chosen.index, partial=partial)
+    if problem := archive.problem or chosen.hole:
+        text = stores.describe_gap(replace(archive, problem=problem))
+        return route, [Reason(code="wal-archive-gap", subject=stored.path, text=text)]
+    return route, []
+
+
+def _make_plan(
+    access: ClusterAccess,
+    judged: SurveyAndVerdict,
+    location: str,
+    route: Route | None,
+    powered_off: Sequence[str],
+    without: Sequence[str],
+    *,
+    from_other_cluster: bool,
+) -> Plan:
+    """Compare the data to restore with the cluster's, and plan the run that replaces it."""
     survey, verdict = judged.survey, judged.verdict
-    plan = procedure.make_plan(
+    lineage = (
+        route.lineage if route else resurvey.trace_snapshot(survey, verdict, location, files_of(access.connections))
+    )
+    return procedure.make_plan(
         survey,
         verdict,
         location,
-        route.lineage if route else resurvey.trace_snapshot(survey, verdict, location, files_of(world.connections)),
+        lineage,
         run=plans.new_run_id(),
-        bin_dir=world.programs.folder if world.programs else "",
-        powered_off=off,
-        without=excluded,
+        bin_dir=access.programs.folder if access.programs else "",
+        powered_off=powered_off,
+        without=without,
         earlier_revision=_earlier_revision(survey),
         route=route,
-        from_other_cluster=from_other_cluster or (stored is not None and snapshot == stored.path),
+        from_other_cluster=from_other_cluster,
     )
-    plan = add_warnings(plan, *_unused_wal(world, snapshot, plan, survey)) if snapshot and not route else plan
+
+
+def _with_key_repairs(plan: Plan, repairs: key_files.Repairs, search: StoreSearch, *, replace_keys: bool) -> Plan:
+    """Add the certificates and keys to put back, and the stores from which the run reads them."""
     assert plan.restore
-    plan = key_files.add_to(replace(plan, restore=replace(plan.restore, replace_keys=replace_keys)), repairs.files)
-    plan = add_warnings(plan, *repairs.problems)
-    if stored or repairs.files:
-        plan = add_warnings(replace(plan, stores=search), *caveats)
-    return plans.complete(world, judged, access.check_for_recovery(plan, survey, world.connections))
+    plan = replace(plan, restore=replace(plan.restore, replace_keys=replace_keys))
+    plan = add_warnings(key_files.add_to(plan, repairs.files), *repairs.problems)
+    if repairs.files:
+        return replace(plan, stores=search)
+    return plan
 
 
 def _point_at(
