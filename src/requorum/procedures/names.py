@@ -2,10 +2,13 @@
 
 Every option and argument that takes such a name uses :class:`NameResolver`. If a voter's disk was not read, the
 resolver never guesses its host. With a wrong guess, ``--powered-off HOST`` could mark a running voter as powered off.
+
+A resolver is a list of :class:`Node` values, each with all the names of one host or member. A plan records which member
+is on which host. A survey does not, so :func:`from_survey` matches them by the rules in :func:`_matching_hosts`.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
@@ -43,7 +46,11 @@ class Node:
     @property
     def member(self) -> str:
         """The node's member name, falling back to its member ID and then to its host name."""
-        return next(iter(self.members), f"{self.ids[0]:x}" if self.ids else self.host)
+        if self.members:
+            return self.members[0]
+        if self.ids:
+            return f"{self.ids[0]:x}"
+        return self.host
 
     def is_called(self, name: str) -> bool:
         """Return whether ``name`` refers to this node. An ID may be uppercase, zero-padded or prefixed with ``0x``."""
@@ -62,6 +69,9 @@ class NameResolver:
 
     If a name matches both a host and a member on another host, :meth:`host` picks the host and :meth:`member` picks the
     member. The commands that requorum suggests depend on this precedence.
+
+    In each lookup, ``option`` is the option or command that took the name, and ``code`` is the error code for an unknown
+    name.
     """
 
     nodes: tuple[Node, ...]
@@ -72,9 +82,10 @@ class NameResolver:
 
     def find(self, name: str, option: str, code: ErrorCode = "usage") -> Node:
         """Return the node with the host name ``name``, or else the only node with that member name or ID."""
-        return next((node for node in self.nodes if name and node.host == name), None) or self._find_unique(
-            name, option, code
-        )
+        for node in self.nodes:
+            if name and node.host == name:
+                return node
+        return self._find_unique(name, option, code)
 
     def host(self, name: str, option: str, code: ErrorCode = "usage") -> str:
         """Resolve ``name`` to a host name."""
@@ -87,7 +98,7 @@ class NameResolver:
 
     def member(self, name: str, option: str, code: ErrorCode = "not-a-member") -> str:
         """Resolve ``name`` to a member name."""
-        if any(node.members[:1] == (name,) for node in self.nodes):
+        if any(node.members[:1] == (name,) for node in self.nodes):  # a current name wins over any other match
             return name
         member = self._find_unique(name, option, code).member
         hosts = [node.host for node in self.nodes if node.reachable and node.member == member]
@@ -124,6 +135,20 @@ class NameResolver:
         return f"known names: {', '.join(map(str, self.nodes))}"
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Hosts:
+    """The hosts of a survey. Each is in either ``read`` or ``unread``.
+
+    - ``nodes``: each host's node, which gains names as members are matched to it.
+    - ``read``: the hosts whose etcd configuration was read.
+    - ``unread``: the other hosts, each with the addresses that belong to it alone.
+    """
+
+    nodes: dict[str, Node]
+    read: Sequence[str]
+    unread: Mapping[str, set[str]]
+
+
 def from_plan(plan: Plan) -> NameResolver:
     """Return a resolver for the hosts and members of a plan."""
     return from_plans([plan], {})
@@ -139,34 +164,33 @@ def from_plans(plans: Sequence[Plan], inventory: Mapping[str, str]) -> NameResol
     nodes |= {host: Node(host=host, members=_distinct([member])) for host, member in inventory.items()}
     for plan in plans:
         for member in (*plan.members, *plan.only_read):
-            rebuilt = replace(member.config, token=plan.token).founder_id if plan.token else 0
-            planned = Node(members=(member.name,), ids=tuple(filter(None, (member.member_id, rebuilt))))
-            nodes[member.host] = _merge(nodes.get(member.host, Node(host=member.host)), planned, read=False)
+            node = nodes.get(member.host, Node(host=member.host))
+            nodes[member.host] = _merge(node, _planned_node(plan, member))
     return NameResolver(tuple(nodes.values()))
 
 
 def from_survey(survey: Survey) -> NameResolver:
     """Return a resolver for the surveyed hosts, the powered-off hosts, and all members recorded in their dbs and WALs."""
-    nodes = _host_nodes(survey)
-    read = [member for member in survey.members if member.known_config]
-    unread = _unread_hosts(survey, read)
-    views = cluster_views(survey)
-    unsurveyed = {voter for view in views for voter in view.unsurveyed}
-    records = peers_of(survey.members)
-    ids = {peer_id for view in views for voters in view.voter_sets for peer_id in (*voters.voters, *voters.learners)}
-    voters = [
-        _node_for_id(peer_id, records, read, unsurveyed) for peer_id in sorted(ids or {peer.id for peer in records})
-    ]
+    configured = [member for member in survey.members if member.known_config]
+    hosts = _Hosts(
+        nodes=_host_nodes(survey),
+        read=[member.host for member in configured],
+        unread=_unread_hosts(survey, configured),
+    )
+    recorded = _recorded_members(survey, configured)
+    # Members with a known host go first. They add the member name that links a predecessor or successor to that host.
+    recorded.sort(key=lambda member: not _host_of(member, hosts))
+
     hostless: list[Node] = []
-    # Voters with a known host go first. They add the member name that links a predecessor or successor to that host.
-    for voter in sorted(voters, key=lambda voter: not _host_of(voter, nodes, read, unread)):
-        if host := _host_of(voter, nodes, read, unread):
-            nodes[host] = _merge(nodes[host], voter, read=host not in unread)
-        elif duplicate := next((node for node in hostless if _overlap(node, voter)), None):
-            hostless[hostless.index(duplicate)] = _merge(duplicate, voter, read=False)
-        else:
-            hostless.append(voter)
-    return NameResolver((*nodes.values(), *hostless))
+    for member in recorded:
+        host = _host_of(member, hosts)
+        if not host:
+            _add_hostless(hostless, member)
+        elif host in hosts.unread:
+            hosts.nodes[host] = _merge(hosts.nodes[host], member)
+        else:  # the host's own configuration decides its member name and peer URLs
+            hosts.nodes[host] = _with_ids_of(hosts.nodes[host], member)
+    return NameResolver((*hosts.nodes.values(), *hostless))
 
 
 def voters_at(survey: Survey, members: Sequence[PlanMember]) -> list[str]:
@@ -175,7 +199,9 @@ def voters_at(survey: Survey, members: Sequence[PlanMember]) -> list[str]:
     The returned names match those in ``Verdict.unsurveyed``.
     """
     urls = {url for member in members for url in member.config.peer_urls}
-    nodes = from_survey(survey).nodes if urls else ()
+    if not urls:
+        return []
+    nodes = from_survey(survey).nodes
     return [voter for node in nodes if urls & set(node.peer_urls) for voter in node.voters]
 
 
@@ -200,101 +226,164 @@ def addresses_of(urls: Iterable[str]) -> set[str]:
     return addresses - {""}
 
 
+def _planned_node(plan: Plan, member: PlanMember) -> Node:
+    ids = [member.member_id]
+    if plan.token:  # a rebuild derives a new member ID from its cluster token
+        ids.append(replace(member.config, token=plan.token).founder_id)
+    return Node(members=(member.name,), ids=tuple(filter(None, ids)))
+
+
 def _host_nodes(survey: Survey) -> dict[str, Node]:
     """Return a node for each host, built from its survey results if available and from the inventory otherwise."""
     nodes = {host.name: Node(host=host.name, reachable=not host.unreachable) for host in survey.hosts}
     for member in survey.members:
-        configured = member.known_config is not None
-        live_id = member.status.member_id if member.status else 0
-        nodes[member.host] = Node(
-            host=member.host,
-            members=(member.name,) if configured or member.name != member.host else (),
-            ids=tuple(peer_id for peer_id in dict.fromkeys((live_id, member_id(member))) if peer_id),
-            peer_urls=member.known_config.peer_urls if member.known_config else (),
-            reachable=member.reachable,
-        )
+        nodes[member.host] = _surveyed_node(member)
     for off in survey.powered_off:
         nodes[off.name] = Node(host=off.name, members=_distinct([off.member]))
     return nodes
 
 
-def _unread_hosts(survey: Survey, read: Sequence[MemberEvidence]) -> dict[str, set[str]]:
+def _surveyed_node(member: MemberEvidence) -> Node:
+    live_id = member.status.member_id if member.status else 0
+    ids = tuple(peer_id for peer_id in dict.fromkeys((live_id, member_id(member))) if peer_id)
+    node = Node(host=member.host, ids=ids, reachable=member.reachable)
+    if member.known_config:
+        return replace(node, members=(member.name,), peer_urls=member.known_config.peer_urls)
+    if member.name == member.host:  # without a configuration, the survey uses the host name as a placeholder
+        return node
+    return replace(node, members=(member.name,))
+
+
+def _unread_hosts(survey: Survey, configured: Sequence[MemberEvidence]) -> dict[str, set[str]]:
     """Return the addresses of each host whose etcd configuration was not read.
 
     An address that belongs to more than one host is omitted.
     """
-    addresses = {host.name: {host.name.lower(), host.address.host.lower()} for host in survey.hosts}
-    addresses |= {off.name: {off.name.lower(), off.address.lower()} for off in survey.powered_off}
+    by_host = _host_addresses(survey)
+    counts = Counter(address for addresses in by_host.values() for address in addresses)
+    shared = {address for address, count in counts.items() if count > 1}
+    read = {member.host for member in configured}
+    return {host: addresses - shared for host, addresses in by_host.items() if host not in read}
+
+
+def _host_addresses(survey: Survey) -> dict[str, set[str]]:
+    """Return the names and addresses under which each host may appear in a peer URL."""
+    by_host = {host.name: {host.name.lower(), host.address.host.lower()} for host in survey.hosts}
+    by_host |= {off.name: {off.name.lower(), off.address.lower()} for off in survey.powered_off}
     for member in survey.members:
-        host_addresses = addresses_of(member.known_config.peer_urls) if member.known_config else set()
-        addresses[member.host] = addresses.get(member.host, {member.host.lower()}) | host_addresses
-    host_counts = Counter(address for host_addresses in addresses.values() for address in host_addresses)
-    return {
-        host: {address for address in host_addresses if host_counts[address] == 1}
-        for host, host_addresses in addresses.items()
-        if all(member.host != host for member in read)
-    }
+        addresses = by_host.setdefault(member.host, {member.host.lower()})
+        if member.known_config:
+            addresses.update(addresses_of(member.known_config.peer_urls))
+    return by_host
 
 
-def _node_for_id(peer_id: int, records: Sequence[Peer], read: Sequence[MemberEvidence], unsurveyed: set[str]) -> Node:
+def _recorded_members(survey: Survey, configured: Sequence[MemberEvidence]) -> list[Node]:
+    """Return a node without a host for each voter and learner, in order of member ID."""
+    ids: set[int] = set()
+    unsurveyed: set[str] = set()
+    for view in cluster_views(survey):
+        unsurveyed.update(view.unsurveyed)
+        for voter_set in view.voter_sets:
+            ids.update(voter_set.voters, voter_set.learners)
+    records = peers_of(survey.members)
+    if not ids:  # the current membership is unknown, so accept every member that has a record
+        ids = {peer.id for peer in records}
+    return [_node_for_id(peer_id, records, configured, unsurveyed) for peer_id in sorted(ids)]
+
+
+def _node_for_id(
+    peer_id: int, records: Sequence[Peer], configured: Sequence[MemberEvidence], unsurveyed: set[str]
+) -> Node:
     matching = [peer for peer in records if peer.id == peer_id]
     urls = next((peer.peer_urls for peer in matching if peer.peer_urls), ())
     names = _distinct(peer.name for peer in matching)
     voters = tuple(name for name in (*names, f"{peer_id:x}") if name in unsurveyed)
-    return Node(members=names or _configured_name(urls, records, read), ids=(peer_id,), peer_urls=urls, voters=voters)
+    if not names:  # `etcdctl member add` does not record a name
+        names = _configured_name(urls, records, configured)
+    return Node(members=names, ids=(peer_id,), peer_urls=urls, voters=voters)
 
 
-def _configured_name(urls: Sequence[str], records: Sequence[Peer], read: Sequence[MemberEvidence]) -> tuple[str, ...]:
+def _configured_name(
+    urls: Sequence[str], records: Sequence[Peer], configured: Sequence[MemberEvidence]
+) -> tuple[str, ...]:
     """Look up a member's name in ``initial-cluster`` by its peer URLs.
 
-    This is needed because ``etcdctl member add`` does not record a name. The result is empty if the name is ambiguous
-    or belongs to another member.
+    The result is empty if the name is ambiguous or belongs to another member.
     """
-    entries = [
-        entry.partition("=")
-        for member in read
-        if member.known_config
-        for entry in member.known_config.initial_cluster.split(",")
-    ]
-    names = {name for name, _, url in entries if url in urls}
-    taken = {peer.name for peer in records if not set(peer.peer_urls) & set(urls)} | {member.name for member in read}
-    return tuple(names) if len(names) == 1 and not names & taken else ()
+    names: set[str] = set()
+    for member in configured:
+        assert member.known_config
+        for entry in member.known_config.initial_cluster.split(","):
+            name, _, url = entry.partition("=")
+            if url in urls:
+                names.add(name)
+    taken = {peer.name for peer in records if not _share(peer.peer_urls, urls)}
+    taken |= {member.name for member in configured}
+    if len(names) != 1 or names & taken:
+        return ()
+    return tuple(names)
 
 
-def _host_of(voter: Node, nodes: dict[str, Node], read: Sequence[MemberEvidence], unread: dict[str, set[str]]) -> str:
-    """Return the host that best matches the voter, or an empty string if there is no unique match."""
-    surveyed = [nodes[member.host] for member in read]
-    for hosts in (
-        [node.host for node in surveyed if set(node.ids) & set(voter.ids) and _overlap(node, voter)],
-        [node.host for node in surveyed if set(node.peer_urls) & set(voter.peer_urls)],
-        [host for host, addresses in unread.items() if addresses & addresses_of(voter.peer_urls)],
-        [node.host for node in surveyed if node.members[0] in voter.members],
-        [host for host in unread if set(nodes[host].members) & set(voter.members)],
-        [host for host in unread if host in voter.members],
-        [node.host for node in nodes.values() if set(node.ids) & set(voter.ids)],  # weakest: disks can be copied
-    ):
-        if hosts:
-            return hosts[0] if len(hosts) == 1 else ""
+def _host_of(member: Node, hosts: _Hosts) -> str:
+    """Return the host that best matches ``member``, or an empty string if there is no unique match."""
+    for matches in _matching_hosts(member, hosts):
+        if len(matches) == 1:
+            return matches[0].host
+        if matches:  # breaking the tie by a weaker rule would be a guess
+            break
     return ""
 
 
-def _overlap(first: Node, second: Node) -> bool:
-    return bool(set(first.peer_urls) & set(second.peer_urls) or set(first.members) & set(second.members))
+def _matching_hosts(member: Node, hosts: _Hosts) -> Iterator[list[Node]]:
+    """Yield the hosts that match ``member`` under each rule, strongest rule first."""
+    read = [hosts.nodes[host] for host in hosts.read]
+    unread = [hosts.nodes[host] for host in hosts.unread]
+    addresses = addresses_of(member.peer_urls)
+
+    # The host has the member's ID, and its configuration agrees.
+    yield [node for node in read if _share(node.ids, member.ids) and _share_url_or_name(node, member)]
+    # The member's peer URL leads to the host.
+    yield [node for node in read if _share(node.peer_urls, member.peer_urls)]
+    yield [node for node in unread if _share(hosts.unread[node.host], addresses)]
+    # The host is known to run a member of this name.
+    yield [node for node in read if node.members[0] in member.members]
+    yield [node for node in unread if _share(node.members, member.members)]
+    # The member is named after the host.
+    yield [node for node in unread if node.host in member.members]
+    # The ID alone is the weakest sign, because disks can be copied.
+    yield [node for node in hosts.nodes.values() if _share(node.ids, member.ids)]
 
 
-def _merge(node: Node, voter: Node, *, read: bool) -> Node:
-    """Return a copy of ``node`` that also has the names, IDs and peer URLs of ``voter``.
+def _add_hostless(hostless: list[Node], member: Node) -> None:
+    """Add ``member`` to ``hostless``. A replaced member and its successor become one node."""
+    for position, node in enumerate(hostless):
+        if _share_url_or_name(node, member):
+            hostless[position] = _merge(node, member)
+            return
+    hostless.append(member)
 
-    Pass ``read=True`` if the node's member name and peer URLs were read from its etcd configuration. Those two fields
-    are then left unchanged.
-    """
+
+def _share(first: Iterable[object], second: Iterable[object]) -> bool:
+    return not set(first).isdisjoint(second)
+
+
+def _share_url_or_name(first: Node, second: Node) -> bool:
+    return _share(first.peer_urls, second.peer_urls) or _share(first.members, second.members)
+
+
+def _merge(node: Node, member: Node) -> Node:
+    """Return ``node`` with the names, IDs and peer URLs of ``member`` added. The name of ``member`` becomes current."""
     return replace(
-        node,
-        members=node.members if read else _distinct([*voter.members, *node.members]),
-        ids=tuple(dict.fromkeys((*node.ids, *voter.ids))),
-        peer_urls=node.peer_urls if read else _distinct([*node.peer_urls, *voter.peer_urls]),
-        voters=_distinct([*node.voters, *voter.voters]),
+        _with_ids_of(node, member),
+        members=_distinct([*member.members, *node.members]),
+        peer_urls=_distinct([*node.peer_urls, *member.peer_urls]),
     )
+
+
+def _with_ids_of(node: Node, member: Node) -> Node:
+    """Return ``node`` with only the ``ids`` and ``voters`` of ``member`` added."""
+    ids = tuple(dict.fromkeys((*node.ids, *member.ids)))
+    return replace(node, ids=ids, voters=_distinct([*node.voters, *member.voters]))
 
 
 def _distinct(names: Iterable[str]) -> tuple[str, ...]:
