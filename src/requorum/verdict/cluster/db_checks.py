@@ -6,7 +6,7 @@ check is reported and is not trusted.
 
 import re
 from collections import Counter
-from collections.abc import Callable, Collection, Hashable, Sequence
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from requorum.evidence.model import (
@@ -41,6 +41,9 @@ class DbChecks:
     - ``forced``: the member ran with ``--force-new-cluster``, and its WAL does not show all writes since then.
     - ``served_reapplied``: the db applied entries twice, and a later request may have had a different result on it.
     - ``served_skipped``: the db is an old copy that skips a write, and the member ran on after the copy was made.
+
+    No db is both ``rejected`` and ``unstartable``. Every ``altered`` db is ``unstartable``, and every ``redundant`` or
+    ``restored_alone`` db is ``rejected``.
     """
 
     rejected: dict[str, str]
@@ -112,97 +115,133 @@ def check_dbs(
 
     ``removed`` names the removed members whose dbs were verified against this timeline's WAL.
     """
+    # A member that was wiped in a restored cluster would make all the others look separately restored. Its empty db is
+    # rejected, and the member is no evidence in any later check.
     wiped = wiped_after_restore(members)
-    rejected = {member.name: _WIPED for member in members if member.name in wiped and member.readable_db}
+    empty_dbs = {member.name: _WIPED for member in members if member.name in wiped and member.readable_db}
     members = [member for member in members if member.name not in wiped]
-    unstartable: dict[str, str] = {}
-    altered: dict[str, str] = {}
-    index_in_doubt: set[str] = set()
-    for member in members:
-        db = member.readable_db
-        if db is None:
-            continue
-        alignment = db.alignment
-        if alignment is not None and alignment.kind == "refuted":
-            rejected[member.name] = f"replaying the WAL cannot produce this db ({alignment.why})"
-        elif alignment is not None and alignment.kind == "altered":
-            altered[member.name] = unstartable[member.name] = (
-                f"the db's data does not match the WAL entries ({alignment.why})"
-            )
-        elif alignment is not None and alignment.kind == "moved":
-            direction = "behind" if db.consistent_index < alignment.index else "ahead of"
-            unstartable[member.name] = (
-                f"the db's consistent index {db.consistent_index} is {direction} its data: the data actually "
-                f"ends at entry {alignment.index} ({alignment.why})"
-            )
-        elif alignment is not None and alignment.kind == "unclear":
-            unstartable[member.name] = (
-                f"the db's consistent index {db.consistent_index} does not match its data; the data ends either "
-                f"at entry {alignment.index} or at a later entry that wrote the same values ({alignment.why})"
-            )
-        elif not (alignment is not None and alignment.kind in ("records", "start")):
-            reason = check_index_beyond_wals(member, db, members, merged)
-            if reason:
-                rejected[member.name] = reason
-            elif reason := _check_unconfirmed_index(member.wal, db):
-                altered[member.name] = unstartable[member.name] = reason
-                index_in_doubt.add(member.name)
-        if reason := _check_separate_restore(member, members):
-            rejected[member.name] = reason
-        if reason := _check_compact_revision(member, db, members):
-            rejected[member.name] = reason
-        reason = _check_member_list(member, db)
-        if reason and alignment is not None and alignment.kind in ("records", "moved", "unclear"):
-            unstartable.setdefault(member.name, reason)
-        elif reason:
-            rejected.setdefault(member.name, f"replaying the WAL cannot produce this db ({reason})")
-        if (
-            reason := _check_term(member.wal, db)
-            or _check_storage_version(db)
-            or describe_later_restore(member, members)
-        ):
-            unstartable.setdefault(member.name, reason)
-    sound = [member for member in members if member.sound_db and member.name not in rejected]
-    for name, reason in (*_metadata_outliers(sound), *_compaction_outliers(sound)):
-        unstartable.setdefault(name, reason)
+
+    rejected = empty_dbs | _reasons_by_name(members, lambda member: _why_rejected(member, members, merged))
+    accepted = [member for member in members if member.name not in rejected]
+    index_doubts = _reasons_by_name(members, lambda member: _why_index_in_doubt(member, members, merged))
+    altered = _reasons_by_name(accepted, lambda member: _why_altered(member, index_doubts))
+    trusted = {*removed, *(member.name for member in members)} - {*rejected, *altered}
+    untrusted = [member for member in members if member.name in rejected]
     return DbChecks(
         rejected=rejected,
-        unstartable={name: reason for name, reason in unstartable.items() if name not in rejected},
-        altered={name: reason for name, reason in altered.items() if name not in rejected},
-        index_in_doubt=frozenset(index_in_doubt),
-        redundant=frozenset(wiped & rejected.keys()).union(
-            member.name
-            for member in members
-            if member.name in rejected
-            and member.readable_db
-            and _is_redundant(
-                member.name,
-                member.readable_db,
-                compared,
-                {*removed, *(other.name for other in members)} - {*rejected, *altered},
-            )
+        unstartable=_find_unstartable(accepted, members, altered),
+        altered=altered,
+        index_in_doubt=frozenset(index_doubts),
+        redundant=frozenset(empty_dbs).union(
+            _names(untrusted, lambda member: _is_redundant(member, compared, trusted))
         ),
-        restored_alone={
-            member.name: reason
-            for member in members
-            if member.name in rejected
-            and (
-                reason := _check_restored_alone(
-                    member, [other for other in members if other.name not in rejected], compared
-                )
-            )
-        },
-        restored_and_joined=tuple(
-            member.name for member in members if _joined_after_restore(member, members, rejected.get(member.name, ""))
-        ),
-        forced=tuple(member.name for member in members if _was_forced(member, members)),
-        served_skipped=tuple(member.name for member in members if _ran_after_skipping(member)),
-        served_reapplied=tuple(
-            member.name
-            for member in members
-            if (db := member.readable_db) and db.reapplied and not db.reapplied.only_puts
-        ),
+        restored_alone=_reasons_by_name(untrusted, lambda member: _check_restored_alone(member, accepted, compared)),
+        restored_and_joined=_names(members, lambda member: _joined_after_restore(member, members, rejected)),
+        forced=_names(members, lambda member: _was_forced(member, members)),
+        served_skipped=_names(members, _ran_after_skipping),
+        served_reapplied=_names(members, _ran_after_reapplying),
     )
+
+
+def _reasons_by_name(members: Sequence[MemberEvidence], check: Callable[[MemberEvidence], str]) -> dict[str, str]:
+    """Return the message of ``check`` for each member that fails it, in the order of ``members``."""
+    return {member.name: reason for member in members if (reason := check(member))}
+
+
+def _names(members: Sequence[MemberEvidence], matches: Callable[[MemberEvidence], bool]) -> tuple[str, ...]:
+    return tuple(member.name for member in members if matches(member))
+
+
+def _why_rejected(member: MemberEvidence, members: Sequence[MemberEvidence], merged: Sequence[MergedWal]) -> str:
+    """Return the first reason not to trust the member's db, or an empty string."""
+    db = member.readable_db
+    if db is None:
+        return ""
+    # etcd would raise its revision to a corrupt compact revision.
+    if reason := _check_compact_revision(member, db, members):
+        return reason
+    # A restore on one member, under the old token, gives it the cluster's IDs with different data.
+    if reason := _check_separate_restore(member, members):
+        return reason
+    alignment = db.alignment
+    # The db or the WAL was replaced.
+    if alignment and alignment.kind == "refuted":
+        return f"replaying the WAL cannot produce this db ({alignment.why})"
+    # A corrupt index would make a db without newer data look ahead of every WAL.
+    index_unchecked = alignment is None or alignment.kind == "beyond"
+    if index_unchecked and (reason := check_index_beyond_wals(member, db, members, merged)):
+        return reason
+    # The db and the WAL are from two different restores. If the records match the WAL, the db is only unstartable.
+    records_match = alignment is not None and alignment.kind in ("records", "moved", "unclear")
+    if not records_match and (reason := _check_member_list(member, db)):
+        return f"replaying the WAL cannot produce this db ({reason})"
+    return ""
+
+
+def _why_index_in_doubt(member: MemberEvidence, members: Sequence[MemberEvidence], merged: Sequence[MergedWal]) -> str:
+    """Return why a replay from the db's consistent index may repeat or skip entries, or an empty string."""
+    db = member.readable_db
+    if db is None or db.alignment:
+        return ""
+    if check_index_beyond_wals(member, db, members, merged):
+        return ""  # the db is rejected instead
+    return _check_unconfirmed_index(member.wal, db)
+
+
+def _why_altered(member: MemberEvidence, index_doubts: Mapping[str, str]) -> str:
+    """Return why a replay onto the member's db may produce wrong data, or an empty string."""
+    db = member.readable_db
+    # etcd does not notice a flipped bit in a key or value.
+    if db and db.alignment and db.alignment.kind == "altered":
+        return f"the db's data does not match the WAL entries ({db.alignment.why})"
+    return index_doubts.get(member.name, "")
+
+
+def _find_unstartable(
+    accepted: Sequence[MemberEvidence], members: Sequence[MemberEvidence], altered: Mapping[str, str]
+) -> dict[str, str]:
+    """Return the first reason against starting etcd, by name, for each of the ``accepted`` members that has one."""
+    unstartable = _reasons_by_name(accepted, lambda member: _why_unstartable(member, members, altered))
+    # Metadata has no checksum either, so the sound dbs outvote a corrupt value.
+    sound = [member for member in accepted if member.sound_db]
+    for name, reason in (*_metadata_outliers(sound), *_compaction_outliers(sound)):
+        unstartable.setdefault(name, reason)
+    return unstartable
+
+
+def _why_unstartable(member: MemberEvidence, members: Sequence[MemberEvidence], altered: Mapping[str, str]) -> str:
+    """Return the first reason not to start etcd on a db that was not rejected, or an empty string."""
+    db = member.readable_db
+    if db is None:
+        return ""
+    if member.name in altered:
+        return altered[member.name]
+    return (
+        _check_index_matches_data(db)  # etcd would skip entries (etcd#13766) or apply them twice
+        or _check_member_list(member, db)  # etcd 3.6 would crash at a membership change
+        or _check_term(member.wal, db)  # etcd could stop saving its consistent index
+        or _check_storage_version(db)  # etcd 3.6 would refuse to start
+        or describe_later_restore(member, members)  # the leader would resend writes that the snapshot already has
+    )
+
+
+def _check_index_matches_data(db: DbEvidence) -> str:
+    """Return a message if the db's data does not end at its consistent index, or else an empty string."""
+    alignment = db.alignment
+    if alignment is None:
+        return ""
+    if alignment.kind == "moved":
+        direction = "behind" if db.consistent_index < alignment.index else "ahead of"
+        return (
+            f"the db's consistent index {db.consistent_index} is {direction} its data: the data actually "
+            f"ends at entry {alignment.index} ({alignment.why})"
+        )
+    if alignment.kind == "unclear":
+        return (
+            f"the db's consistent index {db.consistent_index} does not match its data; the data ends either "
+            f"at entry {alignment.index} or at a later entry that wrote the same values ({alignment.why})"
+        )
+    return ""
 
 
 def describe_failed_check(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str:
@@ -227,19 +266,37 @@ def _was_forced(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bo
     writes are unknown.
     """
     db, wal = member.readable_db, member.wal
-    others = [other.wal for other in members if other is not member and other.wal]
-    head_wal = max((other for other in others if other.voter_sets), key=lambda other: other.last, default=None)
-    if head_wal is None and db and wal and wal.cut_by_etcd and wal.voter_sets:
-        # The db's index counts entries from after etcd's repair, so it is no position in the original WAL.
-        return bool(set(wal.voter_sets[-1].voters) & set(db.removed))
-    if head_wal is None or db is None or not set(head_wal.voter_sets[-1].voters) & set(db.removed):
+    if db is None:
         return False
-    if sum(peer.id in head_wal.voter_sets[-1].voters for peer in db.peers) > 1:
+    voters = _newest_voters([other for other in members if other is not member])
+    if voters is None:
+        return _removed_voters_after_repair(wal, db)
+    if voters.isdisjoint(db.removed):
+        return False
+    if sum(peer.id in voters for peer in db.peers) > 1:
         return False  # an ordinary removal, which the other WALs do not reach
-    return not (wal and wal.end_is_read and wal.last_index >= db.consistent_index)
+    wal_is_complete = wal is not None and wal.end_is_read and wal.last_index >= db.consistent_index
+    return not wal_is_complete
 
 
-def _joined_after_restore(member: MemberEvidence, members: Sequence[MemberEvidence], reason: str) -> bool:
+def _newest_voters(members: Sequence[MemberEvidence]) -> set[int] | None:
+    """Return the last voters in the most up-to-date WAL that has a voter set, or None if no WAL has one."""
+    wals = [member.wal for member in members if member.wal and member.wal.voter_sets]
+    if not wals:
+        return None
+    head_wal = max(wals, key=lambda wal: wal.last)
+    return set(head_wal.voter_sets[-1].voters)
+
+
+def _removed_voters_after_repair(wal: LogEvidence | None, db: DbEvidence) -> bool:
+    """Return whether etcd cut off the WAL, and the db lists one of that WAL's last voters as removed."""
+    if wal is None or not wal.cut_by_etcd or not wal.voter_sets:
+        return False
+    # The db's index counts entries from after etcd's repair, so it is no position in the original WAL.
+    return bool(set(wal.voter_sets[-1].voters) & set(db.removed))
+
+
+def _joined_after_restore(member: MemberEvidence, members: Sequence[MemberEvidence], rejected: Collection[str]) -> bool:
     """Return whether a member received raft entries after it was started on a restored or copied db.
 
     This applies only if its peers did not have the same db. Bootstrap entries are ignored, because they are not client
@@ -249,11 +306,11 @@ def _joined_after_restore(member: MemberEvidence, members: Sequence[MemberEviden
     if wal:
         others = [other.log for other in members if other is not member]
         return bool(describe_separate_restore(wal, others)) and wal.last_index > (wal.restored_at or 0)
-    if db is None or db.reapplied:
+    if db is None or db.reapplied or member.name not in rejected:
         return False
-    rejected = db.alignment is not None and db.alignment.kind == "refuted"
-    restored = rejected or bool(_check_separate_restore(member, members))
-    return bool(reason) and restored and db.consistent_index > count_bootstrap_entries(members)
+    refuted = db.alignment is not None and db.alignment.kind == "refuted"
+    restored = refuted or bool(_check_separate_restore(member, members))
+    return restored and db.consistent_index > count_bootstrap_entries(members)
 
 
 def _check_restored_alone(
@@ -284,21 +341,27 @@ def _check_restored_alone(
             "the db was restored from a snapshot, but the other members started with empty data dirs and still "
             "have no keys in their dbs"
         )
+    if revision := _find_differing_revision(member, others, compared, snapshot_revision):
+        return (
+            "the db was restored from a snapshot, but the other members started with empty data dirs; "
+            f"their records up to revision {revision} do not match this db"
+        )
+    return ""
+
+
+def _find_differing_revision(
+    member: MemberEvidence, others: Sequence[MemberEvidence], compared: Sequence[Comparison], limit: int
+) -> int:
+    """Return a revision, at most ``limit``, up to which the member's records match none of ``others``, or else 0."""
     names = {other.name for other in others}
     for comparison in compared:
+        if not 1 < comparison.records_up_to <= limit:
+            continue
         own_values = [result.value for result in comparison.stands if result.member == member.name]
         other_values = {result.value for result in comparison.stands if result.member in names}
-        if (
-            1 < comparison.records_up_to <= snapshot_revision
-            and own_values
-            and other_values
-            and own_values[0] not in other_values
-        ):
-            return (
-                "the db was restored from a snapshot, but the other members started with empty data dirs; "
-                f"their records up to revision {comparison.records_up_to} do not match this db"
-            )
-    return ""
+        if own_values and other_values and own_values[0] not in other_values:
+            return comparison.records_up_to
+    return 0
 
 
 def _unbumped_revision(member: MemberEvidence) -> int:
@@ -307,8 +370,11 @@ def _unbumped_revision(member: MemberEvidence) -> int:
     return max(db.revision, member.replay.revision if member.replay else 0) - db.bumped if db else 0
 
 
-def _is_redundant(name: str, db: DbEvidence, compared: Sequence[Comparison], others: Collection[str]) -> bool:
-    """Return whether any member in ``others`` has the same records as ``db``, up to ``db.revision``."""
+def _is_redundant(member: MemberEvidence, compared: Sequence[Comparison], others: Collection[str]) -> bool:
+    """Return whether any member in ``others`` has the same records as the member's db, up to that db's revision."""
+    name, db = member.name, member.readable_db
+    if db is None:
+        return False
     for comparison in compared:
         values = {result.member: result.value for result in comparison.stands}
         if name in values and comparison.records_up_to == db.revision:
@@ -570,6 +636,14 @@ def _metadata_may_have_changed(members: Sequence[MemberEvidence]) -> bool:
     indexes = [member.readable_db.consistent_index for member in members if member.readable_db]
     changes = [index for member in members if member.wal for index in member.wal.shared_changes]
     return any(min(indexes) < index <= max(indexes) for index in changes)
+
+
+def _ran_after_reapplying(member: MemberEvidence) -> bool:
+    """Return whether a db applied entries twice, and then a request whose result can depend on the db."""
+    db = member.readable_db
+    if db is None or db.reapplied is None:
+        return False
+    return not db.reapplied.only_puts
 
 
 def _ran_after_skipping(member: MemberEvidence) -> bool:
