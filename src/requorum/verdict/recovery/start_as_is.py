@@ -19,6 +19,7 @@ a leader, and the old leader would discard the acknowledged entries when it rejo
 
 import itertools
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from requorum.evidence.codes import LogRefusalCode
 from requorum.evidence.model import (
@@ -53,122 +54,217 @@ That bug affects etcd 3.5.0 to 3.5.2. A larger gap is reported as a general inde
 """
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Proposal:
+    """A start to be checked. Each surveyed member is either ``startable`` or ``left_behind``."""
+
+    cluster: ClusterView
+    baseline: LossBaseline
+    startable: list[MemberEvidence]
+    left_behind: list[LeftBehind]
+
+    @property
+    def with_wals(self) -> list[MemberEvidence]:
+        """The counted members that have a WAL, including those that cannot start."""
+        return [member for member in self.cluster.counted if member.wal]
+
+    @property
+    def newest(self) -> MemberEvidence:
+        """The member with the most up-to-date WAL, whether or not it can start."""
+        return max(self.with_wals, key=_last_entry)
+
+    @property
+    def last_kept(self) -> tuple[int, int]:
+        """The (term, index) of the newest entry that a startable member has."""
+        return max(map(_last_entry, self.startable))
+
+    @property
+    def reachable_ids(self) -> set[int]:
+        """The IDs of the startable members whose peer URLs are unchanged."""
+        return {member_id(member) for member in self.startable if member.name not in self.cluster.identities.moved}
+
+
 def start_as_is(
     survey: Survey, cluster: ClusterView, baseline: LossBaseline
 ) -> tuple[StartAsIs | None, NoStart | None]:
     """Return ``(start, None)`` if the cluster can start as is, or else ``(None, reason)``."""
-    blockers = [(member, start_blocker(member, cluster)) for member in cluster.counted]
-    startable = [member for member, blocker in blockers if not blocker]
-    left_behind = [
-        LeftBehind(
-            member=member.name, why=blocker.text, code=blocker.code, damaged=blocker.code not in _COMPARISON_CODES
-        )
-        for member, blocker in blockers
-        if blocker
-    ]
+    proposal = _propose(survey, cluster, baseline)
+    # The first objection is reported. Each check may assume that those above it have passed.
+    checks = (
+        _check_any_member_starts,
+        _check_voters_known,
+        _check_quorums,  # too few members survive, or they moved to new addresses
+        _check_newest_wal_starts,  # a new leader would overwrite entries that only a member left behind has
+        _check_damaged_tails,  # WAL damage may hide acknowledged entries
+        _check_newest_wal_reachable,  # a member that moved starts only after the others have elected a leader
+        _check_electable,  # the voters lost entries that a learner still has
+        _check_commits_kept,  # a WAL that was truncated at a record boundary looks intact
+        _check_applied_writes_kept,  # a db can outlive the WAL entries that it applied
+        _check_proven,  # a missing or reverted disk may have had acknowledged writes
+        _check_writes_elsewhere,  # a fork or a restore left writes on another timeline or in a leftover directory
+        _check_election,  # during a membership change, lagging members may be a quorum by themselves
+    )
+    for check in checks:
+        if objection := check(proposal):
+            return None, objection
+    return _plan_start(proposal), None
+
+
+def _propose(survey: Survey, cluster: ClusterView, baseline: LossBaseline) -> _Proposal:
+    """Divide the surveyed members into those that can start and those that are left behind."""
+    startable: list[MemberEvidence] = []
+    left_behind: list[LeftBehind] = []
+    for member in cluster.counted:
+        if blocker := start_blocker(member, cluster):
+            damaged = blocker.code not in _COMPARISON_CODES
+            left_behind.append(LeftBehind(member=member.name, why=blocker.text, code=blocker.code, damaged=damaged))
+        else:
+            startable.append(member)
     counted = {member.name for member in cluster.counted}
     left_behind += [
         LeftBehind(member=member.name, why="the disk was excluded from the recovery", code="not-counted")
         for member in survey.members
         if member.name not in counted
     ]
-    reachable_ids = {member_id(member) for member in startable if member.name not in cluster.identities.moved}
-    if not startable:
-        return None, Reason(
-            "no-member-fit",
-            "no member can start: " + "; ".join(f"{member.member}: {member.why}" for member in left_behind),
-        )
-    with_wals = [member for member in cluster.counted if member.wal]
-    if not cluster.voters or not with_wals:
-        return None, Reason("no-voter-set", "no WAL shows which members are voters")
-    for voter_set in (*cluster.voter_sets, *_pending_voter_sets(startable, cluster)):
-        present = {member_id(member) for member in startable if member_id(member) in voter_set.voters}
-        if len(present) < majority(len(voter_set.voters)):
-            broken = "; ".join(f"{member.member}: {member.why}" for member in left_behind)
-            return None, (
-                Reason(
-                    "no-quorum",
-                    f"only {len(present)} of {len(voter_set.voters)} voters can start, but "
-                    f"{format_needed(majority(len(voter_set.voters)))}" + (f" ({broken})" if broken else ""),
-                )
-            )
-        if len(present & reachable_ids) < majority(len(voter_set.voters)) or (
-            cluster.identities.moved and len(cluster.voter_sets) > 1
-        ):
-            old_urls = "; ".join(
-                f"{name} at {', '.join(urls)}" for name, urls in sorted(cluster.identities.moved.items())
-            )
-            return None, Reason(
-                "peer-urls-changed",
-                f"the members would try to reach each other at outdated peer URLs ({old_urls})",
-            )
-    holder, highest = max(((member.name, _last_entry(member)) for member in with_wals), key=lambda pair: pair[1])
-    best = max(map(_last_entry, startable))
-    if best < highest:
-        return None, (
-            Reason(
-                "newest-wal-unfit",
-                f"{holder} has the most up-to-date WAL (term {highest[0]}, index {highest[1]}) but cannot "
-                f"start; the members that can start have nothing after term {best[0]}, index {best[1]}, and "
-                "would overwrite the newer entries",
-            )
-        )
-    damaged_tails = [member.name for member in with_wals if has_unreadable_after(member, best[1])]
-    if damaged_tails:
-        return None, (
-            Reason(
-                "damaged-beyond-end",
-                f"the WAL of {join_names(damaged_tails)} is damaged after entry {best[1]}, where the other WALs end; "
-                "the damaged entries may have been acknowledged",
-            )
-        )
-    if max(_last_entry(member) for member in startable if member_id(member) in reachable_ids) < highest:
-        return None, Reason(
-            "peer-urls-changed",
-            f"{holder} has the most up-to-date WAL, but the other members have an outdated peer URL for that member",
-        )
-    if learner := _check_electable(startable, cluster):
-        return None, learner
-    commit_indexes = [member.wal.commit for member in with_wals if member.wal]
-    commit_indexes += [known_commit(member) for member in cluster.counted if member.name not in cluster.diverged]
-    commit_indexes += [trusted_db_index(member, cluster) for member in cluster.counted]
-    if max(commit_indexes) > best[1]:
-        return None, Reason(
-            "commit-beyond-wals",
-            f"entry {max(commit_indexes)} was committed, but the most up-to-date remaining WAL ends at entry {best[1]}",
-        )
-    if baseline.state.index > best[1] and baseline.state.revision > max(map(highest_revision, startable)):
-        # A db whose WAL was truncated can fail its checks, but its revision still shows writes that the others lack.
-        text = (
-            f"a db has applied entry {baseline.state.index}, but the most up-to-date remaining WAL ends at entry "
-            f"{best[1]}"
-        )
-        return None, Reason("commit-beyond-wals", text)
-    if baseline.unproven:
-        return None, Reason(
-            "unproven", f"the disks are not proven to contain every acknowledged write: {baseline.unproven}"
-        )
-    for divergent in (*baseline.other_timelines, *baseline.leftover_dirs):
-        if divergent.writes:
-            return None, Reason("writes-elsewhere", divergent.text)
+    return _Proposal(cluster=cluster, baseline=baseline, startable=startable, left_behind=left_behind)
+
+
+def _plan_start(proposal: _Proposal) -> StartAsIs:
+    """Return the order in which the members start, for a proposal that passed every check."""
+    cluster, startable = proposal.cluster, proposal.startable
     first = _first_to_start(startable, cluster)
-    if len(cluster.voter_sets) > 1 and (unsafe := _check_election(first, cluster)):
-        return None, unsafe
-    ranked = (
-        _rank_voters(startable, cluster)
-        if len(cluster.voter_sets) == 1 and not _pending_voter_sets(startable, cluster)
-        else []
-    )
+    # If one of the first hosts dies, the next voter can replace it, unless the membership is changing.
+    ranked: list[MemberEvidence] = []
+    if len(cluster.voter_sets) == 1 and not _pending_voter_sets(startable, cluster):
+        ranked = _rank_voters(startable, cluster)
+    up_to_date = [member for member in ranked if _last_entry(member) == _last_entry(proposal.newest)]
     return StartAsIs(
         members=tuple(member.name for member in startable),
         first=tuple(member.name for member in first),
-        left_behind=tuple(left_behind),
+        left_behind=tuple(proposal.left_behind),
         revision=_min_revision(first, cluster),
         spares=tuple(member.name for member in ranked[len(first) :]),
-        highest=tuple(
-            member.name for member in ranked if _last_entry(member) == highest and not _considers_itself_learner(member)
-        ),
-    ), None
+        highest=tuple(member.name for member in up_to_date if not _considers_itself_learner(member)),
+    )
+
+
+def _describe_left_behind(proposal: _Proposal) -> str:
+    return "; ".join(f"{member.member}: {member.why}" for member in proposal.left_behind)
+
+
+def _check_any_member_starts(proposal: _Proposal) -> NoStart | None:
+    if proposal.startable:
+        return None
+    return Reason("no-member-fit", f"no member can start: {_describe_left_behind(proposal)}")
+
+
+def _check_voters_known(proposal: _Proposal) -> NoStart | None:
+    if proposal.cluster.voters and proposal.with_wals:
+        return None
+    return Reason("no-voter-set", "no WAL shows which members are voters")
+
+
+def _check_quorums(proposal: _Proposal) -> NoStart | None:
+    """Require that a majority of each voter set can start at the peer URLs that the others know."""
+    cluster = proposal.cluster
+    startable_ids = {member_id(member) for member in proposal.startable}
+    moved = cluster.identities.moved
+    # _first_to_start holds back the members that moved only if there is a single voter set.
+    moved_during_change = bool(moved) and len(cluster.voter_sets) > 1
+    for voter_set in (*cluster.voter_sets, *_pending_voter_sets(proposal.startable, cluster)):
+        needed = majority(len(voter_set.voters))
+        present = startable_ids.intersection(voter_set.voters)
+        if len(present) < needed:
+            text = f"only {len(present)} of {len(voter_set.voters)} voters can start, but {format_needed(needed)}"
+            if proposal.left_behind:
+                text += f" ({_describe_left_behind(proposal)})"
+            return Reason("no-quorum", text)
+        if len(present & proposal.reachable_ids) < needed or moved_during_change:
+            old_urls = "; ".join(f"{name} at {', '.join(urls)}" for name, urls in sorted(moved.items()))
+            return Reason(
+                "peer-urls-changed", f"the members would try to reach each other at outdated peer URLs ({old_urls})"
+            )
+    return None
+
+
+def _check_newest_wal_starts(proposal: _Proposal) -> NoStart | None:
+    """Require that a startable member has the newest entry of any WAL."""
+    term, index = _last_entry(proposal.newest)
+    kept_term, kept_index = proposal.last_kept
+    if (kept_term, kept_index) >= (term, index):
+        return None
+    return Reason(
+        "newest-wal-unfit",
+        f"{proposal.newest.name} has the most up-to-date WAL (term {term}, index {index}) but cannot "
+        f"start; the members that can start have nothing after term {kept_term}, index {kept_index}, and "
+        "would overwrite the newer entries",
+    )
+
+
+def _check_damaged_tails(proposal: _Proposal) -> NoStart | None:
+    """Require that no WAL has unreadable entries after the last entry that the start keeps."""
+    _, end = proposal.last_kept
+    damaged = [member.name for member in proposal.with_wals if has_unreadable_after(member, end)]
+    if not damaged:
+        return None
+    return Reason(
+        "damaged-beyond-end",
+        f"the WAL of {join_names(damaged)} is damaged after entry {end}, where the other WALs end; "
+        "the damaged entries may have been acknowledged",
+    )
+
+
+def _check_newest_wal_reachable(proposal: _Proposal) -> NoStart | None:
+    """Require that a startable member with an unchanged peer URL has the newest entry of any WAL."""
+    newest = proposal.newest
+    reachable = [member for member in proposal.startable if member_id(member) in proposal.reachable_ids]
+    if max(map(_last_entry, reachable)) >= _last_entry(newest):
+        return None
+    return Reason(
+        "peer-urls-changed",
+        f"{newest.name} has the most up-to-date WAL, but the other members have an outdated peer URL for that member",
+    )
+
+
+def _check_commits_kept(proposal: _Proposal) -> NoStart | None:
+    """Require that the start keeps every entry that a WAL or a trusted db shows to be committed."""
+    cluster = proposal.cluster
+    _, end = proposal.last_kept
+    commits = [member.wal.commit for member in cluster.counted if member.wal]
+    commits += [known_commit(member) for member in cluster.counted if member.name not in cluster.diverged]
+    commits += [trusted_db_index(member, cluster) for member in cluster.counted]
+    if max(commits) <= end:
+        return None
+    return Reason(
+        "commit-beyond-wals",
+        f"entry {max(commits)} was committed, but the most up-to-date remaining WAL ends at entry {end}",
+    )
+
+
+def _check_applied_writes_kept(proposal: _Proposal) -> NoStart | None:
+    """Require that the newest known state is not ahead of the startable members in both index and revision."""
+    state = proposal.baseline.state
+    _, end = proposal.last_kept
+    # A db whose WAL was truncated can fail its checks, but its revision still shows writes that the others lack.
+    if state.index > end and state.revision > max(map(highest_revision, proposal.startable)):
+        return Reason(
+            "commit-beyond-wals",
+            f"a db has applied entry {state.index}, but the most up-to-date remaining WAL ends at entry {end}",
+        )
+    return None
+
+
+def _check_proven(proposal: _Proposal) -> NoStart | None:
+    if doubt := proposal.baseline.unproven:
+        return Reason("unproven", f"the disks are not proven to contain every acknowledged write: {doubt}")
+    return None
+
+
+def _check_writes_elsewhere(proposal: _Proposal) -> NoStart | None:
+    for divergent in (*proposal.baseline.other_timelines, *proposal.baseline.leftover_dirs):
+        if divergent.writes:
+            return Reason("writes-elsewhere", divergent.text)
+    return None
 
 
 def _pending_voter_sets(startable: Sequence[MemberEvidence], cluster: ClusterView) -> list[VoterSet]:
@@ -187,12 +283,13 @@ def _pending_voter_sets(startable: Sequence[MemberEvidence], cluster: ClusterVie
     ]
 
 
-def _check_electable(startable: Sequence[MemberEvidence], cluster: ClusterView) -> NoStart | None:
+def _check_electable(proposal: _Proposal) -> NoStart | None:
     """Return a reason not to start the cluster if no electable voter has the newest entries, or else None.
 
     A new leader would overwrite entries that only a learner has. Those entries may have been acknowledged: a voter can
     lose entries through a torn write, or when its disk is reverted to an older state.
     """
+    cluster, startable = proposal.cluster, proposal.startable
     voters = [
         member for member in startable if member_id(member) in cluster.voters and not _considers_itself_learner(member)
     ]
@@ -273,8 +370,12 @@ def _sets_in_effect(group: Sequence[MemberEvidence], cluster: ClusterView) -> li
     return [*earlier, cluster.voter_sets[-1]]
 
 
-def _check_election(first: Sequence[MemberEvidence], cluster: ClusterView) -> NoStart | None:
-    """Return a reason not to start if some of ``first`` could elect a leader that lacks another's writes, or None."""
+def _check_election(proposal: _Proposal) -> NoStart | None:
+    """Require that the members that start first cannot elect a leader that lacks the writes of one of them."""
+    cluster = proposal.cluster
+    if len(cluster.voter_sets) == 1:
+        return None  # a minimal majority needs every vote, including that of the most up-to-date member
+    first = _first_to_start(proposal.startable, cluster)
     head = max(first, key=_last_entry)
     assert head.wal
     last_write = max((entries.last for entries in head.wal.possible_writes), default=head.wal.classified_above)
