@@ -1,5 +1,7 @@
 """Report host and member problems that apply to any verdict, such as damaged files and expired certificates."""
 
+from collections.abc import Sequence
+
 from requorum.etcd.versions import fixed_in, serious_bugs
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.majority import could_not_compare, max_unconfirmed_writes
@@ -29,6 +31,7 @@ NOT_COMPARED_WARNING = (
     "this member's data could not be compared with that of the other members (the WALs no longer overlap); "
     "back up its data before you start or replace it"
 )
+_MAX_LISTED_FAULTS = 3
 _NOT_READ: dict[str, FindingCode] = {"WAL": "wal-not-read", "db": "db-not-read"}
 _MISSING: dict[str, FindingCode] = {"WAL": "wal-missing", "db": "db-missing"}
 _DAMAGED: dict[str, FindingCode] = {"WAL": "wal-damaged", "db": "db-damaged"}
@@ -110,110 +113,149 @@ def _host_findings(survey: Survey) -> list[Finding]:
 
 def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
     """Return the findings about all hosts and members, including their settings, versions and leftover files."""
-    findings = [*_host_findings(survey), *leftovers.findings(survey), *shutdown_record.findings(survey)]
-    findings += [*settings.findings(survey), *versions.upgrade_findings(survey, cluster.counted)]
-    findings += [*failed_start.findings(survey), *endings.findings(survey)]
-    if faults := serious_bugs(survey.etcd_version):
-        version = survey.etcd_version
-        text = (
-            f"etcd {version} has known bugs: {'; '.join(faults)}. Upgrade to {fixed_in(version)} or later "
-            "while the cluster is healthy"
-        )
-        findings.append(
-            Finding(code="known-etcd-bugs", level="warning", subject="cluster", text=text, name="known-faults")
-        )
-    statuses = [member.status for member in survey.members if member.status]
-    if denied := next((status.denied for status in statuses if status.denied), ""):
-        findings.append(
-            Finding(
-                code="auth-enabled",
-                level="info",
-                subject="cluster",
-                text=f"the members' data hashes were not compared: {denied}",
-            )
-        )
+    findings = [
+        *_host_findings(survey),
+        *leftovers.findings(survey),
+        *shutdown_record.findings(survey),
+        *settings.findings(survey),
+        *versions.upgrade_findings(survey, cluster.counted),
+        *failed_start.findings(survey),
+        *endings.findings(survey),
+        *_known_bug_findings(survey),
+        *_auth_findings(survey),
+    ]
     for member in survey.members:
         findings += certificate_findings(member, suspected_clock_error(survey, member.host))
-        # a copied data dir is never moved, so its layout is irrelevant
-        deployed = member.known_deployment is not None
-        if deployed and member.layout and member.layout.obstacle:
-            text = f"the disk layout prevents recovery: {member.layout.obstacle}; {member.layout.remedy}"
-            files_missing = member.readable_db is None or member.wal is None
-            findings.append(
-                Finding(
-                    code="layout-obstacle",
-                    level="danger" if files_missing else "warning",
-                    subject=member.name,
-                    text=text,
-                    name="layout",
-                )
-            )
-        if member.known_deployment and member.known_deployment.fenced_by.startswith(MANUAL_FENCE_PREFIX):
-            text = (
-                "etcd is fenced and cannot start; a recovery works with the fence in place, so run "
-                "`requorum fence --lift` only if you want to continue without a recovery"
-            )
-            findings.append(Finding(code="fenced", level="warning", subject=member.name, text=text))
+        findings += _layout_findings(member)
+        findings += _fence_findings(member)
         findings += _unmanaged_findings(member)
-        if member.hindrance:
-            findings.append(
-                Finding(
-                    code="start-blocked",
-                    level="warning",
-                    subject=member.name,
-                    text=f"etcd is not running: {member.hindrance}",
-                )
-            )
-        if text := describe_ignored_db(survey, member):
-            findings.append(Finding(code="db-revision-untrusted", level="warning", subject=member.name, text=text))
-        if could_not_compare(member, survey.untied):
-            findings.append(
-                Finding(code="data-not-compared", level="warning", subject=member.name, text=NOT_COMPARED_WARNING)
-            )
-        if member in cluster.counted and (count := max_unconfirmed_writes(member, survey.untied)):
-            last_writes = "last writes" if may_include_bump(count) else f"last {format_count(count, 'write')}"
-            text = (
-                f"this member's WAL is too old to overlap the other members' WALs, and its {last_writes} were "
-                "not found in their dbs. Either the affected keys were later changed or deleted, or the other "
-                "disks were reverted to an older state. Back up this member's data before you start it"
-            )
-            findings.append(Finding(code="writes-not-confirmed", level="info", subject=member.name, text=text))
-        if member.reachable or not any(host.unreachable for host in survey.hosts if host.name == member.host):
-            findings += _file_findings(member, unseen=is_inaccessible(survey, member) or is_not_located(member))
-        if member in cluster.counted and member.wal and member.readable_db:
-            reason = disk_start_blocker(member)
-            if reason and not (member.wal.faults and reason.code == "wal-damaged"):
-                skips_entries = reason.code == "db-ahead-of-wal"
-                text = f"must not be started as is: {reason}"
-                findings.append(
-                    Finding(
-                        code="db-ahead-of-wal" if skips_entries else "must-not-start",
-                        level="danger" if skips_entries else "warning",
-                        subject=member.name,
-                        text=text,
-                    )
-                )
-        if member.known_config and not is_examined(member) and not is_inaccessible(survey, member):
-            text = f"not examined, and may be serving: {state_of(member).reason}"
-            findings.append(Finding(code="member-not-examined", level="warning", subject=member.name, text=text))
-        if member.status is None and member.known_process and member.known_process.running:
-            pids = ", ".join(str(pid) if pid else "in another container" for pid in member.known_process.pids)
-            ports = ", ".join(str(port) for port in member.known_process.ports)
-            text = f"a process has the data files open (pid {pids}" + (f", ports {ports})" if ports else ")")
-            findings.append(
-                Finding(
-                    code="process-holds-files",
-                    level="warning",
-                    subject=member.name,
-                    text=f"{text}, so the files may change during the survey",
-                )
-            )
-    alarms = sorted({alarm for member in survey.members if member.readable_db for alarm in member.readable_db.alarms})
-    findings += [
+        findings += _supervisor_findings(member)
+        findings += _comparison_findings(survey, cluster, member)
+        findings += _file_findings(survey, member)
+        findings += _unsafe_start_findings(cluster, member)
+        findings += _not_examined_findings(survey, member)
+        findings += _open_file_findings(member)
+    return findings + _alarm_findings(survey)
+
+
+def _known_bug_findings(survey: Survey) -> list[Finding]:
+    version = survey.etcd_version
+    bugs = serious_bugs(version)
+    if not bugs:
+        return []
+    text = (
+        f"etcd {version} has known bugs: {'; '.join(bugs)}. Upgrade to {fixed_in(version)} or later "
+        "while the cluster is healthy"
+    )
+    return [Finding(code="known-etcd-bugs", level="warning", subject="cluster", text=text, name="known-faults")]
+
+
+def _auth_findings(survey: Survey) -> list[Finding]:
+    for member in survey.members:
+        if member.status and member.status.denied:
+            text = f"the members' data hashes were not compared: {member.status.denied}"
+            return [Finding(code="auth-enabled", level="info", subject="cluster", text=text)]
+    return []
+
+
+def _alarm_findings(survey: Survey) -> list[Finding]:
+    alarms = {alarm for member in survey.members if member.readable_db for alarm in member.readable_db.alarms}
+    return [
         Finding(code="alarm-active", level="warning", subject="cluster", text=f"active alarm: {alarm}")
-        for alarm in alarms
+        for alarm in sorted(alarms)
     ]
+
+
+def _layout_findings(member: MemberEvidence) -> list[Finding]:
+    if member.known_deployment is None:  # a copied data dir is never moved, so its layout is irrelevant
+        return []
+    if not member.layout or not member.layout.obstacle:
+        return []
+    files_missing = member.readable_db is None or member.wal is None
+    return [
+        Finding(
+            code="layout-obstacle",
+            level="danger" if files_missing else "warning",
+            subject=member.name,
+            text=f"the disk layout prevents recovery: {member.layout.obstacle}; {member.layout.remedy}",
+            name="layout",
+        )
+    ]
+
+
+def _fence_findings(member: MemberEvidence) -> list[Finding]:
+    deployment = member.known_deployment
+    if deployment is None or not deployment.fenced_by.startswith(MANUAL_FENCE_PREFIX):
+        return []
+    text = (
+        "etcd is fenced and cannot start; a recovery works with the fence in place, so run "
+        "`requorum fence --lift` only if you want to continue without a recovery"
+    )
+    return [Finding(code="fenced", level="warning", subject=member.name, text=text)]
+
+
+def _supervisor_findings(member: MemberEvidence) -> list[Finding]:
+    if not member.hindrance:
+        return []
+    text = f"etcd is not running: {member.hindrance}"
+    return [Finding(code="start-blocked", level="warning", subject=member.name, text=text)]
+
+
+def _comparison_findings(survey: Survey, cluster: ClusterView, member: MemberEvidence) -> list[Finding]:
+    """Report data on the member's disk that the other members do not confirm."""
+    findings: list[Finding] = []
+    # Damage, or entries that were applied twice, can raise a db's revision without any new write.
+    if text := describe_ignored_db(survey, member):
+        findings.append(Finding(code="db-revision-untrusted", level="warning", subject=member.name, text=text))
+    # Once the shared WAL files are purged, only the dbs' records can distinguish a lagging member from a diverged one.
+    if could_not_compare(member, survey.untied):
+        findings.append(
+            Finding(code="data-not-compared", level="warning", subject=member.name, text=NOT_COMPARED_WARNING)
+        )
+    if member in cluster.counted and (count := max_unconfirmed_writes(member, survey.untied)):
+        last_writes = "last writes" if may_include_bump(count) else f"last {format_count(count, 'write')}"
+        text = (
+            f"this member's WAL is too old to overlap the other members' WALs, and its {last_writes} were "
+            "not found in their dbs. Either the affected keys were later changed or deleted, or the other "
+            "disks were reverted to an older state. Back up this member's data before you start it"
+        )
+        findings.append(Finding(code="writes-not-confirmed", level="info", subject=member.name, text=text))
     return findings
+
+
+def _unsafe_start_findings(cluster: ClusterView, member: MemberEvidence) -> list[Finding]:
+    """Report a member that has both a db and a WAL, but must not be started on them."""
+    if member not in cluster.counted or member.wal is None or member.readable_db is None:
+        return []
+    blocker = disk_start_blocker(member)
+    if blocker is None:
+        return []
+    if blocker.code == "wal-damaged" and member.wal.faults:  # _file_findings reports the damage
+        return []
+    text = f"must not be started as is: {blocker}"
+    if blocker.code == "db-ahead-of-wal":  # etcd would skip new writes as already applied
+        return [Finding(code="db-ahead-of-wal", level="danger", subject=member.name, text=text)]
+    return [Finding(code="must-not-start", level="warning", subject=member.name, text=text)]
+
+
+def _not_examined_findings(survey: Survey, member: MemberEvidence) -> list[Finding]:
+    if member.known_config is None or is_examined(member) or is_inaccessible(survey, member):
+        return []
+    # A failed TLS check or a timeout does not show that the member is down.
+    text = f"not examined, and may be serving: {state_of(member).reason}"
+    return [Finding(code="member-not-examined", level="warning", subject=member.name, text=text)]
+
+
+def _open_file_findings(member: MemberEvidence) -> list[Finding]:
+    """Report a process that has the member's files open, although the member reports no status."""
+    process = member.known_process
+    if member.status is not None or process is None or not process.running:
+        return []
+    details = "pid " + ", ".join(str(pid) if pid else "in another container" for pid in process.pids)
+    if process.ports:
+        details += ", ports " + ", ".join(map(str, process.ports))
+    text = f"a process has the data files open ({details}), so the files may change during the survey"
+    return [Finding(code="process-holds-files", level="warning", subject=member.name, text=text)]
 
 
 def _unmanaged_findings(member: MemberEvidence) -> list[Finding]:
@@ -230,7 +272,11 @@ def _unmanaged_findings(member: MemberEvidence) -> list[Finding]:
     return []
 
 
-def _file_findings(member: MemberEvidence, *, unseen: bool) -> list[Finding]:
+def _file_findings(survey: Survey, member: MemberEvidence) -> list[Finding]:
+    """Report a WAL or db that is truncated, missing, damaged or not read."""
+    unreachable_hosts = {host.name for host in survey.hosts if host.unreachable}
+    if not member.reachable and member.host in unreachable_hosts:  # _host_findings reports the host
+        return []
     findings: list[Finding] = []
     if member.wal and member.wal.end == SHORT_END:
         text = (
@@ -238,34 +284,41 @@ def _file_findings(member: MemberEvidence, *, unseen: bool) -> list[Finding]:
             "MB that etcd preallocates), so later entries may be missing"
         )
         findings.append(Finding(code="wal-truncated", level="warning", subject=member.name, text=text))
-    io_errors: list[Fault] = []
+    faults: list[Fault] = []
     for part, evidence in (("WAL", member.log), ("db", member.db)):
         if isinstance(evidence, Unknown):
-            if evidence.unknown and (part == "db" or member.readable_db):
-                unread = unseen or evidence.code == "changed"
-                text = f"{f'{part} not read' if unread else describe_unusable(part, evidence)}: {evidence.unknown}"
-                findings.append(
-                    Finding(
-                        code=_NOT_READ[part] if unread else _MISSING[part],
-                        level="warning",
-                        subject=member.name,
-                        text=text,
-                    )
-                )
-            continue
-        for fault in evidence.faults[:3]:
-            name = fault.path.rsplit("/", 1)[-1]
-            entry = f", entry {fault.index}" if fault.index else ""
-            text = f"{part} damaged: {name} at byte {fault.offset}{entry}: {fault.detail}"
-            findings.append(Finding(code=_DAMAGED[part], level="warning", subject=member.name, text=text))
-        if len(evidence.faults) > 3:
-            text = f"{part} damaged in {format_count(len(evidence.faults) - 3, 'more place')}"
-            findings.append(Finding(code=_DAMAGED[part], level="warning", subject=member.name, text=text))
-        io_errors += [fault for fault in evidence.faults if fault.kind == "unreadable"]
-    if io_errors:
+            findings += _unusable_file_findings(survey, member, part, evidence)
+        else:
+            findings += _damage_findings(member, part, evidence.faults)
+            faults += evidence.faults
+    if any(fault.kind == "unreadable" for fault in faults):
         text = (
             "the disk returns I/O errors; do not store data on it until you have found the cause (check dmesg and "
             "SMART)"
         )
         findings.append(Finding(code="disk-io-errors", level="danger", subject=member.name, text=text))
     return findings
+
+
+def _unusable_file_findings(survey: Survey, member: MemberEvidence, part: str, evidence: Unknown) -> list[Finding]:
+    if not evidence.unknown:
+        return []
+    if part == "WAL" and member.readable_db is None:  # if neither is usable, only the db is reported
+        return []
+    # A file that could not be read may hold the newest data, so it must not be reported as missing.
+    if is_inaccessible(survey, member) or is_not_located(member) or evidence.code == "changed":
+        text = f"{part} not read: {evidence.unknown}"
+        return [Finding(code=_NOT_READ[part], level="warning", subject=member.name, text=text)]
+    text = f"{describe_unusable(part, evidence)}: {evidence.unknown}"
+    return [Finding(code=_MISSING[part], level="warning", subject=member.name, text=text)]
+
+
+def _damage_findings(member: MemberEvidence, part: str, faults: Sequence[Fault]) -> list[Finding]:
+    texts: list[str] = []
+    for fault in faults[:_MAX_LISTED_FAULTS]:
+        name = fault.path.rsplit("/", 1)[-1]
+        entry = f", entry {fault.index}" if fault.index else ""
+        texts.append(f"{part} damaged: {name} at byte {fault.offset}{entry}: {fault.detail}")
+    if unlisted := faults[_MAX_LISTED_FAULTS:]:
+        texts.append(f"{part} damaged in {format_count(len(unlisted), 'more place')}")
+    return [Finding(code=_DAMAGED[part], level="warning", subject=member.name, text=text) for text in texts]
