@@ -11,10 +11,19 @@ that this db has not applied.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from requorum.evidence.model import NO_COMPARABLE_RECORDS, Fork, IndexRange, LogEvidence, MemberEvidence, Survey
+from requorum.evidence.model import (
+    NO_COMPARABLE_RECORDS,
+    BaseFit,
+    Fork,
+    IndexRange,
+    LogEvidence,
+    MemberEvidence,
+    ReplayResult,
+    Survey,
+)
 from requorum.messages.phrases import format_count, join_names
 from requorum.verdict.model import Source, StartAsIs
 
@@ -68,41 +77,86 @@ def count_missed_writes(survey: Survey, source: Source, cluster: int = 0) -> int
 
 
 def _check_source(survey: Survey, source: Source, cluster: int = 0) -> tuple[int, str]:
+    """Recount the writes that a rebuild from ``source`` loses.
+
+    Return the count and a description, or (0, "") if the count does not exceed the predicted loss. Last resorts and
+    unknown losses are not checked.
+    """
     if source.last_resort or not source.loss.known:
         return 0, ""
-    wals = {member.name: member.wal for member in survey.members if member.wal}
-    fits = [fit for fit in survey.fits if fit.base == source.base and fit.kind in ("proven", "likely")]
-    fit = next((fit for fit in fits if fit.follows in wals and cluster in (0, wals[fit.follows].cluster_id)), None)
-    if source.kind == "snapshot" and fit is None:
+    fit = _find_fit(survey, source.base, cluster)
+    # A restore with the same token reuses indexes, so a snapshot that fits no member's WAL is checked by revision.
+    if fit is None and source.kind == "snapshot":
         return _check_snapshot(survey, source, cluster)
+    wals = _wals_linked_to_members(survey)
+    base_is_file = bool(source.db) and not source.member
+    replays_linked_wal = any(wal_slice.member in wals for wal_slice in source.pieces)
+    # The replayed WAL is not the members' and may be from another incarnation, so only the base counts.
+    if fit is None and base_is_file and not replays_linked_wal:
+        return _check_snapshot(survey, _without_replay(survey, source), cluster)
+    return _check_choice(survey, _choice_from_source(source, fit, wals))
+
+
+def _find_fit(survey: Survey, base: str, cluster: int) -> BaseFit | None:
+    """Return the first proven or likely fit of db ``base`` with the WAL of a member of ``cluster`` (0 for any)."""
+    names = {member.name for member in survey.members if member.wal and cluster in (0, member.wal.cluster_id)}
+    for fit in survey.fits:
+        if fit.base == base and fit.kind in ("proven", "likely") and fit.follows in names:
+            return fit
+    return None
+
+
+def _wals_linked_to_members(survey: Survey) -> dict[str, LogEvidence]:
+    """Return the members' WALs, and the WAL copies that agree with one or continue one, by name."""
+    wals = {member.name: member.wal for member in survey.members if member.wal}
     for copy in survey.wal_copies:
         if any(member.name in copy.agrees_with for member in survey.members):
             wals[copy.name] = copy.wal
     for member in survey.members:
-        wals |= _continuations(survey, member.name, member.wal) if member.wal else {}
-    if source.db and not source.member and fit is None:  # the replayed WAL is not the members', so only the base counts
-        dbs = [file.sound_db for file in survey.snapshots if file.name == source.base and file.sound_db]
-        revision = min((db.revision for db in dbs), default=1)
-        if not any(wal_slice.member in wals for wal_slice in source.pieces):
-            return _check_snapshot(survey, replace(source, id=source.base, revision=revision), cluster)
-    slices = [(wal_slice.member, wal_slice.first, wal_slice.last) for wal_slice in source.pieces]
-    if not slices and source.to_index > source.from_index:
-        slices = [(source.member, source.from_index + 1, source.to_index)]
-    spans = [span for name, first, last in slices if name in wals for span in _clip_terms(wals[name], first, last)]
-    source_members = [name for name, _, _ in slices]
-    base = (source.member or source.base) if source.db else ""
-    follows = fit.follows if fit else ""
-    choice = _Choice(
+        if member.wal:
+            wals |= _continuations(survey, member.name, member.wal)
+    return wals
+
+
+def _without_replay(survey: Survey, source: Source) -> Source:
+    """Return ``source`` with the name and revision of its base snapshot. A damaged snapshot counts as empty."""
+    revisions = [file.sound_db.revision for file in survey.snapshots if file.name == source.base and file.sound_db]
+    return replace(source, id=source.base, revision=min(revisions, default=1))
+
+
+def _choice_from_source(source: Source, fit: BaseFit | None, wals: Mapping[str, LogEvidence]) -> _Choice:
+    """Return the data that ``source`` keeps. Only the entries that it replays from ``wals`` count as kept."""
+    base = ""
+    if source.db:
+        base = source.member or source.base
+    follows, floor = "", source.from_index
+    if fit:
+        follows, floor = fit.follows, fit.index
+    origins = [source.member, follows]
+    spans: list[tuple[int, int, int]] = []
+    for name, first, last in _replayed_slices(source):
+        if name in wals:
+            origins.append(name)
+            spans += _clip_terms(wals[name], first, last)
+    return _Choice(
         name=source.id,
-        cluster=next((wals[name].cluster_id for name in (source.member, follows, *source_members) if name in wals), 0),
+        cluster=next((wals[name].cluster_id for name in origins if name in wals), 0),
         base=base,
         follows=follows,
-        floor=fit.index if fit else source.from_index,
+        floor=floor,
         spans=tuple(spans),
         revision=source.revision if source.revision_exact else 0,
         at_most=source.loss.at_most,
     )
-    return _check_choice(survey, choice)
+
+
+def _replayed_slices(source: Source) -> list[tuple[str, int, int]]:
+    """Return (WAL name, first index, last index) for each range of entries that ``source`` replays."""
+    if source.pieces:
+        return [(wal_slice.member, wal_slice.first, wal_slice.last) for wal_slice in source.pieces]
+    if source.to_index > source.from_index:  # a member's db with its own WAL
+        return [(source.member, source.from_index + 1, source.to_index)]
+    return []
 
 
 def _check_snapshot(survey: Survey, source: Source, cluster: int) -> tuple[int, str]:
@@ -234,37 +288,44 @@ def _no_op_indexes(name: str, survey: Survey) -> list[int]:
     A replay of another member's WAL also counts for the entries that the two WALs share. So does that WAL's
     classification of the entries that were not classified in this one.
     """
-    trusted = {
-        member.name for member in survey.members if not (_is_contradicted(member) or _is_outvoted(member, survey))
-    } | {"", *(fit.base for fit in survey.fits if fit.kind == "proven")}
-    replays = [
-        (member.replay, [(member.name, 1, member.replay.to_index)])
-        for member in survey.members
-        if member.name in trusted and member.replay
-    ]
+    shared_spans = {member.name: _shared_spans(name, member.name, survey) for member in survey.members}
+    examined: set[int] = set()
+    wrote: set[int] = set()
+    for replay, other, first, last in _trusted_replays(survey):
+        if replay.doubts:
+            continue
+        for low, high in shared_spans.get(other, ()):
+            begin, end = max(first, low), min(last, high)
+            examined.update(range(max(begin, replay.from_index + 1), min(end, replay.to_index) + 1))
+            for entries in replay.writes:
+                wrote.update(range(max(begin, entries.first), min(end, entries.last) + 1))
+    wals = {member.name: member.wal for member in survey.members if member.wal}
+    for other, wal in wals.items():
+        for low, high in shared_spans[other]:
+            examined.update(_non_writes(wal, low, min(high, wals[name].classified_above)))
+    return sorted(examined - wrote)
+
+
+def _trusted_replays(survey: Survey) -> Iterable[tuple[ReplayResult, str, int, int]]:
+    """Yield (replay, WAL name, first index, last index) for each WAL slice that was replayed onto a trusted base."""
+    trusted = _trusted_bases(survey)
+    for member in survey.members:
+        if member.name in trusted and member.replay:
+            yield member.replay, member.name, 1, member.replay.to_index
     for merged in survey.merged:
         if merged.base in trusted and all(wal_slice.proven for wal_slice in merged.pieces):
-            replays.append(
-                (merged.tail, [(wal_slice.member, wal_slice.first, wal_slice.last) for wal_slice in merged.pieces])
-            )
-    shared_spans = {member.name: _shared_spans(name, member.name, survey) for member in survey.members}
-    replayed: set[int] = set()
-    wrote: set[int] = set()
-    for replay, parts in replays:
-        if not replay.doubts:
-            for member, first, last in parts:
-                for low, high in shared_spans.get(member, ()):
-                    replayed.update(range(max(first, low, replay.from_index + 1), min(last, high, replay.to_index) + 1))
-                    for entries in replay.writes:
-                        wrote.update(range(max(first, low, entries.first), min(last, high, entries.last) + 1))
-    wals = {member.name: member.wal for member in survey.members if member.wal}
-    non_writes = {
-        index
-        for other, wal in wals.items()
-        for low, high in shared_spans[other]
-        for index in _non_writes(wal, low, min(high, wals[name].classified_above))
-    }
-    return sorted((replayed | non_writes) - wrote)
+            for wal_slice in merged.pieces:
+                yield merged.tail, wal_slice.member, wal_slice.first, wal_slice.last
+
+
+def _trusted_bases(survey: Survey) -> set[str]:
+    """Return the names of the dbs on which a replay shows what each entry wrote. The empty store is named ""."""
+    trusted = {"", *(fit.base for fit in survey.fits if fit.kind == "proven")}
+    for member in survey.members:
+        # On an altered or diverged db, a conditional write can fail although it succeeded in the cluster.
+        if not _is_contradicted(member) and not _is_outvoted(member, survey):
+            trusted.add(member.name)
+    return trusted
 
 
 def _non_writes(wal: LogEvidence, first: int, last: int) -> Iterable[int]:
