@@ -5,7 +5,7 @@ disk may have newer data.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from requorum.evidence.model import (
     LogEvidence,
@@ -32,72 +32,106 @@ def choose_cluster(
     """Choose which cluster to recover, and append a finding to ``findings`` for each disk of another cluster.
 
     Return ``(cluster ID, ambiguity, competing cluster IDs)``. ``ambiguity`` explains why the choice is uncertain, or is
-    None.
+    None. There are competing IDs only if the choice is uncertain. The cluster ID is 0 if no WAL records one.
     """
     wals = {member.name: member.wal for member in members if member.wal}
-    # Copies of one disk share a member ID, as do restores without flags. Together they count as one disk.
-    disk_counts = Counter(
-        cluster for cluster, _ in {(wal.cluster_id, wal.member_id) for wal in wals.values()} if cluster
-    )
+    disk_counts = _count_disks(wals.values())
     if not disk_counts:
         return 0, None, ()
-    expected = max(len(survey.members), *(_configured_size(member) for member in survey.members))
-    lone_clusters = {
-        cluster
-        for cluster in disk_counts
-        if disk_counts[cluster] == 1
-        and expected > 1
-        and all(_was_always_alone(wal) for wal in wals.values() if wal.cluster_id == cluster)
-    }
-    candidates = {cluster: size for cluster, size in disk_counts.items() if cluster not in lone_clusters} or dict(
-        disk_counts
-    )
-    max_disks = max(candidates.values())
-    largest = sorted(cluster for cluster, size in candidates.items() if size == max_disks)
-    leading = [cluster for cluster in largest if not _never_ran(cluster, wals.values())] or largest
+    expected = max(len(survey.members), *map(_configured_size, survey.members))
+    lone_clusters = _find_lone_clusters(disk_counts, wals.values(), expected)
+    chosen, *tied = _leading_clusters(disk_counts, lone_clusters, wals.values())
+    findings.extend(_other_cluster_findings(wals, chosen, lone_clusters))
+
+    if tied:
+        return chosen, _tie_ambiguity([chosen, *tied]), tuple(tied)
+    # If most members were restored from an older backup or re-bootstrapped, the minority has the newest data.
+    if ahead := _minority_member_ahead(survey, members, chosen):
+        ambiguity = _minority_ambiguity(ahead, chosen)
+        if rival := cluster_id_of(ahead):
+            return chosen, ambiguity, (rival,)
+        return chosen, ambiguity, ()
+    # The only WAL left may be that of a wiped member, which has none of the real cluster's data.
+    if chosen in lone_clusters:
+        findings.append(_lone_member_finding(wals, chosen, expected))
+        return chosen, _lone_member_ambiguity(chosen, expected), ()
+    return chosen, None, ()
+
+
+def _count_disks(wals: Iterable[LogEvidence]) -> Counter[int]:
+    """Return the number of disks for each known cluster ID."""
+    # Copies of one disk share a member ID, as do restores without flags. Together they count as one disk.
+    disks = {(wal.cluster_id, wal.member_id) for wal in wals if wal.cluster_id}
+    return Counter(cluster for cluster, _ in disks)
+
+
+def _find_lone_clusters(disk_counts: Mapping[int, int], wals: Collection[LogEvidence], expected: int) -> set[int]:
+    """Return the IDs of the clusters that only ever had one member, although more members are ``expected``."""
+    if expected <= 1:
+        return set()
+    with_one_disk = {cluster for cluster, count in disk_counts.items() if count == 1}
+    return with_one_disk - {wal.cluster_id for wal in wals if not _was_always_alone(wal)}
+
+
+def _leading_clusters(
+    disk_counts: Mapping[int, int], lone_clusters: set[int], wals: Collection[LogEvidence]
+) -> list[int]:
+    """Return the sorted IDs of the best clusters to recover. There is at least one, and several are a tie."""
+    # A wiped member can bootstrap a one-member cluster, which must not tie with the real cluster's last disk.
+    candidates = set(disk_counts) - lone_clusters
+    if not candidates:
+        candidates = lone_clusters
+    max_disks = max(disk_counts[cluster] for cluster in candidates)
+    largest = sorted(cluster for cluster in candidates if disk_counts[cluster] == max_disks)
+    # A restore that was never started has no writes of its own, so it does not tie with a cluster that ran.
+    started = [cluster for cluster in largest if not _never_ran(cluster, wals)]
+    return started or largest
+
+
+def _other_cluster_findings(
+    wals: Mapping[str, LogEvidence], chosen: int, lone_clusters: Collection[int]
+) -> list[Finding]:
+    findings: list[Finding] = []
     for name, wal in wals.items():
-        if wal.cluster_id == leading[0] or not wal.cluster_id:
+        if wal.cluster_id in (0, chosen):
             continue
         description = "a new one-member cluster" if wal.cluster_id in lone_clusters else "another cluster"
-        text = (
-            f"disk excluded: its WAL belongs to {description} (cluster ID {wal.cluster_id:x}, expected {leading[0]:x})"
-        )
+        text = f"disk excluded: its WAL belongs to {description} (cluster ID {wal.cluster_id:x}, expected {chosen:x})"
         findings.append(Finding(code="other-cluster", level="danger", subject=name, text=text))
-    if len(leading) > 1:
-        ids = join_names(f"{cluster_id:x}" for cluster_id in leading)
-        reason = f"the disks belong to different clusters, and clusters {ids} are tied for the most disks"
-        return leading[0], Reason("equal", reason), tuple(leading[1:])
-    if ahead := _minority_member_ahead(survey, members, leading[0]):
-        origin = (
-            f"cluster {cluster_id_of(ahead):x}"
-            if cluster_id_of(ahead)
-            else "which has no WAL and lists different members"
-        )
-        reason = (
-            f"the disks belong to different clusters: most belong to cluster {leading[0]:x}, but {ahead.name}'s "
-            f"disk ({origin}) may have newer data, up to revision {highest_revision(ahead)}; check whether a "
-            "backup was restored or the cluster was re-bootstrapped"
-        )
-        return leading[0], Reason("minority ahead", reason), (cluster_id_of(ahead),) if cluster_id_of(ahead) else ()
-    if leading[0] in lone_clusters and expected > 1:
-        text = (
-            f"the disk belongs to a one-member cluster, but {expected} members are expected; the member may have "
-            "bootstrapped a new cluster from an empty data dir"
-        )
-        findings.append(
-            Finding(
-                code="lone-member",
-                level="danger",
-                subject=next(n for n, wal in wals.items() if wal.cluster_id == leading[0]),
-                text=text,
-            )
-        )
-        reason = (
-            f"the remaining WAL data belongs to a one-member cluster (ID {leading[0]:x}), but {expected} members "
-            "are expected"
-        )
-        return leading[0], Reason("lone member", reason), ()
-    return leading[0], None, ()
+    return findings
+
+
+def _tie_ambiguity(clusters: Sequence[int]) -> Ambiguity:
+    ids = join_names(f"{cluster:x}" for cluster in clusters)
+    return Reason("equal", f"the disks belong to different clusters, and clusters {ids} are tied for the most disks")
+
+
+def _minority_ambiguity(ahead: MemberEvidence, chosen: int) -> Ambiguity:
+    origin = "which has no WAL and lists different members"
+    if cluster := cluster_id_of(ahead):
+        origin = f"cluster {cluster:x}"
+    return Reason(
+        "minority ahead",
+        f"the disks belong to different clusters: most belong to cluster {chosen:x}, but {ahead.name}'s "
+        f"disk ({origin}) may have newer data, up to revision {highest_revision(ahead)}; check whether a "
+        "backup was restored or the cluster was re-bootstrapped",
+    )
+
+
+def _lone_member_finding(wals: Mapping[str, LogEvidence], chosen: int, expected: int) -> Finding:
+    subject = next(name for name, wal in wals.items() if wal.cluster_id == chosen)
+    text = (
+        f"the disk belongs to a one-member cluster, but {expected} members are expected; the member may have "
+        "bootstrapped a new cluster from an empty data dir"
+    )
+    return Finding(code="lone-member", level="danger", subject=subject, text=text)
+
+
+def _lone_member_ambiguity(chosen: int, expected: int) -> Ambiguity:
+    return Reason(
+        "lone member",
+        f"the remaining WAL data belongs to a one-member cluster (ID {chosen:x}), but {expected} members are expected",
+    )
 
 
 def _never_ran(cluster: int, wals: Iterable[LogEvidence]) -> bool:
@@ -110,26 +144,35 @@ def _minority_member_ahead(survey: Survey, members: Sequence[MemberEvidence], ch
 
     A disk is considered only if it was restored from a snapshot or lists a member of ``chosen``.
     """
-    has_leader = any(member.status and member.status.leader for member in members if cluster_id_of(member) == chosen)
-    if has_leader:
+    chosen_members = [member for member in members if cluster_id_of(member) == chosen]
+    if any(member.status and member.status.leader for member in chosen_members):
         return None  # if a serving cluster came from a restore, assume that the restore was intentional
-    names = {member.name for member in members if cluster_id_of(member) == chosen}
-    ids = {peer.id for member in members if member.name in names for peer in _peers_on_disk(member)}
-    revisions = [_certain_revision(member) for member in members if member.name in names]
-    highest = max(
-        [
-            *revisions,
-            *(merged.tail.revision for merged in survey.merged if merged.follows in names and not merged.tail.doubts),
-        ]
-    )
-    ahead = [
-        member
-        for member in members
-        if (cluster_id_of(member) != chosen if cluster_id_of(member) else _lists_only_other_members(member, ids))
-        and highest_revision(member) > highest
-        and (_was_restored(member) or shares_members(member, members, chosen))
-    ]
+    reached = _certain_cluster_revision(survey, chosen_members)
+    ahead: list[MemberEvidence] = []
+    for member in members:
+        if not _is_from_other_cluster(member, chosen, chosen_members) or highest_revision(member) <= reached:
+            continue
+        if _was_restored(member) or shares_members(member, members, chosen):
+            ahead.append(member)
     return max(ahead, key=highest_revision, default=None)
+
+
+def _certain_cluster_revision(survey: Survey, members: Sequence[MemberEvidence]) -> int:
+    """Return the highest revision confirmed by the dbs of ``members``, or by an exact replay of their WALs."""
+    names = {member.name for member in members}
+    revisions = [_certain_revision(member) for member in members]
+    for merged in survey.merged:
+        if merged.follows in names and not merged.tail.doubts:
+            revisions.append(merged.tail.revision)
+    return max(revisions)
+
+
+def _is_from_other_cluster(member: MemberEvidence, chosen: int, chosen_members: Sequence[MemberEvidence]) -> bool:
+    if cluster := cluster_id_of(member):
+        return cluster != chosen
+    # Only the WAL records the cluster ID, so a disk that lost its WAL is judged by the members in its db.
+    ids = {peer.id for other in chosen_members for peer in _peers_on_disk(other)}
+    return _lists_only_other_members(member, ids)
 
 
 def shares_members(member: MemberEvidence, members: Sequence[MemberEvidence], chosen: int) -> bool:
