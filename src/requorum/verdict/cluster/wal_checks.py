@@ -89,64 +89,25 @@ def check_wals(
     excluded: dict[str, Exclusion] = {}
     recreated: set[str] = set()
     with_wals = [member for member in counted if member.wal]
-    initial_ids = {peer_id for member in with_wals if member.wal for peer_id in member.wal.founders}
     for member in with_wals:
-        exclusion = _check_recreated(member, with_wals, initial_ids) or _check_incarnation(member, with_wals)
-        if exclusion:
+        if exclusion := _check_recreated(member, with_wals) or _check_incarnation(member, with_wals):
+            excluded[member.name] = exclusion
             recreated.add(member.name)
-            findings.append(
-                Finding(
-                    code="wal-recreated",
-                    level="warning",
-                    subject=member.name,
-                    text=f"the WAL cannot be used to prove which writes were acknowledged: {exclusion}",
-                )
-            )
-        elif member.name in identities.extra_copies:
-            exclusion = Reason(
-                "copied-disk",
-                identities.copies.get(member.name, "another disk has the same member ID and is used instead"),
-            )
+            text = f"the WAL cannot be used to prove which writes were acknowledged: {exclusion}"
+            findings.append(Finding(code="wal-recreated", level="warning", subject=member.name, text=text))
+        elif member.name in identities.extra_copies:  # a copied disk must not make one voter count twice
+            text = identities.copies.get(member.name, "another disk has the same member ID and is used instead")
+            excluded[member.name] = Reason("copied-disk", text)
             if member.known_config is None:
                 recreated.add(member.name)  # without a configuration, either disk could be the original
-        elif member.known_config and member.known_config.unsafe_no_fsync:
-            exclusion = Reason(
-                "unsafe-no-fsync",
-                "the member runs with `unsafe-no-fsync`, so acknowledged writes may be missing from its disk",
-            )
-        elif longer_copy := _member_with_longer_copy(member, with_wals):
-            exclusion = Reason(
-                "copy-ahead", f"the disk lost entries ({longer_copy} has a longer copy of this member's WAL)"
-            )
-            findings.append(
-                Finding(
-                    code="disk-rolled-back",
-                    level="danger",
-                    subject=member.name,
-                    text=f"the WAL is not reliable evidence of which writes were acknowledged: {exclusion}",
-                )
-            )
-        elif longer_copy := _dir_with_longer_copy(member):  # the leftover checks report this finding
-            exclusion = Reason(
-                "leftover-ahead", f"{longer_copy} has a longer copy of this member's WAL than the data dir does"
-            )
-        if exclusion:
+        elif exclusion := _check_durability(member, with_wals):
             excluded[member.name] = exclusion
-    candidates = [member for member in with_wals if member.name not in excluded]
-    committed = max(map(known_commit, with_wals), default=0)
-    # A reverted data dir lacks a committed entry like a recreated one, unless a leftover directory still has that entry.
-    lacking = recreated | {
-        member.name
-        for member in with_wals
-        if _dir_with_longer_copy(member) and not _dir_with_longer_copy(member, committed)
-    }
-    suspects, text = (
-        _check_lost_commit(candidates, lacking, with_wals, sets, in_other_cluster) if head is not None else ((), "")
-    )
-    if not suspects and head is not None:
-        suspects, text = _check_elections(candidates, recreated, with_wals, sets, head)
-    findings += [Finding(code="disk-rolled-back", level="danger", subject=name, text=text) for name in suspects]
+            if exclusion.code == "copy-ahead":  # the leftover checks report a longer copy in a leftover directory
+                text = f"the WAL is not reliable evidence of which writes were acknowledged: {exclusion}"
+                findings.append(Finding(code="disk-rolled-back", level="danger", subject=member.name, text=text))
+    suspects, text = _find_suspects(with_wals, excluded, recreated, head, sets, in_other_cluster)
     for name in suspects:
+        findings.append(Finding(code="disk-rolled-back", level="danger", subject=name, text=text))
         excluded[name] = Reason(
             "contradicts-quorum",
             "the disk may have been reverted or truncated: its WAL does not fit the commits and elections "
@@ -155,9 +116,46 @@ def check_wals(
     return WalChecks(excluded=excluded, suspects=suspects, findings=tuple(findings))
 
 
-def _check_recreated(
-    member: MemberEvidence, with_wals: Sequence[MemberEvidence], initial_ids: set[int]
-) -> Exclusion | None:
+def _check_durability(member: MemberEvidence, with_wals: Sequence[MemberEvidence]) -> Exclusion | None:
+    """Return evidence that the member's disk may not have kept every entry that it acknowledged, or None."""
+    if member.known_config and member.known_config.unsafe_no_fsync:
+        return Reason(
+            "unsafe-no-fsync",
+            "the member runs with `unsafe-no-fsync`, so acknowledged writes may be missing from its disk",
+        )
+    # A longer copy of the same WAL shows that the disk was reverted.
+    if holder := _member_with_longer_copy(member, with_wals):
+        return Reason("copy-ahead", f"the disk lost entries ({holder} has a longer copy of this member's WAL)")
+    if path := _dir_with_longer_copy(member):
+        return Reason("leftover-ahead", f"{path} has a longer copy of this member's WAL than the data dir does")
+    return None
+
+
+def _find_suspects(
+    with_wals: Sequence[MemberEvidence],
+    excluded: Collection[str],
+    recreated: Collection[str],
+    head: MemberEvidence | None,
+    sets: Sequence[VoterSet],
+    in_other_cluster: Mapping[int, str],
+) -> tuple[tuple[str, ...], str]:
+    """Return the members, other than ``excluded``, whose WALs contradict a commit or an election, and an explanation."""
+    if head is None:
+        return (), ""
+    candidates = [member for member in with_wals if member.name not in excluded]
+    committed = max(map(known_commit, with_wals), default=0)
+    # A reverted data dir lacks a committed entry like a recreated one, unless a leftover directory still has that entry.
+    lacking = set(recreated)
+    for member in with_wals:
+        if _dir_with_longer_copy(member) and not _dir_with_longer_copy(member, committed):
+            lacking.add(member.name)
+    suspects, text = _check_lost_commit(candidates, lacking, with_wals, sets, in_other_cluster)
+    if suspects:
+        return suspects, text
+    return _check_elections(candidates, recreated, with_wals, sets, head)
+
+
+def _check_recreated(member: MemberEvidence, with_wals: Sequence[MemberEvidence]) -> Exclusion | None:
     """Return evidence that the WAL was re-created after its member joined the cluster, or None."""
     wal = member.wal
     assert wal
@@ -168,6 +166,7 @@ def _check_recreated(
             "the disk may have been wiped and re-bootstrapped: its WAL has only bootstrap entries, but other "
             "members have later entries",
         )
+    initial_ids = {peer_id for other in (wal, *others) for peer_id in other.founders}
     if wal.born_term > 1 and member_id(member) in initial_ids:
         return Reason(
             "rejoined",
@@ -242,45 +241,67 @@ def _check_lost_commit(
         return (), ""
     voters = sets[-1].voters
     candidate_names = {member.name for member in candidates}
-    lacking = [
-        member
-        for member in with_wals
-        if (member.name in candidate_names or member.name in recreated)
-        and member.wal
-        and (member.wal.end_is_read or not may_have_reached(member, committed))
-        and member_id(member) in voters
-        and _end_index(member) < committed
-        and not is_running(member)
-    ]
-    lacking_ids = {member_id(member) for member in lacking} | {
-        peer_id for peer_id in in_other_cluster if peer_id in voters
-    }
-    if len(voters) - len(lacking_ids) >= majority(len(voters)):
+    lacking = _voters_lacking(committed, voters, with_wals, candidate_names.union(recreated))
+    # A manual restore replaced these voters' WALs with those of another cluster.
+    restored = {peer_id: name for peer_id, name in in_other_cluster.items() if peer_id in voters}
+    lacking_ids = {*map(member_id, lacking), *restored}
+    if _has_quorum_without(voters, lacking_ids):
+        return (), ""  # ordinary lag
+
+    suspects = [member for member in lacking if member.name in candidate_names and was_read_to_end(member)]
+    if not suspects:
         return (), ""
     premise = f"{source} records entry {committed} as committed, so a quorum once had that entry, but"
-    complete = {member.name for member in lacking if member.name in candidate_names and was_read_to_end(member)}
-    torn = [member for member in lacking if member.name in complete and may_have_reached(member, committed)]
-    if torn and len(voters) - len(lacking_ids - {member_id(member) for member in torn}) >= majority(len(voters)):
-        names = sorted(member.name for member in torn)
-        return tuple(names), (
+    # Later damage to a WAL's tail can look like a torn write. If that explains the shortfall, the rest merely lag.
+    torn = [member for member in suspects if may_have_reached(member, committed)]
+    if _has_quorum_without(voters, lacking_ids - set(map(member_id, torn))):
+        names = _sorted_names(torn)
+        return names, (
             f"{premise} {_format_wals_end(names)} before that entry; this looks like a torn write, but the "
             "damage may have occurred later and destroyed more entries"
         )
-    suspects = sorted(complete)
-    if not suspects:
-        return (), ""
-    others = sorted(
-        {member.name for member in lacking if member.name not in complete}
-        | {in_other_cluster[peer_id] for peer_id in in_other_cluster if peer_id in voters}
-    )
-    if others:
-        return tuple(suspects), (
-            f"{premise} {_format_wals_end(suspects)} earlier; the data on {join_names(others)} was re-created, "
+    # A disk was reverted or truncated, and nothing distinguishes it from those that lag.
+    names = _sorted_names(suspects)
+    already_untrusted = set(_sorted_names(lacking)).difference(names).union(restored.values())
+    return names, f"{premise} {_describe_reverted(names, sorted(already_untrusted))}"
+
+
+def _voters_lacking(
+    index: int, voters: Collection[int], with_wals: Sequence[MemberEvidence], names: Collection[str]
+) -> list[MemberEvidence]:
+    """Return the voters among ``names`` whose WALs end before entry ``index``."""
+    lacking: list[MemberEvidence] = []
+    for member in with_wals:
+        assert member.wal
+        if member.name not in names or member_id(member) not in voters:
+            continue
+        if is_running(member):
+            continue  # the WAL may have grown since it was read
+        if not member.wal.end_is_read and may_have_reached(member, index):
+            continue  # the damaged tail may hide the entry
+        if _end_index(member) < index:
+            lacking.append(member)
+    return lacking
+
+
+def _has_quorum_without(voters: Collection[int], absent: Collection[int]) -> bool:
+    """Return whether a majority of ``voters`` remains without ``absent``, which must be a subset of them."""
+    return len(voters) - len(absent) >= majority(len(voters))
+
+
+def _sorted_names(members: Sequence[MemberEvidence]) -> tuple[str, ...]:
+    return tuple(sorted(member.name for member in members))
+
+
+def _describe_reverted(suspects: Sequence[str], already_untrusted: Sequence[str]) -> str:
+    if already_untrusted:
+        return (
+            f"{_format_wals_end(suspects)} earlier; the data on {join_names(already_untrusted)} was re-created, "
             f"truncated or restored; {join_names(suspects)} may have lost entries instead of just lagging "
             "behind, and so cannot prove which writes were acknowledged"
         )
-    return tuple(suspects), (
-        f"{premise} {_format_wals_end(suspects)} earlier; these disks were reverted to an older state or "
+    return (
+        f"{_format_wals_end(suspects)} earlier; these disks were reverted to an older state or "
         "truncated, and cannot prove which writes were acknowledged"
     )
 
@@ -319,7 +340,7 @@ def _check_elections(
                 or (member.name in recreated and _join_term(member) >= entries.term)
             )
         }
-        if len(voters) - len(ineligible) >= majority(len(voters)):
+        if _has_quorum_without(voters, ineligible):
             continue
         return tuple(sorted(set(ineligible.values()) & {member.name for member in candidates})), (
             "a disk was wiped or reverted, and writes may have been acknowledged on two timelines: the leader "
