@@ -15,53 +15,73 @@ def resolve_membership(
 ) -> tuple[list[MemberEvidence], tuple[VoterSet, ...]]:
     """Return the members that were not removed, and the voter sets to consider.
 
-    These are the sets that were in effect at or after the lowest known commit index. Append a finding to ``findings``
-    for each removed member and each learner.
+    These are the sets that were in effect at or after the lowest known commit index, oldest first. If the voters are
+    unknown, there are no sets and every member is kept. Append a finding to ``findings`` for each removed member and
+    each learner.
     """
-    wals = {member.name: member.wal for member in counted if member.wal and member.wal.voter_sets}
-    live_set = _live_voter_set(counted)
-    if live_set is not None:
-        applicable = [live_set]
-    elif wals:
-        preferred = wals.get(head.name) if head is not None else None
-        head_wal = preferred or max(wals.values(), key=lambda wal: wal.last)
-        usable_wals = [
-            wal for name, wal in wals.items() if name not in (*wal_checks.excluded, *_with_db_ahead_of_wal(counted))
-        ]
-        lowest_commit = min([wal.commit for wal in usable_wals] or [head_wal.commit])
-        hidden = _change_from_db(next(member for member in counted if member.wal is head_wal))
-        sets = (*head_wal.voter_sets, *(hidden or _changes_from_other_wals(head_wal, usable_wals)))
-        applicable = [
-            voter_set
-            for position, voter_set in enumerate(sets)
-            if position + 1 == len(sets) or sets[position + 1].index > lowest_commit
-        ]
-        other_wals = [wal for wal in usable_wals if wal is not head_wal]
-        applicable = [*_earlier_voter_sets(other_wals, applicable), *applicable]
-    else:
-        peers = next((member.readable_db.peers for member in counted if member.readable_db), ())
-        voters = tuple(sorted(peer.id for peer in peers if not peer.learner))
-        applicable = [VoterSet(index=0, voters=voters, learners=())] if voters else []
-    current_ids = {
-        member_id
-        for voter_set in drop_replaced_sets(applicable, counted)
-        for member_id in (*voter_set.voters, *voter_set.learners)
-    }
-    kept = []
+    sets = _find_voter_sets(counted, head, wal_checks)
+    kept: list[MemberEvidence] = []
     for member in counted:
         peer_id = member_id(member)
-        if current_ids and peer_id and peer_id not in current_ids and _was_ever_member(peer_id, counted):
+        if _was_removed(peer_id, sets, counted):
             text = f"disk excluded: this member (ID {peer_id:x}) was removed from the cluster"
             findings.append(Finding(code="member-removed", level="danger", subject=member.name, text=text))
             continue
-        if applicable and peer_id in applicable[-1].learners:
-            findings.append(
-                Finding(
-                    code="learner", level="info", subject=member.name, text="this member is a learner and does not vote"
-                )
-            )
+        if sets and peer_id in sets[-1].learners:
+            text = "this member is a learner and does not vote"
+            findings.append(Finding(code="learner", level="info", subject=member.name, text=text))
         kept.append(member)
-    return kept, tuple(applicable)
+    return kept, tuple(sets)
+
+
+def _find_voter_sets(
+    counted: Sequence[MemberEvidence], head: MemberEvidence | None, wal_checks: WalChecks
+) -> list[VoterSet]:
+    """Return the voter sets from the best evidence: a member with a leader, then the WALs, then a db."""
+    if live_set := _live_voter_set(counted):
+        return [live_set]
+    wals = {member.name: member.wal for member in counted if member.wal and member.wal.voter_sets}
+    if not wals:
+        return _voter_sets_from_db(counted)
+    head_wal = max(wals.values(), key=lambda wal: wal.last)
+    if head is not None:
+        head_wal = wals.get(head.name, head_wal)
+    unusable = {*wal_checks.excluded, *_with_db_ahead_of_wal(counted)}
+    usable_wals = [wal for name, wal in wals.items() if name not in unusable]
+    return _voter_sets_from_wals(counted, head_wal, usable_wals)
+
+
+def _voter_sets_from_wals(
+    counted: Sequence[MemberEvidence], head_wal: LogEvidence, usable_wals: Sequence[LogEvidence]
+) -> list[VoterSet]:
+    """Return the voter sets that a member with one of ``usable_wals`` may still use. There is at least one."""
+    # Damage to the most up-to-date WAL can hide a membership change that its db or another WAL still shows.
+    owner = next(member for member in counted if member.wal is head_wal)
+    hidden = _change_from_db(owner) or _changes_from_other_wals(head_wal, usable_wals)
+    # A member that stopped before it learned that a change was committed starts with the earlier voters.
+    lowest_commit = min((wal.commit for wal in usable_wals), default=head_wal.commit)
+    applicable = _sets_since((*head_wal.voter_sets, *hidden), lowest_commit)
+    other_wals = [wal for wal in usable_wals if wal is not head_wal]
+    return [*_earlier_voter_sets(other_wals, applicable), *applicable]
+
+
+def _voter_sets_from_db(counted: Sequence[MemberEvidence]) -> list[VoterSet]:
+    """Return the voters in the first readable db as a single set, or no set if there are none."""
+    peers = next((member.readable_db.peers for member in counted if member.readable_db), ())
+    voters = tuple(sorted(peer.id for peer in peers if not peer.learner))
+    if not voters:
+        return []
+    return [VoterSet(index=0, voters=voters, learners=())]
+
+
+def _was_removed(peer_id: int, sets: Sequence[VoterSet], counted: Sequence[MemberEvidence]) -> bool:
+    """Return whether member ``peer_id`` was removed by a change that is known to be committed."""
+    current_ids: set[int] = set()
+    for voter_set in drop_replaced_sets(sets, counted):
+        current_ids.update(voter_set.voters, voter_set.learners)
+    if not peer_id or not current_ids:
+        return False  # an unknown ID or membership proves no removal
+    return peer_id not in current_ids and _was_ever_member(peer_id, counted)
 
 
 def _with_db_ahead_of_wal(counted: Sequence[MemberEvidence]) -> set[str]:
@@ -148,11 +168,13 @@ def _changes_from_other_wals(head_wal: LogEvidence, wals: Sequence[LogEvidence])
 def drop_replaced_sets(sets: Sequence[VoterSet], counted: Sequence[MemberEvidence]) -> Sequence[VoterSet]:
     """Return the voter sets that may still apply, omitting those replaced by a change that is known to be committed."""
     committed = max((known_commit(member) for member in counted), default=0)
-    return [
-        voter_set
-        for position, voter_set in enumerate(sets)
-        if position + 1 == len(sets) or sets[position + 1].index > committed
-    ]
+    return _sets_since(sets, committed)
+
+
+def _sets_since(sets: Sequence[VoterSet], index: int) -> list[VoterSet]:
+    """Return the voter sets that are in effect at or after entry ``index``. The last of ``sets`` always is."""
+    earlier = [old for old, new in itertools.pairwise(sets) if new.index > index]
+    return [*earlier, *sets[-1:]]
 
 
 def _live_voter_set(counted: Sequence[MemberEvidence]) -> VoterSet | None:
