@@ -15,6 +15,7 @@ from requorum.evidence.model import (
     Comparison,
     LogEvidence,
     MemberEvidence,
+    Peer,
     Survey,
     VoterSet,
 )
@@ -272,31 +273,52 @@ def _unsurveyed_voters(
     A voter counts as surveyed even if its disk is unusable, because knowing the host is enough to fence etcd. If an
     initial member's disk was wiped, its ID is derived from the host's peer URLs and the cluster token.
     """
-    if not sets:
-        return ()
-    surveyed_ids = {member_id(member) for member in survey.members}
-    configs = [member.known_config for member in survey.members if member.known_config]
-    # Derive the ID only as a fallback: an initial member may have moved, and another member may now have its old URL.
-    initial_ids = {
-        member.known_config.founder_id for member in survey.members if member.known_config and not member_id(member)
-    }
-    listed_peers = [peer for member in counted if member.wal for peer in member.wal.peers]
-    listed_peers += [peer for member in counted if member.readable_db for peer in member.readable_db.peers]
-    peers = {peer.id: peer for peer in sorted(listed_peers, key=lambda peer: bool(peer.name))}
-    hosts = {member.name for member in survey.members}
-    urls = {url for config in configs for url in config.peer_urls}
-    names = {}
-    for voter in sorted({voter for voter_set in sets for voter in voter_set.voters}):
-        peer = peers.get(voter)
-        has_host = bool(urls & set(peer.peer_urls)) or peer.name in hosts if peer else voter in initial_ids
-        if voter in surveyed_ids or has_host:
-            continue
-        names[voter] = peer.name if peer and peer.name else f"{voter:x}"
-    current = {voter for voter_set in drop_replaced_sets(sets, counted) for voter in voter_set.voters}
-    # A member whose removal was committed matters only if the unsurveyed members could form an old quorum, or if a
-    # single voter remains, which may have removed the others with --force-new-cluster.
-    removed_matter = any(
-        len(voter_set.voters) == 1 or len(names.keys() & voter_set.voters) >= majority(len(voter_set.voters))
-        for voter_set in sets
-    )
-    return tuple(sorted(name for voter, name in names.items() if voter in current or removed_matter))
+    peers = _listed_peers(counted)
+    unsurveyed = {voter for voter in _all_voters(sets) if not _is_surveyed(survey, voter, peers.get(voter))}
+    # The host of a member whose removal was committed is needed only if it could be part of a second live cluster.
+    if not _removed_voters_may_serve(unsurveyed, sets):
+        unsurveyed &= _all_voters(drop_replaced_sets(sets, counted))
+    names = {peer.id: peer.name for peer in peers.values() if peer.name}
+    return tuple(sorted(names.get(voter, f"{voter:x}") for voter in unsurveyed))
+
+
+def _all_voters(sets: Sequence[VoterSet]) -> set[int]:
+    return {voter for voter_set in sets for voter in voter_set.voters}
+
+
+def _listed_peers(counted: Sequence[MemberEvidence]) -> dict[int, Peer]:
+    """Return the members that the disks list, by ID. Prefer a record that has a name, and then one from a db."""
+    # The records that are read with the WAL still name a voter if every db is damaged.
+    listed = [peer for member in counted if member.wal for peer in member.wal.peers]
+    listed += [peer for member in counted if member.readable_db for peer in member.readable_db.peers]
+    return {peer.id: peer for peer in sorted(listed, key=lambda peer: bool(peer.name))}
+
+
+def _is_surveyed(survey: Survey, voter: int, peer: Peer | None) -> bool:
+    """Return whether a surveyed member is the voter with ID ``voter``. ``peer`` is the disks' record of that voter."""
+    for member in survey.members:
+        if member_id(member) == voter:
+            return True
+        config = member.known_config
+        if peer is not None:
+            # A wiped disk has no member ID, but its host still has the voter's name or peer URL.
+            if member.name == peer.name:
+                return True
+            if config and set(config.peer_urls) & set(peer.peer_urls):
+                return True
+        # Derive the ID only as a fallback: an initial member may have moved, and another may now have its old URL.
+        elif config and not member_id(member) and config.founder_id == voter:
+            return True
+    return False
+
+
+def _removed_voters_may_serve(unsurveyed: set[int], sets: Sequence[VoterSet]) -> bool:
+    """Return whether ``unsurveyed`` voters could form a cluster even if the disks record their removal."""
+    for voter_set in sets:
+        # A single voter may have removed the others with --force-new-cluster.
+        if len(voter_set.voters) == 1:
+            return True
+        # Members that never learned of their removal could form an old quorum.
+        if len(unsurveyed.intersection(voter_set.voters)) >= majority(len(voter_set.voters)):
+            return True
+    return False
