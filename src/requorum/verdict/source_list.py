@@ -54,7 +54,7 @@ def list_candidates(situation: Situation) -> tuple[list[Candidate], str]:
     intact = salvages.without_guesses(intact, salvaged)
     intact = adjust(intact, [loss_rules.salvage_ahead], LossFacts(salvages=salvaged))
 
-    facts = _ranking_facts(situation)
+    facts = _ranking_facts(situation, intact)
     if salvaged and (rival := ranking.best(intact, facts)):
         facts = replace(facts, fuller_salvage={salvage.id for salvage in salvaged if salvages.outranks(salvage, rival)})
     ordered = ranking.order([*intact, *salvaged], facts)
@@ -89,7 +89,7 @@ def _salvage_baseline(situation: Situation) -> LossBaseline | None:
     return case.baseline
 
 
-def _ranking_facts(situation: Situation) -> ranking.Facts:
+def _ranking_facts(situation: Situation, intact: Sequence[Candidate]) -> ranking.Facts:
     survey, case = situation.survey, situation.case
     applied_twice = {member.name for member in survey.members if member.readable_db and member.readable_db.reapplied}
     facts = replace(case.ranking_facts, several_timelines=situation.lists_all_timelines, applied_twice=applied_twice)
@@ -100,7 +100,8 @@ def _ranking_facts(situation: Situation) -> ranking.Facts:
     if situation.asks_data and not situation.can_start:
         facts = replace(facts, unconfirmed_replay=replays.most_complete(survey, case.sources))
     if situation.asks:
-        facts = replace(facts, later_excluded_disk=excluded_disks.last_successor(survey, case, situation.excluded))
+        later = excluded_disks.last_successor(survey, case, situation.excluded)
+        facts = replace(facts, later_disk=later or excluded_disks.left_out_of_restore(survey, case, intact))
     if situation.branches_diverge and not situation.ambiguous:
         facts = replace(facts, longest_branch=longest_branch(situation.cases))
     return facts

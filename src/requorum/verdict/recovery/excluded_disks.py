@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from requorum.evidence import identity
 from requorum.evidence.backup_order import was_restored_since
-from requorum.evidence.model import Survey
+from requorum.evidence.model import DbEvidence, Survey
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.recovery import members, ranking
 from requorum.verdict.recovery.candidates import Candidate
@@ -15,12 +15,47 @@ from requorum.verdict.recovery.timeline_case import TimelineCase
 def candidates(survey: Survey, cases: Sequence[TimelineCase]) -> list[Candidate]:
     """Return the intact dbs that no timeline uses, as last resorts, best first. A timeline without candidates uses none."""
     counted = {member.name for case in cases if case.candidates for member in case.cluster.counted}
+    counted -= _outvoted_but_ahead(cases)
     doubt: Doubt = Reason("not-counted", "the disk cannot be trusted to contain this cluster's data")
     found: list[Candidate] = []
     for member in survey.members:
         if member.sound_db and member.name not in counted:
             found += (replace(candidate, excluded=True) for candidate in members.last_resorts(member, doubt))
     return ranking.order(found, ranking.Facts())
+
+
+def _outvoted_but_ahead(cases: Sequence[TimelineCase]) -> set[str]:
+    """Return the members that provide no candidate, because restored members outvote their later data."""
+    providers = {candidate.db_member for case in cases for candidate in case.candidates}
+    return {
+        member.name
+        for case in cases
+        for member in case.cluster.counted
+        if member.name not in providers and member.sound_db and _has_more_than_restore(member.sound_db, case)
+    }
+
+
+def _has_more_than_restore(db: DbEvidence, case: TimelineCase) -> bool:
+    """Return whether a db is from before the restore of the best candidate's member, and has more writes than it."""
+    best = case.candidates[0] if case.candidates else None
+    if best is None or best.base is None:
+        return False
+    restored = {member.name for member in case.cluster.counted if member.wal and member.wal.restored_at}
+    if best.member not in restored or db.reapplied or (db.alignment and db.alignment.kind == "altered"):
+        return False
+    # A restore starts the raft index again, so an earlier db is far ahead by its index. A bump is not a write.
+    return db.consistent_index > best.end.to_index and db.revision - db.bumped > best.revision - best.base.db.bumped
+
+
+def left_out_of_restore(survey: Survey, case: TimelineCase, listed: Sequence[Candidate]) -> str:
+    """Return the ID of the candidate with the most writes that a restore of the other members dropped, or ""."""
+    ours = identity.of_members(survey.members, case.cluster.counted)
+    earlier = []
+    for candidate in listed:
+        db = candidate.base.db if candidate.base and candidate.db_member else None
+        if db and _has_more_than_restore(db, case) and not ours.differs_from(identity.of_db(db)):
+            earlier.append(candidate)
+    return min(earlier, key=lambda candidate: (-candidate.revision, candidate.id)).id if earlier else ""
 
 
 def append(listed: Sequence[Candidate], excluded: Sequence[Candidate]) -> list[Candidate]:

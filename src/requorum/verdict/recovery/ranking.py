@@ -52,7 +52,7 @@ class Facts:
     only if the operator must choose:
 
     - ``fuller_salvage``: the salvages that are expected to keep more than the first intact candidate.
-    - ``before_unused_restore``, ``unconfirmed_replay``, ``later_excluded_disk``, ``longest_branch``: at most one each.
+    - ``before_unused_restore``, ``unconfirmed_replay``, ``later_disk``, ``longest_branch``: at most one each.
     """
 
     several_timelines: bool = False
@@ -65,7 +65,7 @@ class Facts:
     fuller_salvage: Collection[str] = ()
     before_unused_restore: str = ""
     unconfirmed_replay: str = ""
-    later_excluded_disk: str = ""
+    later_disk: str = ""
     longest_branch: str = ""
 
 
@@ -152,12 +152,12 @@ CRITERIA = (
         Group.INTACT,
         lambda candidate, facts: candidate.db_member in facts.applied_twice,
     ),
-    # Most members were restored or wiped, so the one disk with the later data no longer counts.
+    # Most members were restored or wiped, so the one disk with the later data is outvoted or excluded.
     Criterion(
-        "later-excluded-disk",
-        "its disk was excluded, but appears to have the latest data",
+        "later-disk",
+        "its disk disagrees with the others, but appears to have the latest data",
         Group.INTACT,
-        lambda candidate, facts: candidate.id != facts.later_excluded_disk,
+        lambda candidate, facts: candidate.id != facts.later_disk,
     ),
     # Any other excluded disk may be a removed member's, a copy, or an accidental cluster of one.
     Criterion(
