@@ -73,6 +73,18 @@ class Timeline:
         """The members, other than the head, that may have been removed. The verdict may not accept their dbs."""
         return _maybe_removed([disk for disk in self.disks if isinstance(disk, MemberEvidence)]) - {self.head.name}
 
+    def was_left_by(self, member: MemberEvidence) -> bool:
+        """Return whether a member has removed voters that this timeline kept, which ``--force-new-cluster`` does."""
+        voters = (
+            {*self.wal.voter_sets[-1].voters} if self.wal.voter_sets else {_wal(disk).member_id for disk in self.disks}
+        )
+        if member.wal and member not in self.disks and member.wal.cluster_id == self.wal.cluster_id:
+            own = member.wal.voter_sets[-1].voters if member.wal.voter_sets else ()
+            if own == (member.wal.member_id,):
+                return True
+        # A db that had applied entries which the flag discarded skips some of the removals, so one is enough.
+        return member.sound_db is not None and not voters.isdisjoint(member.sound_db.removed)
+
     def term_at(self, index: int) -> int:
         """Return the term of entry ``index``, or 0 if no disk has that entry."""
         return _term_at(self.segments, index)

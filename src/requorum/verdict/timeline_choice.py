@@ -136,6 +136,10 @@ def _was_bootstrapped_over(snapshot: SnapshotEvidence, survey: Survey, case: Tim
 
 def _ask_about_replay(survey: Survey, case: TimelineCase) -> Reason[TimelineState] | None:
     """Describe a replay that may save writes, but may also mix two timelines or follow an abandoned one."""
+    if case.sources and case.sources[0].pieces and case.sources[0].base in replays.forced_bases(survey, case.cluster):
+        best = case.sources[0]
+        text = f"{best.id} reaches revision {best.revision}, but {replays.describe_forced_base(best.base)}"
+        return Reason("unconfirmed replay", f"{text}; {_YOU_CHOOSE}")
     for source in replays.find_open_replays(survey, case.sources, "replay-unconfirmed"):
         risk = (
             "the cluster was restored from another snapshot"

@@ -36,9 +36,9 @@ class SimulatedHost:
         """Report no altered record: the simulation does not model the bytes of values."""
         return ""
 
-    def align_with_entries(self, *_, **__):
+    def find_last_write(self, *_, **__):
         """Locate nothing: the simulation does not model the search for a restored db's last entry."""
-        return Unknown(code="undetermined", unknown="not simulated")
+        return 0
 
     def infer_bump(self, *_):
         """Find no bump: the simulated restores use none."""

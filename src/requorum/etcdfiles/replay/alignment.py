@@ -145,6 +145,21 @@ def align_with_entries(facts: DbFacts, entries: Sequence[Entry], *, begins_empty
     return _align(facts, _Entries(max(by_index), by_index, 0, begins_empty, lambda: iter(entries), lambda _: by_index))
 
 
+def find_last_write(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> int:
+    """Return the only one of some consecutive entries that can have written a db's latest revision, or 0.
+
+    The db's consistent index is ignored, because it may be that of another WAL.
+    """
+    by_index = {entry.index: entry for entry in entries}
+    records = _latest_revisions(facts, CONCLUSIVE_MATCHES) if by_index and _is_comparable(facts) else []
+    if not records or matching.is_bump(records[0]):
+        return 0
+    indexes = _search(
+        _Entries(max(by_index), by_index, 0, begins_empty, lambda: iter(entries), lambda _: by_index), records
+    )
+    return indexes[0] if len(indexes) == 1 else 0
+
+
 def _align(facts: DbFacts, wal: _Entries) -> Optional[WalAlignment]:
     index, last = facts.consistent_index, wal.last
     if not _is_comparable(facts):

@@ -17,14 +17,14 @@ from requorum.etcdfiles.wal import first_start
 from requorum.evidence.backup_order import parse_time
 from requorum.evidence.bases import Base, KnownRestore
 from requorum.evidence.leftovers import RECEIVED_DB
-from requorum.evidence.model import BaseFit, Comparison, DbEvidence, MemberEvidence, Unknown, WalAlignment, WalCopy
+from requorum.evidence.model import BaseFit, Comparison, DbEvidence, MemberEvidence, Unknown, WalCopy
 from requorum.evidence.wal_timeline import Timeline
 from requorum.hosts.system import commands, files, net
 from requorum.messages.phrases import format_count
 from requorum.survey.compare import merge, pairwise
 from requorum.survey.compare.merge import OpenPath
 from requorum.survey.compare.pairwise import DbFile
-from requorum.survey.readers import bases, data_dir, originals
+from requorum.survey.readers import bases, originals
 
 WINDOWS = (5000, 200, 16)
 """How many entries to compare on each side of a db's index. The first size that fits ``MAX_WINDOW_BYTES`` is used."""
@@ -66,7 +66,8 @@ def check(
             guess = replace(guess, stated=True, bump=record.bump)
         restored = _compare_data(guess, base, timeline, open_path, (lambda: record.why) if record else None)
         fit = restored if restored.kind != "mismatch" else fit
-    if not fit.confirmed and (located := _locate_restored_db(base, timeline, open_path)):
+    has_other_index = not fit.confirmed and _has_index_of_other_wal(base, timeline, members)
+    if has_other_index and (located := _locate_by_records(base, timeline, open_path)):
         moved = _compare_data(replace(fit, index=located), base, timeline, open_path)
         fit = moved if moved.kind == "proven" else fit
     return fit
@@ -118,12 +119,32 @@ def _fetch_beyond_gaps(timeline: Timeline, index: int, open_path: OpenPath) -> t
     return merge.fetch_entries(slices, locate_wal, MAX_WINDOW_BYTES) or ()
 
 
-def _locate_restored_db(base: Base, timeline: Timeline, open_path: OpenPath) -> int:
-    """Return the entry that wrote the last records of a db whose index and members a restore has reset, or 0."""
+def _has_index_of_other_wal(base: Base, timeline: Timeline, members: Sequence[MemberEvidence]) -> bool:
+    """Return whether a db may have only this timeline's keys, although its index and its members are no longer of it."""
+    db, head = base.db, timeline.head
+    if timeline.never_started:
+        return False
+    owner = next((member for member in members if member.name == base.member), None)
+    # --force-new-cluster adds entries of its own, which change no key.
+    if owner and timeline.was_left_by(owner):
+        return True
+    # The operator restored a snapshot and started etcd, and only then fetched the WAL files that follow it.
+    if (
+        isinstance(head, WalCopy)
+        and head.data_origin == "file"
+        and owner
+        and owner.wal
+        and owner.wal.unused_since_restore
+    ):
+        return True
+    # A restore resets the index to the number of members.
+    is_own_wal = not isinstance(head, WalCopy) and any(peer.id == timeline.wal.member_id for peer in db.peers)
+    return db.applied_index == len(db.peers) and not is_own_wal
+
+
+def _locate_by_records(base: Base, timeline: Timeline, open_path: OpenPath) -> int:
+    """Return the entry that wrote a db's last records, or 0."""
     db = base.db
-    is_own_wal = not isinstance(timeline.head, WalCopy) and any(peer.id == timeline.wal.member_id for peer in db.peers)
-    if db.applied_index != len(db.peers) or is_own_wal or timeline.never_started:
-        return 0
     first = timeline.wal.last_index + 1
     for wal_slice in reversed(timeline.proven_slices(first - MAX_DISTANCE, first)):
         first = wal_slice.first if wal_slice.last == first - 1 else first
@@ -131,10 +152,9 @@ def _locate_restored_db(base: Base, timeline: Timeline, open_path: OpenPath) -> 
     try:
         host, locate_wal = open_path(base.host, db.path), merge.locator([*timeline.disks, *timeline.rivals], open_path)
         entries = merge.fetch_entries(slices, locate_wal, MAX_WINDOW_BYTES) if host.has_python else None
-        found = entries and host.call(data_dir.align_with_entries, db.path, entries, begins_empty=timeline.begins_empty)
+        return host.call(bases.find_last_write, db.path, entries, begins_empty=timeline.begins_empty) if entries else 0
     except (RequorumError, OSError):
         return 0
-    return found.index if isinstance(found, WalAlignment) and found.kind == "moved" else 0
 
 
 def check_header(db: DbEvidence, timeline: Timeline) -> str:

@@ -83,6 +83,8 @@ def combine(
             restores=restores,
         )
         needed = _bases_to_check(timeline, bases, is_complete)
+        if not is_complete:
+            needed += _forced_dbs(timeline, bases, members, plans)
         fitted = [(base, check(base)) for base in needed]
         fits += [fit for _, fit in fitted]
         if not all(fit.confirmed for _, fit in fitted):
@@ -163,6 +165,17 @@ def _bases_to_check(timeline: Timeline, bases: Sequence[Base], is_complete: bool
         return [] if timeline.never_started else [*bases]
     covered = max((base.db.revision for base in bases if base.member and is_complete), default=0)
     return [base for base in bases if not base.member and base.db.revision > covered]
+
+
+def _forced_dbs(
+    timeline: Timeline, bases: Sequence[Base], members: Sequence[MemberEvidence], plans: Sequence[MergePlan]
+) -> list[Base]:
+    """Return the dbs that left a timeline by ``--force-new-cluster``. Until its first write, such a db is still a base."""
+    if isinstance(timeline.head, WalCopy):
+        return []  # every base is compared with a copy anyway
+    forced = {member.name for member in members if timeline.was_left_by(member)}
+    planned = {plan.base.name for plan in plans if plan.base and plan.follows == timeline.head.name}
+    return [base for base in bases if base.member in forced - planned]
 
 
 def _is_uncompared(base: Base, compared: Sequence[Comparison]) -> bool:

@@ -11,7 +11,7 @@ from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import overlap, simulate
+from requorum.etcdfiles.replay import alignment, overlap, simulate
 from requorum.etcdfiles.replay.overlap import Overlap, References
 from requorum.etcdfiles.wal import waldir
 from requorum.evidence.model import LogEvidence, Unknown
@@ -138,3 +138,13 @@ def example_keys(db: str, revision: int) -> tuple[str, ...]:
     except (EtcdFileError, BadPage, WireError):
         return ()
     return tuple(repr(key[:MAX_KEY_LENGTH])[1:] for key in sorted(existed, key=existed.__getitem__)[:MAX_EXAMPLES])
+
+
+@time_limit(600.0)
+def find_last_write(db: str, encoded: tuple[bytes, ...], *, begins_empty: bool) -> int:
+    """Return the one entry that wrote a db's latest revision, whatever the db's consistent index says, or 0."""
+    try:
+        entries = [messages.decode_entry(raw) for raw in encoded]
+        return alignment.find_last_write(dbfile.read_facts(db), entries, begins_empty=begins_empty)
+    except (BadPage, WireError, EtcdFileError):
+        return 0

@@ -28,8 +28,26 @@ def trusted_merges(survey: Survey, cluster: ClusterView) -> tuple[MergedWal, ...
     bases |= _partly_verified_bases(cluster)
     bases |= {member.name for member in survey.members if member.name not in counted and is_restored_backup(member)}
     bases |= {snapshot.name for snapshot in survey.snapshots if is_proven_base(snapshot, survey, cluster)}
+    bases |= forced_bases(survey, cluster)
     bases &= {"", *(base.name for base in list_bases(survey.members, survey.snapshots))}
     return tuple(merged for merged in survey.merged if merged.follows in counted and merged.base in bases)
+
+
+def forced_bases(survey: Survey, cluster: ClusterView) -> set[str]:
+    """Return the members that ran with ``--force-new-cluster``, but whose latest records are of this timeline.
+
+    The survey compares no other member's db with the members' WAL as if it were a backup.
+    """
+    members, counted = {member.name for member in survey.members}, {member.name for member in cluster.counted}
+    return {fit.base for fit in survey.fits if fit.kind == "proven" and fit.base in members and fit.follows in counted}
+
+
+def describe_forced_base(member: str) -> str:
+    """Say why a replay onto one of the :func:`forced_bases` is not proven."""
+    return (
+        f"{member} appears to have run with `--force-new-cluster`, "
+        "and the other members' WAL confirms only its db's latest records"
+    )
 
 
 def _partly_verified_bases(cluster: ClusterView) -> set[str]:
@@ -67,6 +85,8 @@ def replay(merged: MergedWal, survey: Survey, cluster: ClusterView, baseline: Lo
             "confirms only the db's latest records"
         )
         loss = loss.doubted(Reason("replay-unproven", text))
+    if merged.base in forced_bases(survey, cluster):
+        loss = loss.doubted(Reason("replay-unproven", describe_forced_base(merged.base)))
     for snapshot in survey.snapshots:
         if snapshot.name == merged.base and snapshot_match.may_be_torn(snapshot, survey, cluster):
             loss = snapshot_match.add_checksum_doubt(loss)
