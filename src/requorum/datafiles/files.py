@@ -249,7 +249,7 @@ class DataFiles:
         reader = self.reader(host, path)
         if isinstance(reader, UnpackedConnection):
             return reader
-        directory = path if wal and not waldir.is_broken_copy(path) else os.path.dirname(path)
+        directory = path if wal and not waldir.is_wal_file(path) else os.path.dirname(path)
         in_use = is_in_use(host, directory) if wal else _is_db_in_use(host, path)
         if host.local and not in_use:
             return host

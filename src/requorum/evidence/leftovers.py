@@ -11,6 +11,7 @@ from requorum.hosts.system.hidden_data import HidingMount as HidingMount
 
 CUT_OFF_LOG = "cut-off log"
 RECEIVED_DB = "received db"
+STRAY_WAL = "stray WAL"
 DB = "db"
 TEMPORARY = "temporary"
 FOREIGN = "foreign"
@@ -23,6 +24,7 @@ class LeftoverFile:
     ``kind`` is one of:
 
     - "cut-off log": a ``.wal.broken`` file, the original of a WAL file that etcd's repair truncated.
+    - "stray WAL": the first of some WAL files that are not part of the member's WAL.
     - "received db": an ``INDEX.snap.db`` file, a complete db sent by a leader.
     - "db": a saved snapshot or a copy of a db, recognized by its contents.
     - "temporary": a file that etcd left partly written.

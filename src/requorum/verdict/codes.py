@@ -150,6 +150,7 @@ FINDINGS: Mapping[str, str] = {
     "leftover-wal": "etcd repaired the WAL and kept the original file.",
     "leftover-received-db": "The data dir contains a db snapshot received from a leader.",
     "leftover-db": "A snapshot or a copy of a db was found inside the data dir or next to it.",
+    "stray-wal": "The data dir has WAL files that are not part of the member's WAL.",
     "foreign-files": "The data dir contains files that do not belong to etcd.",
     "leftovers-not-read": (
         "Some files in or next to the data dir could not be read, so they were not checked for recoverable data."

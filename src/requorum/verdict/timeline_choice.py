@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 from typing import Literal
 
-from requorum.evidence.model import SnapshotEvidence, Survey
+from requorum.evidence.leftovers import STRAY_WAL
+from requorum.evidence.model import MemberEvidence, SnapshotEvidence, Survey
 from requorum.evidence.timelines import was_just_bootstrapped
 from requorum.messages.phrases import join_names
 from requorum.verdict.checks import leftovers
@@ -91,6 +92,8 @@ def manual_choice_reason(
     if replay := replays.beyond_unused_restore(survey, case.cluster, case.sources):
         text = f"the members were restored and have no writes since, but {replay.id} reaches revision {replay.revision}"
         return Reason("restored over", f"{text}; {_YOU_CHOOSE}")
+    if stray := _describe_stray_wal(survey, case):
+        return Reason("unconfirmed replay", f"{stray}; {_YOU_CHOOSE}")
     if not can_start and (candidates := backup_timelines.describe_choice(survey, case.cluster, case.sources)):
         return Reason("snapshots diverge", f"{candidates}; {_YOU_CHOOSE}")
     if not can_start and (question := _ask_about_replay(survey, case)):
@@ -98,6 +101,35 @@ def manual_choice_reason(
     if missing_db := describe_missing_db(case, cases):
         return Reason("no db", f"{missing_db}; choosing another timeline may lose writes; {_YOU_CHOOSE}")
     return None
+
+
+def _describe_stray_wal(survey: Survey, case: TimelineCase) -> str:
+    """Describe WAL files that an operator fetched to continue a restored db, or return an empty string."""
+    names = {member.name for member in survey.members}
+    for member in survey.members:
+        for path in _fetched_wal_files(member):
+            copies = {copy.name: copy for copy in survey.wal_copies if copy.path == path}
+            if any(not copy.wal.possible_writes or names.intersection(copy.agrees_with) for copy in copies.values()):
+                continue  # it has no writes, or they are of the members' timeline and have been counted
+            users = [source for source in case.sources if any(piece.member in copies for piece in source.pieces)]
+            remedy = "to replay it, pass the snapshot that it follows with `--snapshot FILE`"
+            if users:
+                remedy = f"a replay onto {users[0].base or 'an empty store'} reaches revision {users[0].revision}"
+            return f"{member.name}: {path} is not part of the member's WAL, and may have later writes; {remedy}"
+    return ""
+
+
+def _fetched_wal_files(member: MemberEvidence) -> list[str]:
+    """Return the stray WAL files that may have been meant for this recovery."""
+    wal, files = member.wal, member.leftovers.files if member.leftovers else ()
+    strays = [file.path for file in files if file.kind == STRAY_WAL]
+    if wal is None:
+        return strays
+    if not wal.restored_at:
+        return []  # the member's own WAL has its history, so another WAL is another cluster's
+    # etcd cannot start with such a file in its WAL directory. Anywhere else, it may have been lying there for years.
+    blocking = [fault.path for fault in wal.faults if (fault.kind, fault.offset) == ("identity", 0)][:1]
+    return (strays or blocking) if blocking or wal.unused_since_restore else []
 
 
 def _describe_untrusted_snapshot(survey: Survey, case: TimelineCase) -> str:

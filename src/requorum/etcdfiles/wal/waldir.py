@@ -12,14 +12,14 @@ import contextlib
 import itertools
 import os
 import re
-from typing import Iterator, List, Optional, Tuple
+from typing import Dict, Iterable, Iterator, List, Optional, Tuple
 
 from requorum.etcdfiles import messages
-from requorum.etcdfiles.faults import EtcdFileError
+from requorum.etcdfiles.faults import EtcdFileError, open_regular
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.wal.chain import ENTRY, METADATA, SNAPSHOT, parse_entry_header
 from requorum.etcdfiles.wal.hashes import EntryHashes
-from requorum.etcdfiles.wal.reading import Log, Segment, TermRange, WalReader
+from requorum.etcdfiles.wal.reading import SEGMENT_BYTES, Log, Segment, TermRange, WalReader
 from requorum.etcdfiles.wal.scan import Record, Scan
 
 __all__ = [
@@ -42,13 +42,19 @@ MAX_INITIAL_RECORDS = 512
 """The number of records at the start of a WAL to search for its first hard state and its bootstrap entries."""
 _BROKEN_NAME = re.compile(r"^([0-9a-f]{16})-([0-9a-f]{16})\.wal\.broken")
 _MAX_ATTEMPTS = 3
+_UNUSED_TAIL_BYTES = 4096
 
 
 def segments_of(wal_dir: str) -> List[Segment]:
     """Return the segments in a WAL directory in order, ignoring ``.tmp``, ``.broken`` and other files.
 
-    If ``wal_dir`` is the path of a ``.wal.broken`` file, return the segments as they were before etcd's repair.
+    If ``wal_dir`` is the path of a ``.wal.broken`` file, return the segments as they were before etcd's repair. If it
+    is the path of a segment, return those that form one WAL with it (see :func:`separate_wals`).
     """
+    if SEGMENT_NAME.match(os.path.basename(wal_dir)):
+        for wal in separate_wals(segments_of(os.path.dirname(wal_dir) or ".")):
+            if any(os.path.basename(segment.path) == os.path.basename(wal_dir) for segment in wal):
+                return wal
     if is_broken_copy(wal_dir):
         return _segments_before_repair(segments_of(os.path.dirname(wal_dir)), wal_dir)
     try:
@@ -66,6 +72,11 @@ def segments_of(wal_dir: str) -> List[Segment]:
 def is_broken_copy(path: str) -> bool:
     """Return whether ``path`` is named like the ``.wal.broken`` copy that etcd saves before it repairs a segment."""
     return bool(_BROKEN_NAME.match(os.path.basename(path)))
+
+
+def is_wal_file(path: str) -> bool:
+    """Return whether a WAL is named by one of its files, and not by its directory."""
+    return is_broken_copy(path) or bool(SEGMENT_NAME.match(os.path.basename(path)))
 
 
 def broken_copies(wal_dir: str) -> List[str]:
@@ -106,7 +117,7 @@ def read_log(
             raise EtcdFileError(wal_dir, "the directory contains no WAL files", "absent")
         try:
             reader = WalReader(wal_dir, max(keep_after, start), EntryHashes(key) if key else None, start)
-            return _read(wal_dir, _without_other_clusters(segments, reader), reader, from_index, live, until)
+            return _read(wal_dir, _without_other_wals(segments, reader), reader, from_index, live, until)
         except EtcdFileError:
             # A running etcd purges old segments, so retry if one has disappeared.
             if attempt + 1 == _MAX_ATTEMPTS or not live or all(os.path.exists(segment.path) for segment in segments):
@@ -124,22 +135,49 @@ def _segments_before_repair(segments: List[Segment], broken: str) -> List[Segmen
     return [*(segment for segment in segments if segment.seq < copy.seq), copy]
 
 
-def _without_other_clusters(segments: List[Segment], reader: WalReader) -> List[Segment]:
-    """Report and omit each segment whose header names another cluster than the first readable header does.
+def separate_wals(segments: List[Segment]) -> List[List[Segment]]:
+    """Split a directory's segments into the WAL that begins with the first, and those that were copied in.
 
-    Such a file can continue the sequence numbers and the indexes, so its entries would otherwise be replayed. A
-    segment of another member of the same cluster is kept, because raft's rules apply to its entries.
+    A copied file can continue the sequence numbers and the indexes, so its entries would otherwise be replayed. A
+    segment of another member of the same cluster is no separate WAL, because raft's rules apply to its entries.
     """
-    own, kept = 0, []
-    for segment in segments:
-        cluster_id = _cluster_id_of(segment) if len(segments) > 1 else 0
-        own = own or cluster_id
-        if cluster_id in (0, own):
-            kept.append(segment)
-        else:
-            detail = f"the WAL segment belongs to another cluster ({cluster_id:x}), so its entries are ignored"
-            reader.report(segment.path, 0, "identity", detail)
-    return kept
+    if len(segments) < 2:
+        return [segments]
+    if _is_only_segment_since_restore(segments[0]):
+        return [segments[:1], *separate_wals(segments[1:])]
+    ids = [_cluster_id_of(segment) for segment in segments]
+    own = next(filter(None, ids), 0)
+    wals: Dict[int, List[Segment]] = {}
+    for segment, cluster_id in zip(segments, ids):
+        wals.setdefault(cluster_id or own, []).append(segment)
+    return [*wals.values()]
+
+
+def _is_only_segment_since_restore(segment: Segment) -> bool:
+    """Return whether a restore created a segment, and etcd never went on to another.
+
+    A restore with the same token keeps the IDs, so the headers cannot tell the old WAL's files from the new one's. But
+    etcd truncates a segment to its records before it begins the next (``cut`` in wal.go).
+    """
+    try:
+        if segment.seq or os.path.getsize(segment.path) != SEGMENT_BYTES:
+            return False
+        with open(segment.path, "rb", opener=open_regular) as file:
+            file.seek(-_UNUSED_TAIL_BYTES, os.SEEK_END)
+            return not any(file.read()) and bool(_restore_index(Scan(segment.path, None, None).records()))
+    except (OSError, EtcdFileError):
+        return False  # the reader reports it
+
+
+def _without_other_wals(segments: List[Segment], reader: WalReader) -> List[Segment]:
+    """Report and omit the segments that are not of the directory's own WAL."""
+    own, *others = separate_wals(segments)
+    for segment in itertools.chain(*others):
+        cluster_id = _cluster_id_of(segment)
+        is_foreign = cluster_id not in (0, _cluster_id_of(own[0]))
+        fault = f"belongs to another cluster ({cluster_id:x})" if is_foreign else "does not continue the restored WAL"
+        reader.report(segment.path, 0, "identity", f"the WAL segment {fault}, so its entries are not part of this WAL")
+    return own
 
 
 def read_member_id(wal_dir: str) -> int:
@@ -185,9 +223,13 @@ def restored_at(log: Log) -> Optional[int]:
     """
     if log.segments[0].seq:
         return None
+    return _restore_index(records_of(log.wal_dir))
+
+
+def _restore_index(records: Iterable[Record]) -> Optional[int]:
     last = 0
     try:
-        for record in itertools.islice(records_of(log.wal_dir), MAX_INITIAL_RECORDS):
+        for record in itertools.islice(records, MAX_INITIAL_RECORDS):
             if not record.sound:
                 return None
             if record.type == ENTRY:
@@ -209,7 +251,7 @@ def restored_at(log: Log) -> Optional[int]:
 def records_of(wal_dir: str) -> Iterator[Record]:
     """Yield every record of a WAL in file order, including damaged ones."""
     previous: Optional[int] = None
-    for segment in segments_of(wal_dir):
+    for segment in separate_wals(segments_of(wal_dir))[0]:
         scan = Scan(segment.path, previous, None)
         yield from scan.records()
         previous = scan.previous

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from requorum.errors import RequorumError
-from requorum.evidence.leftovers import CUT_OFF_LOG, FOREIGN, LeftoverDir
+from requorum.evidence.leftovers import CUT_OFF_LOG, FOREIGN, STRAY_WAL, LeftoverDir
 from requorum.evidence.model import MemberEvidence, SnapshotEvidence, WalCopy, known
 from requorum.evidence.wal_timeline import Disk
 from requorum.hosts.location import Location
@@ -107,6 +107,7 @@ def _locations(
                 if not (wals and name.startswith("rolled-back"))  # the operator discarded those writes
             ]
         yield from (Location(_host_of(member), path, "set-aside") for path in paths)
+        yield from (Location(_host_of(member), file.path) for file in member.leftovers.files if file.kind == STRAY_WAL)
 
 
 def _is_of_cluster(directory: LeftoverDir, members: Sequence[MemberEvidence]) -> bool:

@@ -369,7 +369,7 @@ def read_entries(host: Shell, wal_dir: str, first: int, last: int, max_bytes: in
 
     ``max_bytes`` is ignored, because each call fetches the whole WAL.
     """
-    directory, name = os.path.split(wal_dir) if waldir.is_broken_copy(wal_dir) else (wal_dir, "")
+    directory, name = os.path.split(wal_dir) if waldir.is_wal_file(wal_dir) else (wal_dir, "")
     with private_dirs.create("requorum-read-") as temp_dir:
         _fetch_files(host, directory, str(temp_dir), *WAL_PATTERNS)
         return wal_reader.read_entries(str(temp_dir / name), first, last, 1 << 62)

@@ -13,11 +13,13 @@ from requorum.etcdfiles import datadir
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.faults import EtcdFileError, open_regular
 from requorum.etcdfiles.mvcc import dbfile
+from requorum.etcdfiles.wal import waldir
 from requorum.evidence.leftovers import (
     CUT_OFF_LOG,
     DB,
     FOREIGN,
     RECEIVED_DB,
+    STRAY_WAL,
     TEMPORARY,
     LeftoverDir,
     LeftoverFile,
@@ -46,6 +48,7 @@ class Scanner:
         self.directories: dict[str, LeftoverDir] = {}
         self.unrelated: set[str] = set()
         self.unread: list[UnreadPath] = []
+        self._stray_wals: dict[str, set[str]] = {}
         self.remaining = MAX_ENTRIES
         self.deadline = time.monotonic() + SCAN_SECONDS
 
@@ -116,6 +119,9 @@ class Scanner:
             if not (foreign or datadir.is_etcd_file(path) or datadir.is_etcd_directory(path)):
                 self.add(entry, FOREIGN, inside=True)
             return
+        if not datadir.is_etcd_file(path) and self.begins_stray_wal(entry):
+            self.add(entry, STRAY_WAL, inside=True)
+            return
         if foreign or not datadir.is_etcd_file(path):
             kind = DB if self.is_db(entry) else FOREIGN
             if kind == DB or not foreign:
@@ -124,13 +130,32 @@ class Scanner:
         self.check_etcd_file(entry)
 
     def check_etcd_file(self, entry: os.DirEntry[str]) -> None:
-        """Report a file as a leftover if it is a ``.wal.broken`` copy, a received snapshot or a temporary file."""
+        """Report a file as a leftover if it is a ``.wal.broken`` copy, a received snapshot, temporary or stray."""
         if entry.name.endswith(".wal.broken"):
             self.add(entry, CUT_OFF_LOG, inside=True)
         elif entry.name.endswith(".snap.db"):
             self.add(entry, RECEIVED_DB, inside=True)
         elif entry.name.startswith(("db.tmp", "tmp")):
             self.add(entry, TEMPORARY, inside=True)
+        elif self.begins_stray_wal(entry):
+            self.add(entry, STRAY_WAL, inside=True)
+
+    def begins_stray_wal(self, entry: os.DirEntry[str]) -> bool:
+        """Return whether a file is the first segment of a WAL that someone copied to its directory."""
+        if not waldir.SEGMENT_NAME.match(entry.name):
+            return False
+        directory = os.path.dirname(entry.path)
+        if directory not in self._stray_wals:
+            try:
+                wals = waldir.separate_wals(waldir.segments_of(directory))
+            except EtcdFileError as err:
+                self.skip(directory, err.why)
+                wals = []
+            # The member's WAL directory, or a renamed one such as wal.bak, is read as a whole.
+            in_use = os.path.realpath(directory) == os.path.realpath(self.layout.wal_dir)
+            strays = wals[1:] if in_use or "wal" in os.path.basename(directory) else wals
+            self._stray_wals[directory] = {wal[0].path for wal in strays if wal}
+        return entry.path in self._stray_wals[directory]
 
     def scan_relocated(self, path: str, usual: str) -> None:
         """Scan a snap or WAL directory if a setting or a symlink has moved it from its usual place in the data dir."""

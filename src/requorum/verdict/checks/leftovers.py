@@ -10,6 +10,7 @@ from requorum.evidence.leftovers import (
     DB,
     FOREIGN,
     RECEIVED_DB,
+    STRAY_WAL,
     LeftoverDir,
     LeftoverFile,
     LeftoverRun,
@@ -144,6 +145,8 @@ def _check_files(member: MemberEvidence, leftovers: Leftovers) -> Iterator[tuple
                 "info",
                 f"found a snapshot or db copy {position} the data dir: {file.path}, {_describe_db(file)}",
             )
+    if strays := [file.path for file in leftovers.files if file.kind == STRAY_WAL]:
+        yield "stray-wal", "info", f"found WAL files that are not part of the member's WAL: {_join_abridged(strays)}"
     if foreign := [file.path for file in leftovers.files if file.kind == FOREIGN and ".requorum-" not in file.path]:
         yield "foreign-files", "info", f"the data dir contains non-etcd files: {_join_abridged(foreign)}"
 

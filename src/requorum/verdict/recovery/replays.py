@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from requorum.evidence import backup_order
 from requorum.evidence.bases import find_base, list_bases
+from requorum.evidence.leftovers import STRAY_WAL
 from requorum.evidence.model import BaseFit, MergedWal, Survey, WalCopy
 from requorum.evidence.ranges import count, within
 from requorum.evidence.source_ids import SINCE_RESTORE, WITH_WAL
@@ -113,6 +114,8 @@ def unproven_replays(
     """
     trusted = trusted_merges(survey, cluster)
     bare_bases = {other.base_name: other for other in others if other.kind in (BARE_DB, SNAPSHOT)}
+    scans = [member.leftovers for member in cluster.counted if member.leftovers]
+    fetched = {file.path for scan in scans for file in scan.files if file.kind == STRAY_WAL}
     for merged in survey.merged:
         bare, fit = bare_bases.get(merged.base), survey.fit_of(merged.base, merged.follows)
         copy = next((copy for copy in survey.wal_copies if copy.name == merged.follows), None)
@@ -127,7 +130,7 @@ def unproven_replays(
             why = "the members' WAL ends just before the archived entries, and the two have no entry in common"
             yield as_last_resort(candidate, Loss.unknown(Reason("replay-unconfirmed", why)))
         elif fit and not fit.confirmed:
-            if copy is None or baseline.wal is None:
+            if copy is None or baseline.wal is None or copy.path in fetched:
                 yield as_last_resort(candidate, Loss.unknown(Reason("replay-unconfirmed", fit.why)))
         elif copy is None:
             yield candidate

@@ -228,7 +228,7 @@ def _fetch(context: Context, wal_slice: WalSlice) -> Iterator[tuple[bytes, ...]]
     else:
         owner = context.plan.member(wal_slice.member)
         name, wal_dir = owner.host, wal_slice.wal_dir or owner.place.wal_dir
-    host = mirrors.reader(context, name, dirs=[os.path.dirname(wal_dir) if waldir.is_broken_copy(wal_dir) else wal_dir])
+    host = mirrors.reader(context, name, dirs=[os.path.dirname(wal_dir) if waldir.is_wal_file(wal_dir) else wal_dir])
     return merge.fetch_batches([wal_slice], lambda _: (host, wal_dir))
 
 
