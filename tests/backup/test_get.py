@@ -13,8 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from lab import packers
-from requorum.backups import spool
-from requorum.operations.backup import publish
+from requorum.backups import publish, spool
 from tests.backup import single_etcd
 from tests.backup.single_etcd import backup_command
 from tests.backup.stored import directory_store, manifest

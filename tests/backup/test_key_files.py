@@ -15,12 +15,11 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
 from lab import certificates
-from requorum.backups import host_archive, spool
+from requorum.backups import host_archive, publish, spool
 from requorum.backups.host_archive import Saved
 from requorum.backups.manifest import BackupHost
 from requorum.hosts.system import processes
 from requorum.hosts.system.ownership import Owner
-from requorum.operations.backup import publish
 from tests.backup import recovery_site, stored
 from tests.cli.process import warning_codes
 from tests.rehearsal import killer

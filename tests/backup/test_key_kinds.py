@@ -8,11 +8,10 @@ import pyrage
 import pytest
 
 from lab import conda, packers
-from requorum.backups import packing, spool
+from requorum.backups import packing, publish, spool
 from requorum.errors import RequorumError
 from requorum.inventory import backup_section
 from requorum.inventory.fields import Field
-from requorum.operations.backup import publish
 from tests.backup import stored
 from tests.cli import terminal
 from tests.cli.process import Requorum

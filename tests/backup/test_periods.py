@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from lab import rootfs
+from requorum.backups.schedule import environment, units
 from requorum.inventory import backup_section
 from requorum.inventory.backups import parse_time_of_day
 from requorum.inventory.fields import Field
 from requorum.operations.backup import admission
-from requorum.operations.backup.schedule import environment, units
 from tests.backup import stored
 from tests.cli.process import Requorum
 

@@ -6,8 +6,8 @@ import shutil
 
 import pytest
 
+from requorum.backups.schedule import node_files
 from requorum.inventory.find import open_inventory
-from requorum.operations.backup.schedule import node_files
 from tests.backup import recovery_site
 
 pytestmark = pytest.mark.etcd

@@ -7,9 +7,9 @@ import subprocess
 
 import pytest
 
+from requorum.backups.schedule import environment, node_files, units
 from requorum.deployments import envfile
 from requorum.inventory.find import open_inventory
-from requorum.operations.backup.schedule import environment, node_files, units
 from tests.cli.process import Requorum
 
 

@@ -8,7 +8,7 @@ import functools
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from requorum.backups import catalog, empty_stores, selection
+from requorum.backups import catalog, empty_stores, publish, selection
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Missing, Store, StoreError, put_retrying
@@ -17,7 +17,7 @@ from requorum.errors import NoSource, Refused, UsageError
 from requorum.messages.phrases import format_count, join_names
 from requorum.messages.reasons import with_warnings
 from requorum.operations import recovery_stores
-from requorum.operations.backup import listing, publish
+from requorum.operations.backup import listing
 from requorum.operations.backup.targets import Target
 from requorum.reports.backup_change import BackupChange, ChangedCopy
 from requorum.shell import shellwords

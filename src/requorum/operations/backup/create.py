@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from requorum.backups import catalog, empty_stores, failed_uploads, packing, spool
+from requorum.backups import catalog, empty_stores, failed_uploads, packing, publish, spool
 from requorum.backups.create_options import CreateOptions
 from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.stores import base
@@ -21,7 +21,7 @@ from requorum.inventory.backups import BackupSettings, Retention
 from requorum.messages.phrases import join_names
 from requorum.messages.reasons import Reason, add_warnings
 from requorum.operations import hosts
-from requorum.operations.backup import admission, agreement, describe, members, publish, targets
+from requorum.operations.backup import admission, agreement, describe, members, targets
 from requorum.operations.backup.agreement import Agreement
 from requorum.operations.backup.capture import Capture, capture, clear_hosts
 from requorum.operations.backup.members import Member, Members

@@ -9,10 +9,11 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
-from requorum.backups import catalog, failed_uploads, selection, unfinished
+from requorum.backups import catalog, failed_uploads, prune_plan, selection, unfinished
 from requorum.backups.archive import layout, upkeep
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import Manifest, Verification, format_time
+from requorum.backups.prune_plan import PrunePlan, Request
 from requorum.backups.retention import KEY_LOSS_FACTOR, PruneReason
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Denied, Missing, Store, StoreError
@@ -23,8 +24,7 @@ from requorum.inventory.backups import Retention, scheme_of
 from requorum.messages.phrases import format_count
 from requorum.messages.reasons import Reason, with_warnings
 from requorum.messages.warning_codes import WarningCode
-from requorum.operations.backup import hidden_data, prune_plan
-from requorum.operations.backup.prune_plan import PrunePlan, Request
+from requorum.operations.backup import hidden_data
 from requorum.operations.backup.targets import Target, require_valid_settings
 from requorum.operations.hosts import ClusterAccess
 from requorum.reports.backup_prune import BackupPrune, PrunedBackup, PrunedStore

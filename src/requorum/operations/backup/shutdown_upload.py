@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.backups import catalog, empty_stores, packing, spool
+from requorum.backups import catalog, empty_stores, packing, publish, spool
 from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.stores.base import CHUNK_BYTES, Denied, Store, StoreError
 from requorum.backups.stores.opening import open_stores
@@ -21,7 +21,7 @@ from requorum.hosts.parallel import Task, call_with_timeout, parallel_map
 from requorum.inventory.backups import StoreSettings
 from requorum.messages.phrases import format_duration
 from requorum.messages.reasons import Reason, add_warnings
-from requorum.operations.backup import admission, describe, encryption_keys, host_files, members, publish, trial_restore
+from requorum.operations.backup import admission, describe, encryption_keys, host_files, members, trial_restore
 from requorum.operations.backup.members import Member
 from requorum.operations.hosts import ClusterAccess
 from requorum.procedures.model import Plan

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from requorum.backups import packing
+from requorum.backups.schedule import environment, node_files, units
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts import activity
 from requorum.hosts.workloads import inheritance, pod_specs, statefulset
@@ -21,7 +22,7 @@ from requorum.inventory.backups import scheme_of
 from requorum.inventory.inventory import SCHEMA, Inventory
 from requorum.messages.reasons import Reason, with_warnings
 from requorum.operations import credentials
-from requorum.operations.backup.schedule import environment, node_files, plan, units
+from requorum.operations.backup.schedule import plan
 from requorum.operations.backup.schedule.plan import ScheduleOptions
 from requorum.operations.hosts import HostSelection
 from requorum.reports.backup_schedule import BackupSchedule, Change, Outcome, ScheduleFile, State, Timer

@@ -8,6 +8,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from requorum.backups import packing
+from requorum.backups.schedule import environment, units
+from requorum.backups.schedule.units import Paths
 from requorum.errors import RequorumError, UsageError
 from requorum.evidence import codec
 from requorum.hosts import activity
@@ -15,10 +17,9 @@ from requorum.hosts.parallel import parallel_map
 from requorum.inventory.inventory import Inventory
 from requorum.messages.reasons import Reason, with_warnings
 from requorum.operations import hosts
-from requorum.operations.backup.schedule import cron_job, environment, machines, plan, program, status, units
+from requorum.operations.backup.schedule import cron_job, machines, plan, program, status
 from requorum.operations.backup.schedule.machines import Machine
 from requorum.operations.backup.schedule.plan import Installation, ScheduleOptions
-from requorum.operations.backup.schedule.units import Paths
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.reports.backup_change import BackupProbe
 from requorum.reports.backup_schedule import BackupSchedule, Change, ScheduleFile, Timer

@@ -10,6 +10,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from requorum.backups.schedule import environment, node_files, units
+from requorum.backups.schedule.units import Job, Paths
 from requorum.deployments.systemd import exec_line
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.hosts import launchers
@@ -20,9 +22,8 @@ from requorum.inventory.fields import CONTROL_CHARS
 from requorum.inventory.inventory import Host, Inventory
 from requorum.messages.phrases import join_names
 from requorum.messages.reasons import Reason
-from requorum.operations.backup.schedule import environment, node_files, program, units
+from requorum.operations.backup.schedule import program
 from requorum.operations.backup.schedule.machines import Machine
-from requorum.operations.backup.schedule.units import Job, Paths
 from requorum.operations.backup.targets import require_valid_settings
 from requorum.operations.hosts import ALL, ClusterAccess
 from requorum.operations.support.ups import SEARCH_PATH

@@ -20,12 +20,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import requorum
+from requorum.backups.schedule.units import Paths
 from requorum.errors import RequorumError
 from requorum.hosts import activity, transfer
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import commands, files
 from requorum.operations.backup.schedule.machines import Machine
-from requorum.operations.backup.schedule.units import Paths
 from requorum.operations.support.ups import SEARCH_PATH
 
 _BUNDLED = sys.prefix == sys.base_prefix and os.path.exists(f"{sys.prefix}/parts.json")

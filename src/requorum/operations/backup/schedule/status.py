@@ -5,12 +5,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from requorum import errors
+from requorum.backups.schedule import units
+from requorum.backups.schedule.units import Paths
 from requorum.errors import RequorumError
 from requorum.hosts import activity
 from requorum.messages.reasons import Reason
-from requorum.operations.backup.schedule import units
 from requorum.operations.backup.schedule.machines import Machine
-from requorum.operations.backup.schedule.units import Paths
 from requorum.reports.backup_schedule import Outcome, ScheduleFile, State, Timer
 from requorum.runtime.polling import attempts
 from requorum.shell import shellwords

@@ -2,11 +2,11 @@
 
 from dataclasses import replace
 
+from requorum.backups.schedule.units import Paths
 from requorum.backups.stores import aws_config
 from requorum.inventory import backup_section, entries
 from requorum.inventory.backups import BackupSettings, StoreSettings, scheme_of
 from requorum.inventory.inventory import BACKUPS_ONLY, SCHEMA, Host, Inventory
-from requorum.operations.backup.schedule.units import Paths
 from requorum.serialization import yaml_writer
 
 _HEADER = "# Written by `requorum backup schedule`. Never recover or restore with it: it lists only this host.\n"
