@@ -87,6 +87,8 @@ ALIASES = {
     "label_selectors": "user_input.label_selectors",
     "labels": "messages.display_names",
     "legacy": "serialization.json_upgrade",
+    "operations.backup.admission:covering": "backups.due:covering",
+    "operations.backup.admission:recent": "backups.due:recent",
     "operations.backup.prune_plan": "backups.prune_plan",
     "operations.backup.publish": "backups.publish",
     "operations.backup.schedule.environment": "backups.schedule.environment",

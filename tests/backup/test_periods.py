@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from lab import rootfs
+from requorum.backups import due
 from requorum.backups.schedule import environment, units
 from requorum.inventory import backup_section
 from requorum.inventory.backups import parse_time_of_day
 from requorum.inventory.fields import Field
-from requorum.operations.backup import admission
 from tests.backup import stored
 from tests.cli.process import Requorum
 
@@ -24,7 +24,7 @@ YEAR = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC).timestamp()
 @pytest.mark.parametrize("hours", [6, 24, 168])
 def test_periods_start_at_the_time_of_day_all_year(text, hours):
     at, times = parse_time_of_day(text), range(int(YEAR), int(YEAR) + 364 * 86400, 1700)
-    starts = [admission.period_start(now, hours * 3600, at) for now in times]
+    starts = [due.period_start(now, hours * 3600, at) for now in times]
     assert starts == sorted(starts)
     assert all(0 <= now - start < (hours + 1) * 3600 for now, start in zip(times, starts, strict=True))
     assert len(set(starts)) == 364 * 24 // hours + 1

@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from requorum.backups import catalog
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.identity import Progress
 from requorum.backups.manifest import Manifest, timestamp
@@ -22,6 +23,7 @@ CLOCK_TOLERANCE = 3600.0
 """The seconds by which a writer and a store may differ and still agree. It includes the time that an upload takes."""
 SKEW = 120.0
 """The seconds by which two clocks, or two backups that were taken together, may be out of order."""
+_RECENT = 5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,6 +73,14 @@ def newest_first(copies: Iterable[StoredBackup], now: float | None = None) -> li
         ordered.append(newest.pop())
         timelines = [timeline for timeline in timelines if timeline]
     return ordered
+
+
+def load_recent(listed: Sequence[catalog.Entry]) -> list[Backup]:
+    """Load a listing's last few backups by their own dates and by the store's, newest first. Raises StoreError."""
+    by_id = [entry for entry in listed if entry.complete]
+    by_arrival = sorted(by_id, key=lambda entry: -entry.arrival)
+    entries = {entry.id: entry for entry in (*by_id[:_RECENT], *by_arrival[:_RECENT])}
+    return newest_first(catalog.load_all(list(entries.values())))
 
 
 def resolve(copies: Sequence[StoredBackup], name: str) -> tuple[StoredBackup, ...]:

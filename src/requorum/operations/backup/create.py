@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from requorum.backups import catalog, empty_stores, failed_uploads, packing, publish, spool
+from requorum.backups import catalog, due, empty_stores, failed_uploads, packing, publish, spool
 from requorum.backups.create_options import CreateOptions
 from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.stores import base
@@ -138,15 +138,15 @@ class _Attempt:
             return self._back_up(stores, directory)
         # Timers retry while one store fails, and nothing is pruned then, so the others must not get a copy each time.
         covered = parallel_map(self._find_covering, stores, abandon=True)
-        due = [store for store, earlier in zip(stores, covered, strict=True) if not earlier]
-        errors = [self._down.get(store) for store in due]
-        if not due:
+        uncovered = [store for store, earlier in zip(stores, covered, strict=True) if not earlier]
+        errors = [self._down.get(store) for store in uncovered]
+        if not uncovered:
             report = BackupCreate(cluster=self._draft.cluster, state="skipped")
         elif all(errors):  # spare etcd a snapshot that no store can take
-            failed_uploads.record(self._draft.cluster, due, errors)
-            report = self._not_stored(due, errors)
+            failed_uploads.record(self._draft.cluster, uncovered, errors)
+            report = self._not_stored(uncovered, errors)
         else:
-            report = self._back_up(due, directory)
+            report = self._back_up(uncovered, directory)
         uploads = iter(report.stores)
         return replace(report, stores=tuple(earlier or next(uploads) for earlier in covered))
 
@@ -201,19 +201,15 @@ class _Attempt:
     def _find_covering(self, store: Store) -> BackupUpload | None:
         settings, verified = self._access.inventory.backups, self._options.verify
         try:
-            backups = admission.recent(store, self._draft.cluster)
-            if self._options.include_secrets and not admission.has_keys_of(
-                store, self._draft, settings.every, time.time()
-            ):
+            backups = due.recent(store, self._draft.cluster)
+            if self._options.include_secrets and not due.has_keys_of(store, self._draft, settings.every, time.time()):
                 return None
         except base.Denied:
             return None
         except base.StoreError as err:
             self._down[store] = err
             return None
-        backup = admission.covering(
-            backups, self._draft, settings.every, time.time(), verified=verified, at=settings.at
-        )
+        backup = due.covering(backups, self._draft, settings.every, time.time(), verified=verified, at=settings.at)
         return replace(_stored(store, backup.manifest), skipped=True) if backup else None
 
     def _admit(self, store: Store) -> str:

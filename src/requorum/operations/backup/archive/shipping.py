@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from requorum.backups import catalog, empty_stores
+from requorum.backups import catalog, empty_stores, selection
 from requorum.backups.archive import layout, shipments, upkeep
 from requorum.backups.archive.layout import Span, Timeline
 from requorum.backups.archive.shipments import Anchor, Header
@@ -26,7 +26,7 @@ from requorum.etcd import versions
 from requorum.etcdfiles.wal import first_start
 from requorum.etcdfiles.wal.following import Committed, Lacking
 from requorum.messages.reasons import Reason
-from requorum.operations.backup import admission, members
+from requorum.operations.backup import members
 from requorum.operations.backup.archive import source
 from requorum.operations.backup.archive.source import Diverged, Sample
 from requorum.operations.backup.members import Member
@@ -139,7 +139,7 @@ class Archiver:
         entries = catalog.entries_in(self._store, listed)
         self._warnings += empty_stores.observe(self._store, self._cluster, [it.id for it in entries if it.complete])
         self._spans = layout.spans_of(layout.pieces_in(listed))
-        self._recent = admission.newest_of(entries)
+        self._recent = selection.load_recent(entries)
         self._backups = [it for it in self._recent if it.usable and it.manifest.cluster_id == cluster_id]
         last_stored = max(self._recent, key=lambda backup: backup.stored, default=None)
         self._rolled_back = last_stored is not None and last_stored.manifest.cluster_id != cluster_id
