@@ -3,20 +3,19 @@
 There is no lock. A prune deletes only backups that it has read, and only while the backup that it relies on exists.
 """
 
-import contextlib
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
-from requorum.backups import catalog, failed_uploads, prune_plan, selection, unfinished
+from requorum.backups import catalog, failed_uploads, prune_checks, prune_plan, selection, unfinished
 from requorum.backups.archive import layout, upkeep
 from requorum.backups.catalog import StoredBackup
-from requorum.backups.manifest import Manifest, Verification, format_time
+from requorum.backups.manifest import Manifest
 from requorum.backups.prune_plan import PrunePlan, Request
 from requorum.backups.retention import KEY_LOSS_FACTOR, PruneReason
 from requorum.backups.selection import Backup
-from requorum.backups.stores.base import Denied, Missing, Store, StoreError
+from requorum.backups.stores.base import Denied, Store, StoreError
 from requorum.errors import Refused, StoppedMidway, Unreachable, UsageError
 from requorum.evidence.model import known
 from requorum.hosts.parallel import parallel_map
@@ -181,7 +180,7 @@ def _prune(store: Store, request: Request, dry_run: bool) -> PrunedStore:
         copies = catalog.load_all(catalog.entries_in(store, listed))
         plan = prune_plan.plan(copies, request, time.time(), layout.spans_of(layout.pieces_in(listed)))
         if (plan.due or plan.archive.due) and plan.anchor:
-            _require_intact(plan.anchor, record=not dry_run)
+            prune_checks.require_intact(plan.anchor, record=not dry_run)
     except Refused as err:
         return PrunedStore(store=store.url, state="refused", problem=f"{store.url}: {err.message}", hint=err.hint)
     except StoreError as err:
@@ -197,32 +196,6 @@ def _prune(store: Store, request: Request, dry_run: bool) -> PrunedStore:
     except StoreError as err:
         return replace(result, state="failed", problem=err.message, hint=err.hint, archive_objects=0, archive_size=0)
     return result
-
-
-def _require_intact(anchor: Backup, *, record: bool) -> None:
-    """Read a backup's stored bytes. If they are damaged, record that and raise Refused."""
-    copy, started = anchor.copies[0], time.monotonic()
-    try:
-        catalog.check_all_files(copy, anchor.manifest)
-    except (Missing, catalog.Altered) as err:
-        if not catalog.refresh(copy.entry).complete:
-            return  # another prune is ahead of this one, which will delete nothing
-        problem = err.message.removeprefix(f"{copy.entry.store.url}: ")
-        failure = Verification(
-            time=format_time(time.time()),
-            seconds=round(time.monotonic() - started, 3),
-            method="digest",
-            subject="store",
-            passed=False,
-            plain_sha256=anchor.manifest.snapshot.plain_sha256,
-            problem=problem,
-        )
-        if record:
-            with contextlib.suppress(StoreError):
-                catalog.write_verification(copy.entry, failure)
-        raise Refused(
-            problem, code="prune-unsafe", hint="run `requorum backup create` to replace the damaged backup"
-        ) from err
 
 
 def _describe(store: Store, copies: Sequence[StoredBackup], plan: PrunePlan) -> PrunedStore:
@@ -256,7 +229,7 @@ def _delete_due(due: Sequence[StoredBackup], anchor: Backup, result: PrunedStore
     try:
         for copy in due:
             entry = copy.entry
-            if not _still_due(copy, anchor.copies[0]):
+            if not prune_checks.still_due(copy, anchor.copies[0]):
                 rows[entry.id] = replace(rows[entry.id], action="keep", reasons=("changed",))
                 continue
             for only_hidden in unfinished.delete_files(copy):
@@ -279,11 +252,3 @@ def _delete_due(due: Sequence[StoredBackup], anchor: Backup, result: PrunedStore
     else:
         return result
     return replace(result, notes=(*result.notes, f"{result.store}: {note}"))
-
-
-def _still_due(copy: StoredBackup, anchor: StoredBackup) -> bool:
-    """Return whether nothing was written to a backup since it was read, and the anchor is as good as it was."""
-    entry, anchor_entry = parallel_map(catalog.refresh, (copy.entry, anchor.entry))
-    if anchor_entry.objects != anchor.entry.objects and catalog.load(anchor_entry).problem:
-        return False
-    return entry.objects.items() <= copy.entry.objects.items()
