@@ -1,13 +1,11 @@
 """Check each store's copy of the selected backups, and record the results beside them."""
 
-import contextlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from requorum.backups import catalog, freshness, selection
-from requorum.backups.catalog import Entry, StoredBackup
-from requorum.backups.manifest import Manifest, Verification
+from requorum.backups import catalog, freshness, selection, verification
+from requorum.backups.catalog import StoredBackup
 from requorum.backups.stores.base import StoreError
 from requorum.errors import NoSource, RequorumError, UsageError
 from requorum.messages.phrases import join_names
@@ -137,12 +135,12 @@ class _Checker:
             return replace(report, problem=copy.problem, hint=_BAD_HINT, code="backup-not-checked")
         self.at.tell(f"checking {entry.id} in {entry.store.url}")
         try:
-            has_sums = _sums_match(entry, manifest)
+            has_sums = verification.sums_match(entry, manifest)
             check, keys = check_copy(copy, manifest, self.target.access, self.at, self.spool_dir)
         except RequorumError as err:
             return replace(report, problem=err.message, hint=err.hint, code=err.code)
         try:
-            if not _record(entry, check):
+            if not verification.record(entry, check):
                 return replace(report, result="removed")
             report = replace(report, recorded=True)
             if manifest.recipients and check.passed and check.method == "restore":
@@ -150,7 +148,7 @@ class _Checker:
         except StoreError as err:
             self.warn("verification-not-recorded", f"the result for {entry.id} was not recorded: {err.message}")
         report = replace(report, verification=check)
-        if problem := check.problem or _standing_failure(copy, check):
+        if problem := check.problem or verification.standing_failure(copy, check):
             return replace(report, result="bad", problem=problem, hint=_BAD_HINT)
         for key in keys or ():
             self.backups_by_key.setdefault(key, set()).add(entry.id)
@@ -189,27 +187,3 @@ class _Checker:
                 self.warnings.append(replace(reason, text=label + reason.text))
         elif self.backups_by_key:
             self.at.tell("note: without an inventory, the Secrets' encryption keys were not checked")
-
-
-def _standing_failure(copy: StoredBackup, check: Verification) -> str:
-    """Return the problem of the last test restore, which matching digests do not clear."""
-    last = [other for other in (*copy.verifications, check) if other.method == "restore"][-1:]
-    return f"the last test restore failed: {last[0].problem}" if last and not last[0].passed else ""
-
-
-def _sums_match(entry: Entry, manifest: Manifest) -> bool:
-    raw = catalog.read_record(entry, catalog.SUMS) or b""
-    return all(f"{file.sha256}  {file.name}".encode() in raw.splitlines() for file in manifest.files)
-
-
-def _record(entry: Entry, check: Verification) -> bool:
-    """Record a check, or return False if the backup was pruned. A record alone never makes a backup look complete."""
-    if not (before := catalog.refresh(entry)).complete:
-        return False
-    catalog.write_verification(entry, check)
-    after = before
-    with contextlib.suppress(StoreError):
-        if not (after := catalog.refresh(entry)).complete:
-            for name in filter(catalog.is_verification, after.objects.keys() - before.objects.keys()):
-                entry.store.delete(entry.key(name))
-    return after.complete
