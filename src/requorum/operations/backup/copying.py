@@ -1,19 +1,14 @@
-"""Copy verified backups to another store, without decrypting them.
+"""Copy verified backups to another store, without decrypting them."""
 
-The sources are only read. A copy's manifest is written last, after its files were read back, so an interrupted copy is
-an incomplete backup that the next run finishes.
-"""
-
-import functools
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from requorum.backups import catalog, empty_stores, publish, selection
-from requorum.backups.catalog import Entry, StoredBackup
+from requorum.backups import catalog, empty_stores, replication, selection
+from requorum.backups.catalog import StoredBackup
 from requorum.backups.selection import Backup
-from requorum.backups.stores.base import Missing, Store, StoreError, put_retrying
+from requorum.backups.stores.base import Store, StoreError
 from requorum.backups.stores.opening import open_stores
-from requorum.errors import NoSource, Refused, UsageError
+from requorum.errors import NoSource, UsageError
 from requorum.messages.phrases import format_count, join_names
 from requorum.messages.reasons import with_warnings
 from requorum.operations import recovery_stores
@@ -23,8 +18,6 @@ from requorum.reports.backup_change import BackupChange, ChangedCopy
 from requorum.shell import shellwords
 
 __all__ = ["copy_backups"]
-
-_UNCHANGED = "nothing was copied"
 
 
 def copy_backups(
@@ -51,13 +44,13 @@ def copy_backups(
                 f"{copies[0].entry.id} is not verified"
                 if name
                 else f"no backup in {join_names(store.url for store in sources)} is verified",
-                changed=_UNCHANGED,
+                changed=replication.UNCHANGED,
                 hint=f"run `{shellwords.requorum(*command)}` first",
             )
         present = {copy.entry.id: copy for copy in catalog.load_all(catalog.list_entries(destination, target.cluster))}
         theirs = selection.newest_first(present.values())
         unverified = len({copy.entry.id for copy in copies}) - len(verified)
-        wanted = _of_same_cluster(verified, theirs, destination)
+        wanted = replication.of_same_cluster(verified, theirs, destination)
         earlier = [copy.entry.id for copy in present.values() if copy.entry.complete]
         empty_stores.observe(destination, target.cluster, earlier)
         notes = [] if earlier else [f"this starts a new store for {target.cluster} in {destination.url}"]
@@ -78,25 +71,11 @@ def copy_backups(
     return with_warnings(BackupChange(cluster=target.cluster, copies=tuple(results), notes=tuple(notes)), warnings)
 
 
-def _of_same_cluster(ours: Sequence[Backup], theirs: Sequence[Backup], destination: Store) -> list[Backup]:
-    """Return the backups whose cluster the destination has, or all if it is empty. Raises Refused if there is none."""
-    same = [a for a in ours if not theirs or any(a.manifest.same_cluster(b.manifest) for b in theirs)]
-    if not same:
-        raise Refused(
-            f"{destination.url}: the backups named {theirs[0].manifest.cluster} are of another cluster",
-            code="store-other-cluster",
-            changed=_UNCHANGED,
-            hint="copy to another directory or prefix",
-        )
-    return same
-
-
 def _refuse_to_displace(backup: Backup, theirs: Sequence[Backup], destination: Store) -> ChangedCopy | None:
     """Return a failure if an older backup would become the destination's latest, which has no record of a reset."""
-    if not theirs or backup.taken >= (latest := theirs[0]).taken or selection.taken_together(backup, latest):
+    if not theirs or not replication.would_displace(backup, theirs[0]):
         return None
-    if selection.newest_first([*latest.copies, backup.copies[0]])[0].id == latest.id:
-        return None
+    latest = theirs[0]
     problem = f"{backup.id} was not copied: its higher revision would make it latest instead of the newer {latest.id}"
     hint = "the cluster was wiped or restored in between, so copy it to another directory or prefix"
     return ChangedCopy(id=backup.id, store=destination.url, result="failed", problem=problem, hint=hint)
@@ -121,29 +100,10 @@ def _copy_backup(backup: Backup, destination: Store, present: StoredBackup | Non
     errors = []
     for source in (copy for copy in backup.copies if copy.verified):
         try:
-            _copy_files(source, destination, pinned=pinned)
+            replication.copy_files(source, destination, pinned=pinned)
         except StoreError as err:
             errors.append(err)
         else:
             return result
     problem = "; ".join(dict.fromkeys(err.message for err in errors))
     return replace(result, result="failed", problem=problem, hint=errors[0].hint)
-
-
-def _copy_files(source: StoredBackup, destination: Store, *, pinned: bool) -> None:
-    assert source.manifest
-    entry = Entry(store=destination, cluster=source.entry.cluster, id=source.entry.id, objects={})
-    names = [*filter(catalog.is_verification, sorted(source.entry.objects)), catalog.MANIFEST]
-    records = {name: catalog.read_record(source.entry, name) for name in names}  # with any fields of a newer requorum
-    publish.ensure_readme(destination)
-    for file in source.manifest.files:
-        put_retrying(destination, entry.key(file.name), functools.partial(catalog.checked_chunks, source, file))
-    catalog.check_all_files(replace(source, entry=entry), source.manifest)
-    catalog.write_sums(entry, source.manifest)
-    catalog.write_arrival(entry, source.entry)
-    if pinned:
-        catalog.write_pin(entry)
-    for name, raw in records.items():
-        if raw is None:
-            raise Missing(f"{source.entry.store.url}: {source.entry.id} was deleted during the copy")
-        destination.put(entry.key(name), [raw])
