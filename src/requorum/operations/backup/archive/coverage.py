@@ -1,17 +1,14 @@
 """Describe the times that the WAL archive can restore, and the gaps between them. No entry is read."""
 
-import contextlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from requorum.backups.archive import layout
-from requorum.backups.archive.layout import Period, Piece, Span
+from requorum.backups.archive.gaps import find_gaps
+from requorum.backups.archive.layout import Piece
 from requorum.backups.manifest import format_time
 from requorum.backups.selection import Backup
-from requorum.backups.stores.base import Store, StoreError, take
+from requorum.backups.stores.base import Store
 from requorum.reports.backup_list import ArchiveGap, ArchivePeriod, ListedArchive
-
-_MAX_CAUSE = 1000
-_MAX_INTERVAL = 3700.0
 
 
 def describe(pieces: Mapping[Store, Sequence[Piece]], backups: Sequence[Backup]) -> ListedArchive | None:
@@ -21,23 +18,10 @@ def describe(pieces: Mapping[Store, Sequence[Piece]], backups: Sequence[Backup])
         return None
     spans = layout.spans_of(everything)
     periods = layout.periods_of(spans, backups)
-    gaps, furthest = [], periods[0] if periods else None
-    for period in periods[1:]:  # periods can overlap, as after a rollback
-        assert furthest
-        is_joined = period.since < furthest.until or not layout.hole_after(furthest.span, spans)
-        if furthest.until < period.since or not is_joined:
-            cause = _cause(furthest, period, spans, pieces)
-            gaps.append(ArchiveGap(since=format_time(furthest.until), until=format_time(period.since), cause=cause))
-        furthest = period if period.until >= furthest.until else furthest
-    gaps += [gap for period in periods for gap in _undated(period)]
-    reached, newest = max((period.until for period in periods), default=0), max(span.until for span in spans)
-    hole = layout.hole_after(furthest.span, spans) if furthest else ""
-    if hole or reached < newest:
-        since = reached or min(piece.modified for piece in everything)
-        cause = hole or "no usable backup precedes these entries"
-        gaps.append(
-            ArchiveGap(since=format_time(since), until=format_time(max(newest, since)), cause=cause, ongoing=True)
-        )
+    gaps = [
+        ArchiveGap(since=format_time(gap.since), until=format_time(gap.until), cause=gap.cause, ongoing=gap.ongoing)
+        for gap in find_gaps(periods, spans, pieces)
+    ]
     return ListedArchive(
         periods=tuple(
             ArchivePeriod(
@@ -53,26 +37,3 @@ def describe(pieces: Mapping[Store, Sequence[Piece]], backups: Sequence[Backup])
         objects=len({piece.key for piece in everything}),
         size=sum({piece.key: piece.size for piece in everything}.values()),
     )
-
-
-def _undated(period: Period) -> Iterator[ArchiveGap]:
-    """Yield the long stretches without a shipment. Their entries are there, but their times are unknown."""
-    known = period.since
-    for piece in period.span.pieces:
-        if piece.since > known + _MAX_INTERVAL:
-            cause = "nothing was shipped meanwhile, so these writes can be restored by revision, but not by time"
-            yield ArchiveGap(since=format_time(known), until=format_time(piece.since), cause=cause)
-        known = max(known, piece.until)
-
-
-def _cause(earlier: Period, later: Period, spans: Sequence[Span], pieces: Mapping[Store, Sequence[Piece]]) -> str:
-    if hole := layout.hole_after(earlier.span, spans):
-        return hole
-    timeline = later.span.timeline
-    if later.bases[0].id != timeline.base:
-        return f"the backup {timeline.base} is gone or damaged"
-    for store in pieces:
-        with contextlib.suppress(StoreError):
-            text = take(store.get(timeline.key(layout.STARTED)), _MAX_CAUSE)[:_MAX_CAUSE].decode(errors="replace")
-            return "".join(filter(str.isprintable, text))
-    return "the archive began again"
