@@ -14,13 +14,13 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from requorum.backups import catalog, empty_stores, selection
-from requorum.backups.archive import layout, shipments, upkeep
+from requorum.backups.archive import layout, resuming, shipments, upkeep
 from requorum.backups.archive.layout import Span, Timeline
+from requorum.backups.archive.resuming import NeedsBase
 from requorum.backups.archive.shipments import Anchor, Header
-from requorum.backups.catalog import Altered
 from requorum.backups.manifest import Manifest, format_time
 from requorum.backups.selection import Backup
-from requorum.backups.stores.base import Denied, Missing, Store, StoreError, put_retrying
+from requorum.backups.stores.base import Denied, Store, StoreError, put_retrying
 from requorum.errors import RequorumError
 from requorum.etcd import versions
 from requorum.etcdfiles.wal import first_start
@@ -88,7 +88,7 @@ class Archiver:
         self._warnings, self._count, new_base = [], 0, ""
         try:
             self._continue()
-        except (_NoMember, _NeedsBase) as err:
+        except (_NoMember, NeedsBase) as err:
             new_base = self._begin(str(err))
         assert self._position
         self._access.connections.release_helpers(keep=self._members[0].client.host.name)
@@ -105,7 +105,7 @@ class Archiver:
         return shipped, [*dict.fromkeys(self._warnings)]
 
     def _continue(self) -> None:
-        """Add to the newest timeline. Raises _NeedsBase or _NoMember if that is impossible."""
+        """Add to the newest timeline. Raises NeedsBase or _NoMember if that is impossible."""
         known = bool(self._members)
         if not known:
             self._members = [*members.find(self._access).sources]
@@ -122,7 +122,7 @@ class Archiver:
         self._ship_from_any()
         before, minor = self._position.header.etcd_minor, self._minor()
         if versions.parse(before) < versions.parse(minor):  # a node's archiver sees only its own member's version
-            raise _NeedsBase(f"etcd was upgraded from {before} to {minor}")
+            raise NeedsBase(f"etcd was upgraded from {before} to {minor}")
         if self._rolled_back:  # `latest` would otherwise be a backup of the cluster that was given up
             self._take_base(self._listed_at)
             self._rolled_back = False
@@ -143,30 +143,10 @@ class Archiver:
         self._backups = [it for it in self._recent if it.usable and it.manifest.cluster_id == cluster_id]
         last_stored = max(self._recent, key=lambda backup: backup.stored, default=None)
         self._rolled_back = last_stored is not None and last_stored.manifest.cluster_id != cluster_id
-        if not self._spans:
-            raise _NeedsBase(_EXPECTED[0])
-        if not (ours := [span for span in self._spans if span.timeline.cluster_id == cluster_id]):
-            raise _NeedsBase(_EXPECTED[1])
-        timeline = ours[-1].timeline
-        indexes = [
-            it.manifest.index for it in self._backups if timeline in layout.timelines_of(it.manifest, self._spans)
-        ]
-        reachable = [span for span in ours if span.timeline == timeline and span.first <= max([-1, *indexes]) + 1]
-        if not indexes or not reachable:
-            raise _NeedsBase("no usable backup precedes the archived entries")
-        span = reachable[-1]
+        span = resuming.span_to_continue(self._spans, self._backups, cluster_id)
         if hole := layout.hole_after(span, self._spans):
             self._warn(f"{hole}; they are shipped again if a member still has them")
-        for piece in sorted(span.pieces, key=lambda piece: (-piece.last, -piece.modified, -piece.until))[:_ATTEMPTS]:
-            try:
-                headers = [shipment.header for shipment in shipments.read(self._store, piece)]
-            except Missing:
-                continue
-            except Altered as err:
-                self._warn(f"{err.message.removeprefix(f'{self._store.url}: ')}; its entries are shipped again")
-                continue
-            return _Position(timeline, max(headers, key=lambda header: (header.last, header.complete_at)))
-        raise _NeedsBase("the last objects of the archive cannot be read")
+        return _Position(span.timeline, resuming.last_header(self._store, span, self._warn))
 
     def _begin(self, cause: str) -> str:
         """Begin a new timeline at the newest backup if the members' WALs continue it, or else at a new one."""
@@ -210,7 +190,7 @@ class Archiver:
             self._position = None
             raise
         put_retrying(self._store, timeline.key(layout.STARTED), lambda: [f"{cause}\n".encode()])
-        if self._spans and cause not in _EXPECTED:
+        if self._spans and cause not in resuming.EXPECTED_CAUSES:
             until = format_time(max(span.until for span in self._spans))
             self._warn(f"times between {until} and the backup {base.id} cannot be restored, because {cause}")
         return cause
@@ -362,13 +342,6 @@ class Archiver:
         side = "ahead of" if seconds > 0 else "behind"
         text = f"this machine's clock is {abs(seconds):.0f} s {side} {other}, so the archive's times are that much less certain"
         self._warnings.append(Reason(code="clock-skew", subject=member.name, text=f"{text}; correct the clock"))
-
-
-_EXPECTED = ("the archive was empty", "the cluster was restored or rebuilt")
-
-
-class _NeedsBase(Exception):
-    """No timeline can be continued."""
 
 
 def _anchor_in(batch: Sequence[Committed], member: Member) -> Anchor | None:
