@@ -1,5 +1,7 @@
 """The reasons why a backup cannot be unpacked."""
 
+from typing import Literal
+
 from requorum.errors import RequorumError
 from requorum.evidence.codes import KEY_CODES, UnknownCode
 
@@ -28,6 +30,14 @@ class NotUnpacked(RequorumError):
         super().__init__(f"{path}: {cause.problem}", hint=cause.advice, code="backup-not-unpacked")
         self.cause = cause
         self.needs = "key" if cause.code in KEY_CODES else ""
+
+
+class BadCopy(Exception):
+    """A stored copy is bad. A later check of the digests alone can clear only a failure of the "digest" method."""
+
+    def __init__(self, method: Literal["restore", "digest"], problem: str) -> None:
+        super().__init__(problem)
+        self.method = method
 
 
 class Unrecognized(CannotUnpack):

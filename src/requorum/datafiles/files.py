@@ -32,7 +32,9 @@ from requorum.hosts.location import origin_of, parse_archive_path
 from requorum.hosts.system import files, processes
 
 if TYPE_CHECKING:
+    from requorum.backups.catalog import StoredBackup
     from requorum.backups.host_archive import Saved
+    from requorum.backups.manifest import BackupFile
     from requorum.datafiles.stores import Client, Stores
     from requorum.datafiles.unpacking.backup import Content
     from requorum.inventory.backups import StoreSettings
@@ -143,6 +145,23 @@ class DataFiles:
                 except CannotUnpack as err:
                     raise NotUnpacked(f"the keys in {backup}", err) from err
             return self._secrets[backup]
+
+    # One store's copy of a backup. Nothing is cached, so that a good copy cannot hide a bad one.
+
+    def check_stored(self, backup: "StoredBackup", file: "BackupFile") -> None:
+        """Compare a file's stored bytes with the manifest. This needs no key. Raises BadCopy or StoreError."""
+        from requorum.datafiles import stored_copy  # slow to import
+
+        stored_copy.check(backup, file)
+
+    def unpack_stored(self, backup: "StoredBackup", file: "BackupFile", spool: Path, target: Path) -> None:
+        """Write a file's checked, plain bytes to ``target``, which the caller owns. Temporary files go to ``spool``.
+
+        Raises BadCopy, or RequorumError if the file cannot be checked.
+        """
+        from requorum.datafiles import stored_copy  # slow to import
+
+        stored_copy.unpack(backup, file, spool, self.identities, target)
 
     # Reading a file where it is
 

@@ -8,7 +8,7 @@ import contextlib
 import io
 import os
 import time
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, TypeVar
@@ -27,7 +27,6 @@ from requorum.errors import RequorumError, UsageError
 from requorum.etcdfiles import datadir
 from requorum.evidence.packing import Packing
 from requorum.evidence.stores import StoreProblem
-from requorum.hosts import activity
 from requorum.hosts.connection import Connections
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.inventory.backups import StoreSettings
@@ -220,11 +219,11 @@ class Stores:
     def secrets(self, path: str, identities: Sequence[Path], workspace: Workspace) -> "dict[str, Saved]":
         """Return the entries of the secrets.tar of the backup ``NAME/ID``. Raises CannotUnpack."""
         from requorum.backups import host_archive  # these are slow to import
-        from requorum.datafiles.unpacking.compression import Decompression
+        from requorum.datafiles import stored_copy
 
-        packed = age.decrypt(_fetch(self._clients, path, identities, workspace, "secrets")[0], identities, workspace)
+        packed = _fetch(self._clients, path, identities, workspace, "secrets")[0]
         raw = bytearray()
-        for block in Decompression("zstd", packed):
+        for block in stored_copy.plain_blocks(packed, identities, workspace, encrypted=True):
             raw += block
             if len(raw) > host_archive.MAX_BYTES:
                 break
@@ -287,6 +286,8 @@ def _fetch(
     Nothing is downloaded if the manifest shows that ``identities`` cannot decrypt the backup. A copy without a manifest
     is tried last; the checksums inside the file still reveal any damage.
     """
+    from requorum.datafiles import stored_copy  # imported late, because few surveys download
+
     clients = sorted(clients, key=lambda client: (bool(client.problem), client.settings.url[0] != "/"))
     found = parallel_map(lambda client: client.copy_of(path), clients)
     copies = [(client, copy) for client, copy in zip(clients, found, strict=True) if copy]
@@ -303,8 +304,9 @@ def _fetch(
             continue
         seconds = wait_seconds() * (LAST_COPY_PATIENCE if client is usable[-1][0] else 1)
         try:
-            with contextlib.closing(_chunks(client, copy, role, seconds)) as chunks:
-                file = workspace.store(chunks, any_content=True)
+            with open_stores([client.settings], client.connections) as (store,):
+                reopened = replace(copy, entry=replace(entry, store=store))
+                file = stored_copy.download(reopened, _described(copy, role), workspace, stall_seconds=seconds)
         except (Missing, catalog.Altered) as err:
             damage.append(err.message)
         except (RequorumError, TimeoutError) as err:
@@ -332,20 +334,6 @@ def _fetch(
 
 def _described(copy: StoredBackup, role: str) -> BackupFile | None:
     return next((file for file in copy.manifest.files if file.role == role), None) if copy.manifest else None
-
-
-def _chunks(client: Client, copy: StoredBackup, role: str, seconds: float) -> Generator[bytes, None, None]:
-    entry, file = copy.entry, _described(copy, role)
-    name = file.name if file else entry.snapshot_name
-    with (
-        open_stores([client.settings], client.connections) as (store,),
-        activity.transferring(f"download {entry.id}", file.size if file else entry.objects[name].size) as advance,
-    ):
-        opened = replace(copy, entry=replace(entry, store=store))
-        chunks = catalog.checked_chunks(opened, file) if file else iter(store.get(entry.key(name)))
-        while (chunk := call_with_timeout(lambda: next(chunks, None), seconds)) is not None:
-            advance(len(chunk))
-            yield chunk
 
 
 def wait_seconds() -> int:

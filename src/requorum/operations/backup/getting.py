@@ -11,12 +11,13 @@ from requorum.backups import catalog, freshness, host_archive, selection, spool
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import Manifest
 from requorum.backups.stores.base import StoreError
+from requorum.datafiles.failures import BadCopy
+from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts.system import files
 from requorum.messages.reasons import Reason, with_warnings
-from requorum.operations.backup import listing, verify_copy
+from requorum.operations.backup import listing
 from requorum.operations.backup.targets import Target
-from requorum.operations.backup.verify_copy import BadCopy
 from requorum.reports.backup_change import BackupGet
 
 __all__ = ["get"]
@@ -97,13 +98,13 @@ def _unpack_into(copy: StoredBackup, directory: Path, identities: Sequence[Path]
     if copy.manifest is None:
         raise BadCopy("digest", copy.problem)
     try:
-        with spool.open_spool(directory.parent) as work:
+        with DataFiles(identities) as data, spool.open_spool(directory.parent) as work:
             files.make_dir(staged := work / "files")
             for file in sorted(copy.manifest.files, key=lambda file: file.size):  # a wrong key fails early
                 if file.role == "snapshot":
-                    verify_copy.unpack(copy, file, work, identities, staged / "snapshot.db")
+                    data.unpack_stored(copy, file, work, staged / "snapshot.db")
                 elif file.role in ("config", "secrets"):
-                    verify_copy.unpack(copy, file, work, identities, work / f"{file.role}.tar")
+                    data.unpack_stored(copy, file, work, work / f"{file.role}.tar")
                     _extract(work / f"{file.role}.tar", staged / file.role)
             (staged / catalog.MANIFEST).write_bytes(msgspec.json.format(msgspec.json.encode(copy.manifest)) + b"\n")
             paths = sorted(path for path in staged.rglob("*") if path.is_file())

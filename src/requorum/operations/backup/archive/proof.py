@@ -13,12 +13,13 @@ from requorum.backups.catalog import StoredBackup
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Store
 from requorum.datafiles import archived
-from requorum.datafiles.failures import CannotUnpack
+from requorum.datafiles.failures import BadCopy, CannotUnpack
+from requorum.datafiles.files import DataFiles
 from requorum.datafiles.workspace import Workspace
 from requorum.errors import RequorumError
 from requorum.evidence.model import WalSlice
 from requorum.hosts.connection import LocalConnection
-from requorum.operations.backup import trial_restore, verify_copy
+from requorum.operations.backup import trial_restore
 from requorum.operations.backup.targets import Target
 from requorum.operations.hosts import HostSelection
 from requorum.reports.backup_verify import CheckedArchive
@@ -81,7 +82,8 @@ def _check(
             if found.problem or not following:
                 return replace(report, result="bad" if found.problem else "decrypted", problem=found.problem)
             snapshot = directory / "snapshot"
-            verify_copy.unpack(base.copies[0], base.manifest.snapshot, directory, at.identities, snapshot)
+            with DataFiles(at.identities) as data:
+                data.unpack_stored(base.copies[0], base.manifest.snapshot, directory, snapshot)
             entries, wal = [WalSlice(member="archive", first=first, last=last, why="")], str(work.root / "wal")
             replay = trial_restore.Replay(
                 count=last - first + 1, batches=lambda: merge.fetch_batches(entries, lambda _: (LocalConnection(), wal))
@@ -89,9 +91,7 @@ def _check(
             check = trial_restore.trial_restore(
                 snapshot, following.manifest, target.access, "store", etcd_dir=at.etcd_dir, replay=replay
             )
-    except CannotUnpack as err:
-        return replace(report, result="not-checked", problem=str(err))
-    except (RequorumError, verify_copy.BadCopy) as err:
+    except (CannotUnpack, BadCopy, RequorumError) as err:
         return replace(report, result="not-checked", problem=str(err))
     seconds = round(time.monotonic() - began, 3)
     result = replace(report, problem=check.problem, compared=check.compared, seconds=seconds)
