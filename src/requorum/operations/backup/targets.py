@@ -1,4 +1,8 @@
-"""Choose and open the stores that a backup command works on."""
+"""Choose and open the stores that a backup command works on.
+
+A store has one directory for each cluster. ``--cluster`` is looked up in the inventory first, and then among those
+directories, so that backups stay reachable when their cluster or its inventory is gone.
+"""
 
 import contextlib
 from collections.abc import Iterator, Sequence
@@ -48,7 +52,9 @@ def store_settings(inventory: Inventory | None, urls: Sequence[str] = ()) -> tup
     if inventory and not urls:
         require_valid_settings(inventory.backups)
     configured = inventory.backups.stores if inventory else ()
-    return recovery_stores.named(configured, urls) or configured or (recovery_stores.default_store(),)
+    if named := recovery_stores.named(configured, urls):
+        return named
+    return configured or (recovery_stores.default_store(),)
 
 
 @contextlib.contextmanager
@@ -58,40 +64,64 @@ def open_targets(at: HostSelection, urls: Sequence[str] = (), *, every: bool = F
     Without an inventory, ``at.cluster`` is a directory in the stores. It may be omitted if they have only one, or if
     ``every`` allows all of them to be selected.
     """
-    if not at.given and not any(Path(name).is_file() for name in DEFAULT_FILES):
+    has_inventory = at.given or any(Path(name).is_file() for name in DEFAULT_FILES)
+    if has_inventory:
+        with contextlib.ExitStack() as stack:
+            yield [_open_with_inventory(stack, selection, urls) for selection in hosts.select_clusters(at)]
+    else:
         with open_stores(store_settings(None, urls)) as stores:
-            yield [Target(cluster=name, stores=tuple(stores)) for name in _stored_clusters(stores, at.cluster, every)]
-        return
-    with contextlib.ExitStack() as stack:
-        yield [_open_target(stack, selection, urls) for selection in hosts.select_clusters(at)]
+            names = _select_directories(stores, at.cluster, every=every)
+            yield [Target(cluster=name, stores=tuple(stores)) for name in names]
 
 
-def _open_target(stack: contextlib.ExitStack, at: HostSelection, urls: Sequence[str]) -> Target:
+def _open_with_inventory(stack: contextlib.ExitStack, at: HostSelection, urls: Sequence[str]) -> Target:
+    """Open the stores of the cluster ``at.cluster``. They stay open until ``stack`` closes."""
     main = replace(at, cluster="").inventory()
-    clusters = {"": main, main.cluster: main, **other_clusters(main)}
-    clusters = {cluster.backup_name: cluster for cluster in clusters.values()} | clusters
-    inventory = clusters.get(at.cluster, main)
+    listed = _find_cluster(main, at.cluster)
+    inventory = listed or main
+
     settings = store_settings(inventory, urls)
     addresses = {host.name: host.address for host in inventory.hosts}
+    # The prompt for unknown host keys would contact every host.
     connections = stack.enter_context(hosts.connect(addresses, replace(at, accept=None)))
     stores = tuple(stack.enter_context(open_stores(settings, connections)))
-    if at.cluster not in clusters:
-        return Target(cluster=_stored_clusters(stores, at.cluster, False)[0], stores=stores)
-    where = replace(at, cluster=at.cluster and (inventory.cluster_option or main.cluster))
-    access = ClusterAccess(inventory=inventory, connections=connections, programs=None, where=where)
+
+    if listed is None:
+        # The cluster only shares the main cluster's stores, so the inventory's hosts and policies do not apply to it.
+        return Target(cluster=_select_directories(stores, at.cluster)[0], stores=stores)
+    if at.cluster:
+        # The name may be that of a directory, which other commands do not accept.
+        at = replace(at, cluster=inventory.cluster_option or main.cluster)
+    access = ClusterAccess(inventory=inventory, connections=connections, programs=None, where=at)
     return Target(cluster=inventory.backup_name, stores=stores, access=access, settings=settings)
 
 
-def _stored_clusters(stores: Sequence[Store], wanted: str, every: bool) -> list[str]:
+def _find_cluster(main: Inventory, name: str) -> Inventory | None:
+    """Return the inventory's cluster with this name, or else the one whose directory in the stores has this name."""
+    by_name = {"": main, main.cluster: main, **other_clusters(main)}
+    by_directory = {cluster.backup_name: cluster for cluster in by_name.values()}
+    return by_name.get(name) or by_directory.get(name)
+
+
+def _select_directories(stores: Sequence[Store], wanted: str, *, every: bool = False) -> list[str]:
+    """Return the clusters' directories that ``wanted`` selects, or one empty name if it selects all and there is none.
+
+    Raises UsageError if ``wanted`` is unknown or ambiguous, or the error of a store that may have the directory.
+    """
     entries, failures = catalog.list_stores(stores)
     names = sorted({entry.cluster for entry in entries})
-    if failures and not (wanted in names if wanted not in ("", hosts.ALL) else names):
-        raise failures[0]
-    if wanted == hosts.ALL or (not wanted and (every or len(names) < 2)):
-        return names or [""]
-    if wanted in names:
-        return [wanted]
-    raise UsageError(
-        f"the stores have no backup of a cluster named {wanted!r}" if wanted else "the stores hold several clusters",
-        hint=f"use `--cluster NAME` with one of: {', '.join(names)}" if names else "name a store with `--store URL`",
-    )
+    hint = f"use `--cluster NAME` with one of: {', '.join(names)}" if names else "name a store with `--store URL`"
+
+    if wanted not in ("", hosts.ALL):
+        if wanted in names:
+            return [wanted]
+        if failures:
+            raise failures[0]
+        raise UsageError(f"the stores have no backup of a cluster named {wanted!r}", hint=hint)
+    if not names:
+        if failures:
+            raise failures[0]
+        return [""]
+    if wanted == hosts.ALL or every or len(names) == 1:
+        return names
+    raise UsageError("the stores hold several clusters", hint=hint)
