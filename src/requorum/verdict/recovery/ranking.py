@@ -1,10 +1,19 @@
-"""The order of the recovery sources. :data:`CRITERIA` is the whole of it.
+"""The order of the recovery sources. :data:`CRITERIA` defines it, and ``verdict/source_list.py`` gathers the facts.
 
 Two candidates are compared by each criterion in turn, and the first that tells them apart decides. A criterion returns a
 sort key, and the LOWER key wins: False before True, and ``-revision`` puts the highest revision first.
 
+What the criteria read from a candidate:
+
+- ``ranked_loss``: its loss as it was counted. The operator may see "unknown", if a later doubt withdrew the bound. A
+  loss is *proven* if no unread disk can add to it, and *exact* if it is not only an upper bound.
+- ``last_resort``: it is distrusted, because evidence contradicts it or because nothing confirms its replay.
+- ``member``: whose disk it starts from; empty for a backup. ``db_member`` is also empty for a WAL without a db.
+- ``end``: its replay, which runs from ``from_index`` to the entry with ``to_term`` and ``to_index``.
+
 Invariants:
 
+- "intact" and "counted-disk" separate the groups, before any criterion that applies to only some of them.
 - The order depends only on the candidates and the :class:`Facts`, never on an earlier order.
 - Nothing reorders the sources afterward, so the cross-check sees them as the operator will.
 - Coming first does not make a source safe. ``verdict/rules.py`` decides whether the operator must be asked.
@@ -111,10 +120,10 @@ def _revision_key(candidate: Candidate, facts: Facts) -> Key:
     # A backup that continues past the disks can have the same bound as they do, but it has more writes.
     if candidate.uses_backup and loss.at_most > 0 and candidate.revision > facts.disk_revision:
         return -candidate.revision
-    return 0  # otherwise, equal bounds on one timeline say more than revisions, which a bump can raise
+    return 0  # otherwise, equal bounds on one timeline say more than revisions, which a restore can raise
 
 
-_SIMPLEST_FIRST = (OWN_LOG, MERGED_LOG, BARE_DB, SNAPSHOT)
+_KINDS = (OWN_LOG, MERGED_LOG, BARE_DB, SNAPSHOT)
 
 CRITERIA = (
     # Every db is torn, and the only intact source is last week's backup.
@@ -202,7 +211,7 @@ CRITERIA = (
     ),
     Criterion(
         "surer-loss",
-        "the count of its loss is proven or exact, and the other is not",
+        "only its loss is proven or, failing that, only its count is exact",
         Group.COUNTED,
         lambda candidate, _: (not candidate.ranked_loss.proven, not candidate.ranked_loss.known_exactly),
     ),
@@ -213,9 +222,9 @@ CRITERIA = (
         Group.SALVAGED,
         lambda candidate, _: candidate.ranked_loss.at_most != 0,
     ),
-    # The losses are equal or unknown from here on. Data of another timeline must not win by its revision.
+    # The losses are equal or unknown from here on. A distrusted backup must not win by its revision.
     Criterion(
-        "same-timeline",
+        "trusted-timeline",
         "the other source may be from another timeline",
         Group.COUNTED,
         _may_be_of_another_timeline,
@@ -226,23 +235,25 @@ CRITERIA = (
         Group.ONE_TIMELINE | Group.SALVAGED,
         lambda candidate, _: candidate.ranked_loss.unknown_code == "snapshot-superseded",
     ),
-    # No disk is left to count against, so the revision is the best guide. A salvage's lost revisions are subtracted.
+    # Where losses cannot be counted, as with no disk left, the revision is the best guide. A salvage's lost revisions
+    # are subtracted. Equal counted losses on one timeline usually tie here.
     Criterion("higher-revision", "it keeps more revisions", Group.ALL, _revision_key),
     # A db with a flipped bit has the same revision as a sound copy.
     Criterion(
         "trusted",
-        "other evidence contradicts the other source",
+        "the other source is distrusted",
         Group.ONE_TIMELINE | Group.SALVAGED,
         lambda candidate, _: candidate.last_resort,
     ),
     # A WAL also has changes to leases and users, which no loss counts. A member's own needs no merge.
     Criterion(
-        "simpler-kind",
+        "kind",
         "a db with its own WAL comes before a merged WAL, a db alone and a snapshot",
         Group.ONE_TIMELINE,
-        lambda candidate, _: _SIMPLEST_FIRST.index(candidate.kind),
+        lambda candidate, _: _KINDS.index(candidate.kind),
     ),
-    # The same goes for entries after the last write. A snapshot may have no place in the WAL, so its revision goes first.
+    # A deposed leader's longer WAL was never committed, so the term outranks the index, as in raft. A snapshot may
+    # have no place in the WAL, so its revision goes first.
     Criterion(
         "later-end",
         "it ends later in the cluster's history",
@@ -270,11 +281,7 @@ CRITERIA = (
     # The surveys before and after the fence must agree, in whatever order the hosts are listed.
     Criterion("id", "the two are equally good, and its ID sorts first", Group.ALL, lambda candidate, _: candidate.id),
 )
-"""The criteria, strongest first.
-
-They read ``ranked_loss``, which is the loss as it was counted. The operator may see "unknown" instead, if a later doubt
-withdrew the bound. ``last_resort`` means that other evidence contradicts a candidate, and ``member`` is empty for a backup.
-"""
+"""The criteria, strongest first."""
 
 
 def _keys(candidate: Candidate, facts: Facts) -> list[tuple[Key, ...]]:
