@@ -3,11 +3,12 @@
 An error has these attributes:
 
 - ``message``: what failed, and where.
-- ``hint``: what to do next.
+- ``hint``: what to do next. Pass a ``Hint`` if it names a command that can stop etcd or discard data.
+- ``advice``: the hint with its commands, to pass on to another error.
+- ``leading``: the commands that come before the hint's. The first is printed as ``next:``.
 - ``changed``: what was and was not changed, if anything could have been.
 - ``code``: a stable, machine-readable name for the cause.
-- ``next``: the commands to run next, best first, without the options that select the hosts. It is empty if only
-  ``hint`` has advice.
+- ``next``: the commands to run next, best first, without the options that select the hosts.
 - ``needs``: "key" if the same request only lacks a backup's private key.
 """
 
@@ -17,6 +18,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, ClassVar, Literal
 
 from requorum.messages.error_codes import ErrorCode
+from requorum.messages.hint import Hint
 
 if TYPE_CHECKING:
     from requorum.messages.suggestion import Need, Suggestion
@@ -43,15 +45,33 @@ class RequorumError(Exception):
 
     exit_code: ClassVar[int] = 1
     default_code: ClassVar[ErrorCode] = "failed"
-    next: tuple[Suggestion, ...] = ()
+    leading: tuple[Suggestion, ...] = ()
     needs: Need = ""
 
     def __init__(self, message: str, *, hint: str = "", changed: str = "", code: ErrorCode | Literal[""] = "") -> None:
         super().__init__(message)
         self.code: ErrorCode = code or self.default_code
         self.message = message
-        self.hint = hint
+        self.advice = Hint(hint)
         self.changed = changed
+
+    @property
+    def hint(self) -> str:
+        """The text of ``advice``. Assigning a hint also replaces the commands of the old one."""
+        return str(self.advice)
+
+    @hint.setter
+    def hint(self, hint: str) -> None:
+        self.advice = Hint(hint)
+
+    @property
+    def next(self) -> tuple[Suggestion, ...]:
+        """The ``leading`` commands, then those of the hint. Assigning sets ``leading``."""
+        return tuple(dict.fromkeys((*self.leading, *self.advice.commands)))
+
+    @next.setter  # noqa: A003
+    def next(self, commands: tuple[Suggestion, ...]) -> None:
+        self.leading = commands
 
 
 class UsageError(RequorumError):

@@ -66,6 +66,16 @@ class Suggestion:
         """Return the suggestion for a command that would be refused until something is fixed."""
         return self if self.needs else replace(self, purpose=_CONDITIONS["repair"], needs="repair")
 
+    def when(self, condition: str, needs: Need = "repair") -> "Suggestion":
+        """Return the suggestion for a command that must not run until the operator has met ``condition``."""
+        return replace(self, purpose=condition, needs=needs)
+
+    def with_blank(self, placeholder: str) -> "Suggestion":
+        """Return the suggestion as one that needs a value for ``placeholder``, if that is in its arguments."""
+        if placeholder not in self.argv:
+            return self
+        return self.when(f"after you have filled in {placeholder}", "choice")
+
     def with_options(self, *words: str) -> "Suggestion":
         """Return the suggestion with more options, which go before any ``--``."""
         end = self.argv.index("--") if "--" in self.argv else len(self.argv)
@@ -81,6 +91,11 @@ def suggest(*args: str, purpose: str = "", needs: Need = "", lossless: bool = Fa
     safe = lossless or keeps or "--dry-run" in args or "--help" in args
     purpose = purpose or _CONDITIONS.get(needs, "")
     return Suggestion(argv=("requorum", *args), purpose=purpose, can_lose_data=not safe, needs=needs)
+
+
+def from_report(command: str) -> Suggestion:
+    """Return the requorum command that a report stores as a shell line."""
+    return suggest(*shellwords.split(command)[1:])
 
 
 def on_host(host: str, command: str, *, purpose: str, can_lose_data: bool) -> Suggestion:

@@ -89,6 +89,11 @@ def operand(name: str) -> str:
     return join(operands(name))
 
 
+def repeated(flag: str, values: Iterable[str]) -> tuple[str, ...]:
+    """Return the arguments that pass ``flag`` once for each value."""
+    return tuple(word for value in values for word in (flag, value))
+
+
 def literal_pattern(text: str) -> str:
     """Return a POSIX extended regular expression that matches ``text`` literally, for pkill."""
     return re.sub(r"[\\.\[()*+?{|^$]", r"\\\g<0>", text)

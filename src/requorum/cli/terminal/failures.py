@@ -7,17 +7,18 @@ from requorum.cli import log
 from requorum.cli.terminal import current_call
 from requorum.errors import Refused, RequorumError
 from requorum.messages.error_codes import ErrorCode
+from requorum.messages.hint import Hint
 from requorum.messages.suggestion import KEY_NEEDED, Suggestion, suggest
 
 
 def print_failure(err: RequorumError) -> None:
     """Print an error. If it only lacks a key or a store, ask for that before anything that its hint offers."""
-    steps = err.next
+    steps = err.leading
     if not steps and err.needs == "key" and (again := current_call.again(*KEY_NEEDED)):
         steps = (suggest(*again, needs="key"),)
     elif not steps and err.code == "store-not-read":
         steps = (suggest("backup", "list", needs="store"),)
-    print_error(err.code, err.message, err.changed, err.hint, steps, refused=isinstance(err, Refused))
+    print_error(err.code, err.message, err.changed, err.advice, steps, refused=isinstance(err, Refused))
 
 
 def print_error(
@@ -27,8 +28,8 @@ def print_error(
     from requorum.cli.terminal import console  # imported late to keep --help and --version fast
 
     if log.is_json():
-        found = current_call.complete([*steps, *current_call.marked_in(hint)], refused=refused)
-        hint = current_call.add_to_commands(hint)
+        found = current_call.complete([*steps, *_commands_in(hint)], refused=refused)
+        hint = current_call.add_to_commands(str(hint))
         log.event("error", code=code, message=message, changed=changed, hint=hint, next=[*map(asdict, found)])
         return
     for name, style, text in (
@@ -42,3 +43,14 @@ def print_error(
             console.console(err=True).print(line, *rest, sep="\n")
     for step in current_call.complete(steps[:1], refused=refused):
         console.console(err=True).print(console.styled(("next:", "bold cyan"), f" {step.line}"), soft_wrap=True)
+
+
+def _commands_in(hint: str) -> list[Suggestion]:
+    """Return the commands that a hint carries as values, and those that only its text names."""
+    values = Hint(hint).commands
+    by_argv = {value.argv: value for value in reversed(values)}
+    marked = list(current_call.marked_in(hint))
+    if all(item.argv in by_argv for item in marked):
+        return list(values)
+    # Follow the text, so that no value overtakes a harmless command that the hint names before it.
+    return [*(by_argv.get(item.argv, item) for item in marked), *values]

@@ -14,6 +14,7 @@ SENT = (
     "messages/__init__.py",
     "messages/code_tables.py",
     "messages/error_codes.py",
+    "messages/hint.py",
     "errors.py",
     "shell/__init__.py",
     "shell/shell_scripts.py",
