@@ -9,9 +9,11 @@ from requorum.evidence.advice import advice_for
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.member_state import describe_not_examined, is_examined
 from requorum.evidence.model import DbEvidence, MemberEvidence, Survey, Unknown, known
+from requorum.messages.hint import Hint, join_hints
 from requorum.messages.reasons import Reason
+from requorum.messages.suggestion import suggest
 from requorum.procedures import names, obstacles
-from requorum.shell.shellwords import join, operand, quote
+from requorum.shell.shellwords import join, operands, quote, repeated
 from requorum.verdict import model
 from requorum.verdict.checks import hidden_data, leftovers, members, packing, refusals
 from requorum.verdict.checks.live_cluster import may_be_serving
@@ -175,9 +177,10 @@ def is_down(survey: Survey) -> bool:
 
 def fence_hint(verdict: Verdict) -> str:
     """Return a hint that explains how to stop a live cluster. A recovery never stops a live cluster itself."""
-    return (
-        "to abandon the live cluster anyway, stop it with `requorum fence` (add "
-        f"`--yes --confirm {quote(verdict.cluster)}` to skip the prompt) and then plan the recovery"
+    return Hint(
+        "to abandon the live cluster anyway, stop it with ",
+        suggest("fence").when("to abandon the live cluster"),
+        f" (add `--yes --confirm {quote(verdict.cluster)}` to skip the prompt) and then plan the recovery",
     )
 
 
@@ -190,8 +193,11 @@ def _refuse_live_cluster(survey: Survey, verdict: Verdict) -> None:
             f"{', '.join(serving)} {'is' if len(serving) == 1 else 'are'} serving, but another disk may have newer "
             f"data; {'; '.join(disks_ahead)}",
             code="stopped-disk-ahead",
-            hint="do not replace or restore anything until you know which data is correct; "
-            f"{fence_hint(verdict)}. requorum reads every disk in full when it makes the plan",
+            hint=Hint(
+                "do not replace or restore anything until you know which data is correct; ",
+                fence_hint(verdict),
+                ". requorum reads every disk in full when it makes the plan",
+            ),
         )
     if verdict.all_serving and verdict.hazards:
         raise NothingToRecover(f"nothing to recover: {verdict.summary}", hint="run `requorum check` to see what to do")
@@ -201,14 +207,14 @@ def _refuse_live_cluster(survey: Survey, verdict: Verdict) -> None:
         raise Refused(
             f"cannot recover a live cluster: {describe_serving(serving)} ({verdict.summary})",
             code="cluster-live",
-            hint="run `requorum check` to inspect the running members"
+            hint=Hint("run ", suggest("check"), " to inspect the running members")
             + _unless_unexamined(survey, fence_hint(verdict)),
         )
 
 
 def _unless_unexamined(survey: Survey, advice: str) -> str:
     """Return advice that stops etcd as a further clause, or nothing if a reachable member was not examined."""
-    return f"; {advice}" if all(is_examined(member) or not member.reachable for member in survey.members) else ""
+    return Hint("; ", advice) if all(is_examined(member) or not member.reachable for member in survey.members) else ""
 
 
 def _live_cluster_hint(survey: Survey, verdict: Verdict) -> str:
@@ -223,8 +229,8 @@ def _live_cluster_hint(survey: Survey, verdict: Verdict) -> str:
     ]
     if not down:
         return advice
-    commands = " or ".join(f"`requorum member replace {operand(member.name)}`" for member in down)
-    return f"if a member does not come back up, run {commands} to replace it; {advice}"
+    commands = join_hints((suggest("member", "replace", *operands(member.name)) for member in down), " or ")
+    return Hint("if a member does not come back up, run ", commands, " to replace it; ", advice)
 
 
 def require_separate_data_dirs(survey: Survey) -> None:
@@ -341,10 +347,12 @@ def _reset_hint(survey: Survey, verdict: Verdict) -> str:
     # A host that has no etcd cannot always be matched to its voter. If the counts allow it, the missing ones were there.
     voters = [known.label(voter) for voter in verdict.unsurveyed] if len(verdict.unsurveyed) <= len(hosts) else []
     off = dict.fromkeys((*(host.name for host in survey.powered_off), *hosts, *voters))
-    command = join(["requorum", "recover", *(word for name in off for word in ("--powered-off", name))])
-    return (
-        f"if etcd was removed from {', '.join(hosts)}, as by `kubeadm reset`, run `{command}` to recover without it "
-        "(the host can stay on); otherwise, install and configure etcd there (an empty data dir is fine)"
+    command = suggest("recover", *repeated("--powered-off", off))
+    return Hint(
+        f"if etcd was removed from {', '.join(hosts)}, as by `kubeadm reset`, run ",
+        command.when("if etcd was removed from those hosts"),
+        " to recover without it (the host can stay on); otherwise, install and configure etcd there (an "
+        "empty data dir is fine)",
     )
 
 
@@ -461,9 +469,9 @@ def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str]
     for finding in verdict.findings:
         if finding.code == "snapshot-other-cluster":
             text = f"{finding.subject}: {finding.text}"
-            hint = (
-                "supply a snapshot of this cluster; if the cluster has moved to these hosts, run "
-                f"`requorum restore {operand(finding.subject)} --dry-run`"
+            hint = Hint(
+                "supply a snapshot of this cluster; if the cluster has moved to these hosts, run ",
+                suggest("restore", *operands(finding.subject), "--dry-run"),
             )
             raise Refused(text, code="snapshot-other-cluster", hint=hint)
     off = [*powered_off, *(member.name for member in survey.members if not member.reachable)]

@@ -20,12 +20,13 @@ from requorum.errors import Refused
 from requorum.evidence.key_files import HostKeys, KeyFacts, KeyFile
 from requorum.evidence.model import Survey
 from requorum.evidence.stores import cluster_in, id_in
+from requorum.messages.hint import Hint, join_hints
 from requorum.messages.long_lists import abridged
 from requorum.messages.phrases import format_count, join_names
 from requorum.messages.reasons import Reason
+from requorum.messages.suggestion import on_host, suggest
 from requorum.procedures import outlines
 from requorum.procedures.model import Plan
-from requorum.shell import shellwords
 
 _ENCRYPTION = "encryption"
 _KUBEADM = re.compile(r"/etc/kubernetes/(?:pki|ssl)/((?:etcd/)?[a-z-]+)\.crt")
@@ -223,17 +224,24 @@ def _refusal(hosts: Sequence[HostKeys], problems: Sequence[_Problem], *, restori
     certificates = [problem for problem in blocking if not problem.path.endswith((".key", "-key.pem"))] or blocking
     backup = next(host.backup for host in hosts if host.backup)
     name, backup_id = cluster_in(backup), id_in(backup)
-    get = shellwords.requorum("backup", "get", backup_id, "DIR", "--cluster", name)
-    steps = (
+    get = suggest("backup", "get", backup_id, "DIR", "--cluster", name).with_blank("DIR")
+    steps: list[str] = (
         []
         if all(problem.withheld for problem in blocking)
-        else [f"run `{get}`, and copy the CAs from DIR/secrets to the hosts"]
+        else [Hint("run ", get, ", and copy the CAs from DIR/secrets to the hosts")]
     )
     if stop := [problem.host for problem in certificates if _KUBEADM.fullmatch(problem.path) and not problem.withheld]:
-        steps.append(
-            f"on {join_names(dict.fromkeys(stop))}, run `systemctl stop kubelet`, so that etcd cannot start an empty "
-            "cluster once it has certificates"
+        stops = [
+            on_host(host, "systemctl stop kubelet", purpose="keep etcd stopped", can_lose_data=False)
+            for host in dict.fromkeys(stop)
+        ]
+        step = Hint(
+            f"on {join_names(dict.fromkeys(stop))}, run ",
+            stops[0],
+            ", so that etcd cannot start an empty cluster once it has certificates",
         )
+        step.commands = tuple(stops)  # the text names the command once for all hosts
+        steps.append(step)
     steps += dict.fromkeys(
         f"for {problem.path.rpartition('/')[2]}, {problem.remedy}"
         if _KUBEADM.fullmatch(problem.path) and not problem.withheld
@@ -245,7 +253,7 @@ def _refusal(hosts: Sequence[HostKeys], problems: Sequence[_Problem], *, restori
         "etcd would have no usable certificates: " + "; ".join(map(str, certificates)),
         code="certificate-invalid",
         changed="nothing was changed",
-        hint=f"{'; '.join(steps)}; then rerun this command, which puts back the other files{other}",
+        hint=join_hints(steps) + f"; then rerun this command, which puts back the other files{other}",
     )
 
 

@@ -17,7 +17,7 @@ from requorum.evidence.stores import MissedBackup
 from requorum.history.losses.model import LostWrites
 from requorum.history.rewind.route import Rewind
 from requorum.messages.reasons import Reason
-from requorum.shell import shellwords
+from requorum.messages.suggestion import Suggestion, suggest
 from requorum.verdict.model import Finding, Loss, Origin, RolledBackWrites, Source
 
 StepKind = Literal[
@@ -306,13 +306,18 @@ class Plan:
 
     @property
     def start_over(self) -> str:
+        """The shell command of :attr:`fresh_start`."""
+        return self.fresh_start.command
+
+    @property
+    def fresh_start(self) -> Suggestion:
         """The command that plans this recovery or restore again."""
         if self.restore is None:
-            return shellwords.requorum("recover", *self.repairs.args)
+            return suggest("recover", *self.repairs.args)
         at = ("--at", str(self.restore.at.revision)) if self.restore.at else ()
         other = ("--from-other-cluster",) if self.restore.from_other_cluster else ()
         keys = ("--replace-keys",) if self.restore.replace_keys else ()
-        return shellwords.requorum("restore", *filter(None, [self.restore.snapshot]), *at, *other, *keys)
+        return suggest("restore", *filter(None, [self.restore.snapshot]), *at, *other, *keys)
 
     @property
     def switches(self) -> bool:

@@ -5,7 +5,9 @@ from collections.abc import Collection, Sequence
 from requorum.errors import Refused
 from requorum.evidence.model import Survey
 from requorum.messages.error_codes import ErrorCode
+from requorum.messages.hint import Hint, join_hints
 from requorum.messages.long_lists import group_subjects
+from requorum.messages.suggestion import suggest
 from requorum.shell.shellwords import quote
 from requorum.verdict.checks.live_cluster import may_be_serving
 from requorum.verdict.checks.start import lacks_space_for_kubelet
@@ -58,7 +60,7 @@ def require_none(
     overrides = " ".join(f"--ignore-check {name}" for name in checks)
     ways_past = [_exclusion(survey, found, without), f"if a check is wrong about these hosts, add `{overrides}`"]
     message = "; ".join([other.message, *problems] if other else problems)
-    hint = "; ".join(filter(None, [other.hint if other else "", *fixes, *ways_past]))
+    hint = join_hints([other.advice if other else "", *fixes, *ways_past])
     code = other.code if other else code or _RELEASED_CODES.get(checks[0], "start-blocked")
     if other or any(finding.code == "certificate-unreadable" for finding in found):  # these add to the findings' fixes
         raise Refused(message, code=code, changed="nothing was changed", hint=hint)
@@ -81,8 +83,8 @@ def _fix(survey: Survey, finding: Finding) -> str:
     hints = ["put the file back first; requorum does that if a stored backup has it, and you pass `--identity FILE`"]
     hints += [f"the store {store.subject} cannot be read: {store.text}" for store in survey.stores.failures]
     if running := [member.name for member in survey.members if member.known_process and member.known_process.running]:
-        hints.append(f"etcd is still running on {', '.join(running)}, so run `requorum fence` first")
-    return "; ".join(hints)
+        hints.append(Hint(f"etcd is still running on {', '.join(running)}, so run ", suggest("fence"), " first"))
+    return join_hints(hints)
 
 
 def _exclusion(survey: Survey, found: Sequence[Finding], without: Sequence[str] | None) -> str:

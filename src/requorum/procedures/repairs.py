@@ -26,13 +26,14 @@ from requorum.evidence.kubeadm import (
     Repair,
 )
 from requorum.evidence.model import MemberEvidence, Survey, as_static_pod
+from requorum.messages.hint import Hint
 from requorum.messages.phrases import format_count, join_names
 from requorum.messages.reasons import Reason, add_warnings
+from requorum.messages.suggestion import suggest
 from requorum.procedures import gates, outlines, repair_advice
 from requorum.procedures.choices import NO_CHOICES, Choices
 from requorum.procedures.model import Plan
 from requorum.procedures.repair_advice import Problem
-from requorum.shell import shellwords
 from requorum.verdict.checks.clocks import suspected_clock_error
 from requorum.verdict.cluster.addresses import is_routable, known_addresses, suggest_addresses
 from requorum.verdict.model import Finding, Verdict
@@ -267,7 +268,7 @@ def combined_hint(survey: Survey, verdict: Verdict, choices: Choices) -> str:
     if needed == choices or (choices == NO_CHOICES and renew + len(addresses) < 2):
         return ""
     together = "the repairs must be made together: " if renew + len(addresses) > 1 else ""
-    return f"{together}run `{shellwords.requorum('recover', *needed.args)}`"
+    return Hint(f"{together}run ", suggest("recover", *needed.args))
 
 
 def notes(plan: Plan) -> Iterator[str]:

@@ -9,7 +9,9 @@ from dataclasses import replace
 from requorum.errors import Refused, UsageError
 from requorum.evidence.majority import could_not_compare
 from requorum.evidence.model import MemberEvidence, Peer, Survey, Unknown
+from requorum.messages.hint import Hint
 from requorum.messages.reasons import Reason, with_warnings
+from requorum.messages.suggestion import suggest
 from requorum.procedures import gates, names, obstacles
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.outlines import (
@@ -133,9 +135,12 @@ def _refuse_disk_ahead(survey: Survey, verdict: Verdict, name: str) -> None:
             raise Refused(
                 f"cannot replace {name}: {reason}",
                 code="stopped-disk-ahead",
-                hint=f"{stop_first}keep the disk until you know which has the correct data: the disk or the "
-                "live cluster. To abandon the disk, move its data dir aside and rerun the command. "
-                f"Alternatively, {gates.fence_hint(verdict)} (planning reads every disk in full)",
+                hint=Hint(
+                    f"{stop_first}keep the disk until you know which has the correct data: the disk or the live "
+                    "cluster. To abandon the disk, move its data dir aside and rerun the command. Alternatively, ",
+                    gates.fence_hint(verdict),
+                    " (planning reads every disk in full)",
+                ),
             )
 
 
@@ -400,7 +405,7 @@ def _require_quorum(survey: Survey, listed: Sequence[Peer], old: Peer | None, na
             f"only {len(serving)} of {len(voters)} voters are serving, but a membership change needs "
             f"{majority(len(voters))}",
             code="no-quorum",
-            hint="run `requorum recover` to recover a cluster that has lost quorum",
+            hint=Hint("run ", suggest("recover"), " to recover a cluster that has lost quorum"),
         )
     staying = len([peer for peer in serving if peer is not old])
     if staying < majority(len(voters)):

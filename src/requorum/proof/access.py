@@ -45,7 +45,7 @@ def require_root(members: Iterable[Endpoint]) -> None:
             if member.host.call(net.probe_port, member.config.endpoint):
                 member.text(["role", "list"])  # cheap, and needs the root role in every version
         except Denied as err:
-            raise Refused(err.message, code=err.code, changed="nothing was changed", hint=err.hint) from err
+            raise Refused(err.message, code=err.code, changed="nothing was changed", hint=err.advice) from err
         except (commands.ProgramError, Unreachable):
             continue
 

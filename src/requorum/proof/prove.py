@@ -19,7 +19,9 @@ from requorum.evidence.model import Peer, Unknown
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, net
 from requorum.hosts.timeouts import timeout_for_size
+from requorum.messages.hint import Hint
 from requorum.messages.reasons import Reason, add_warnings, with_warnings
+from requorum.messages.suggestion import suggest
 from requorum.proof import alarms, peer_urls, same_cluster
 from requorum.runtime.polling import attempts
 from requorum.shell import shellwords
@@ -415,6 +417,6 @@ def _common_hash(members: Sequence[Endpoint], revision: int, size: int, *, try_l
         details = ", ".join(f"{name} {digest:x}" for name, (digest, _) in hashes.items())
         raise DataMismatch(
             f"the members have different data at revision {revision} (hashes: {details})",
-            hint=f"{KEEP_DISKS_HINT}; to undo a recovery, run `requorum rollback RUN`",
+            hint=Hint(f"{KEEP_DISKS_HINT}; to undo a recovery, run ", suggest("rollback", "RUN").with_blank("RUN")),
         )
     return f"{digests.pop():x}", responses[0][1]

@@ -35,8 +35,9 @@ from requorum.history.rewind.route import Rewind, Route, Users
 from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
 from requorum.hosts.parallel import parallel_map
+from requorum.messages.hint import Hint, join_hints
 from requorum.messages.phrases import join_names
-from requorum.shell.shellwords import requorum
+from requorum.messages.suggestion import Suggestion, suggest
 from requorum.survey.compare import base_fit, merge, pairwise, wal_copies
 from requorum.survey.readers import bases as base_reader
 from requorum.survey.snapshots import archives
@@ -344,25 +345,28 @@ def out_of_reach(finder: Finder, location: str = "", snapshot: DbEvidence | None
         f"cannot reach revision {revision}: {'; '.join(reasons)}",
         code="revision-out-of-reach",
         changed="nothing was changed",
-        hint="; ".join(_hints(finder, location, below or above)),
+        hint=join_hints(_hints(finder, location, below or above)),
     )
 
 
 def _hints(finder: Finder, location: str, nearest: int) -> Iterator[str]:
-    def preview(snapshot: str, revision: int) -> str:
-        return requorum("restore", *filter(None, [snapshot]), "--at", str(revision), "--dry-run")
+    def preview(snapshot: str, revision: int) -> Suggestion:
+        return suggest("restore", *filter(None, [snapshot]), "--at", str(revision), "--dry-run")
 
     if finder.unproven:
         command = preview(finder.unproven, finder.revision)
-        yield f"to use that db anyway, run `{command}`, then repeat it without --dry-run"
+        yield Hint("to use that db anyway, run ", command, ", then repeat it without --dry-run")
     if nearest:
-        yield f"to preview revision {nearest}, run `{preview(location, nearest)}`"
+        yield Hint(f"to preview revision {nearest}, run ", preview(location, nearest))
     if not finder.clear:
-        yield "run `requorum survey` to compare the members' data"
+        yield Hint("run ", suggest("survey"), " to compare the members' data")
     if location:
         yield "omit the snapshot to search the members' files and the other backups"
     elif not finder.unproven:
-        yield f"to start from another backup, run `requorum restore FILE --at {finder.revision}`"
+        yield Hint(
+            "to start from another backup, run ",
+            suggest("restore", "FILE", "--at", str(finder.revision)).with_blank("FILE"),
+        )
 
 
 def _cause(finder: Finder, snapshot: DbEvidence | None) -> str:

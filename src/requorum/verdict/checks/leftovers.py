@@ -22,6 +22,8 @@ from requorum.evidence.model import (
     Unknown,
     is_power_run,
 )
+from requorum.messages.hint import Hint, join_hints
+from requorum.messages.suggestion import suggest
 from requorum.shell import shellwords
 from requorum.shell.shellwords import AND, quote
 from requorum.verdict.checks import found_data, hidden_data
@@ -252,10 +254,9 @@ def set_aside_paths(survey: Survey, run: str) -> str:
 
 
 def _unfinished_run_hint(run: str, records: Sequence[tuple[MemberEvidence, LeftoverRun]]) -> str:
-    quoted = quote(run)  # the name comes from a host, so it is untrusted
     if any(record.state == "rolling back" for _, record in records):
-        return f"run `requorum rollback {quoted}` to finish the rollback"
-    return f"run `requorum resume {quoted}` to continue, or `requorum rollback {quoted}` to put the data back"
+        return Hint("run ", suggest("rollback", run), " to finish the rollback")
+    return Hint("run ", suggest("resume", run), " to continue, or ", suggest("rollback", run), " to put the data back")
 
 
 def describe_moved_data(survey: Survey) -> str:
@@ -362,9 +363,7 @@ def mention_unfinished_runs(make_plan: Callable[Concatenate[Survey, P], T]) -> C
             }
             if not (runs := interrupted | _runs_holding_data(survey)):
                 raise
-            hint = "; otherwise, ".join(
-                part for part in (*(_unfinished_run_hint(*run) for run in runs.items()), err.hint) if part
-            )
+            hint = join_hints([*(_unfinished_run_hint(*run) for run in runs.items()), err.advice], "; otherwise, ")
             others = [name for name in runs if name != kwargs.get("run")]
             message = f"run {_join_abridged(others)} has not finished; {err.message}" if others else err.message
             raise Refused(message, code=err.code, hint=hint, changed=err.changed) from err

@@ -5,7 +5,9 @@ from dataclasses import replace
 
 from requorum.evidence.model import SHORT_END, STARTUP, DbEvidence, LogEvidence, MemberEvidence, Survey, Unknown, known
 from requorum.evidence.shutdown_record import RecordedDisk, ShutdownRecord
+from requorum.messages.hint import Hint
 from requorum.messages.long_lists import abridged
+from requorum.messages.suggestion import suggest
 from requorum.verdict.model import Finding
 
 
@@ -159,9 +161,10 @@ def swapped_disks_hint(survey: Survey) -> str:
     if not swapped or sorted(swapped) != sorted(swapped.values()):
         return ""
     swaps = ", ".join(f"{name} has {owner}'s disk" for name, owner in swapped.items())
-    return (
-        f"disks were swapped ({swaps}); return each disk to its original member, then try `requorum startup` "
-        "before resorting to a recovery"
+    return Hint(
+        f"disks were swapped ({swaps}); return each disk to its original member, then try ",
+        suggest("startup").blocked(),
+        " before resorting to a recovery",
     )
 
 
@@ -192,7 +195,7 @@ def findings(survey: Survey) -> Iterator[Finding]:
                 if member.status:
                     text += "; if the change was intentional, run `requorum startup --force` to accept it"
                 yield Finding(code="shutdown-mismatch", level="danger", subject=member.name, text=text)
-        if text := swapped_disks_hint(survey):
+        if text := str(swapped_disks_hint(survey)):
             yield Finding(code="disks-swapped", level="warning", subject="cluster", text=text)
         if accept_short_wals(survey) != survey:
             text = (
