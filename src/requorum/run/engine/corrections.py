@@ -7,6 +7,8 @@ import msgspec
 from requorum.deployments import kinds, rereading, surroundings
 from requorum.errors import Refused, RequorumError, Unreachable
 from requorum.hosts.parallel import parallel_map
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.procedures import correction
 from requorum.procedures.correction import Correction
 from requorum.procedures.model import Plan, PlanMember
@@ -71,13 +73,17 @@ def _read(context: Context, member: PlanMember) -> Correction | None:
 
 
 def _hint(plan: Plan, *, verified: bool) -> str:
-    resume = f"undo that edit and run `requorum resume {plan.run}`"
+    resume = Hint("undo that edit and run ", suggest("resume", plan.run).blocked())
     if verified:  # a rollback would set the clients' writes aside
-        return f"{resume}; make the edit again after the run has finished"
-    again = plan.start_over
+        return Hint(resume, "; make the edit again after the run has finished")
+    again = plan.fresh_start
     if plan.adds_member:
-        again = shellwords.requorum("member", "replace", *shellwords.operands(plan.replaced.name))
-    return (
-        f"to use the new configuration, run `requorum rollback {plan.run}`, repeat any edit that it reports as undone, "
-        f"then run `{again}`; otherwise, {resume}"
+        again = suggest("member", "replace", *shellwords.operands(plan.replaced.name))
+    return Hint(
+        "to use the new configuration, run ",
+        suggest("rollback", plan.run),
+        ", repeat any edit that it reports as undone, then run ",
+        again.when("after the previous command"),
+        "; otherwise, ",
+        resume,
     )

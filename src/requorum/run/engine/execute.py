@@ -17,6 +17,7 @@ from requorum.errors import Locked, Refused, RequorumError, StoppedMidway, Unrea
 from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.rpc.client import ConnectionLost
 from requorum.hosts.system import commands, files, net
+from requorum.messages.hint import Hint, join_hints
 from requorum.procedures import configuration
 from requorum.procedures.model import Phase, PlanMember, Step, host_of, target_of
 from requorum.proof.prove import Proof
@@ -261,11 +262,11 @@ def _phase_error(context: Context, phase: Phase, failures: list[tuple[Step, Exce
         f"{step.who or 'the cluster'}: {error_text(err).removeprefix(f'{step.who}: ')}" for step, err in failures
     )
     details = "; ".join([details, *unreachable.values()])
-    hints = dict.fromkeys(err.hint for _, err in failures if isinstance(err, RequorumError) and err.hint)
+    hints = dict.fromkeys(err.advice for _, err in failures if isinstance(err, RequorumError) and err.hint)
     return StoppedMidway(
         f"the run stopped at '{phase.title}': {details}",
         changed=f"{engine_hints.describe_changes(journal)}\nRunbook for the remaining steps: {_save_remaining_runbook(journal)}",
-        hint="; ".join(
+        hint=join_hints(
             [*hints, engine_hints.hint(journal, unavailable, engine_hints.unwritable_hosts(journal.plan, failures))]
         ),
     )
@@ -318,7 +319,7 @@ def _lock_error(
             if context.fresh
             else engine_hints.hint(context.journal, unavailable)
         )
-        hint = "; ".join(part for part in (err.hint, next_step) if part)
+        hint = join_hints([err.advice, next_step])
         return Unreachable(
             "; ".join([err.message, *unreachable.values()]), changed=err.changed or "nothing was changed", hint=hint
         )
@@ -326,11 +327,11 @@ def _lock_error(
         return err
     writable = "make sure that the member's work directory is writable by this user and has free space"
     host = [host_of(context.plan, step)]
-    next_step = "" if context.fresh else f"; {engine_hints.hint(context.journal, host, host)}"
+    next_step = "" if context.fresh else Hint("; ", engine_hints.hint(context.journal, host, host))
     return RequorumError(
         f"{step.who} could not be locked: {error_text(err)}",
         changed="nothing was changed",
-        hint=f"{writable}{next_step}",
+        hint=writable + next_step,
     )
 
 

@@ -4,6 +4,8 @@ import errno
 from collections.abc import Collection, Sequence
 
 from requorum.errors import Unreachable
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.procedures import skip_host
 from requorum.procedures.model import Plan, Step, host_of
 from requorum.run.engine import registry, staging
@@ -11,7 +13,7 @@ from requorum.run.hooks import journal as hooks_journal
 from requorum.run.state import journal as journals
 from requorum.run.state.journal import Journal
 from requorum.run.support.member_api import QuorumLost
-from requorum.shell.shellwords import quote
+from requorum.shell.shellwords import join, quote, repeated
 
 UNWRITABLE_ERRNOS = (errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.EIO)
 
@@ -131,16 +133,17 @@ def skip_blocker(journal: Journal, hosts: Collection[str]) -> str:
 
 def hint_after_promotion(journal: Journal, unavailable: Collection[str] = ()) -> str:
     """Return the hint for a replacement that cannot be rolled back because the new member is already a voter."""
-    resume = f"requorum resume {journal.plan.run}"
+    resume = suggest("resume", journal.plan.run)
     if not unavailable:
-        return f"run `{resume}` to continue"
-    resume_later = (
-        f"once {', '.join(unavailable)} {'is' if len(unavailable) == 1 else 'are'} working again, run `{resume}`"
+        return Hint("run ", resume, " to continue")
+    resume_later = Hint(
+        f"once {', '.join(unavailable)} {'is' if len(unavailable) == 1 else 'are'} working again, run ",
+        resume.when("after the hosts are back", "host"),
     )
     if skip_blocker(journal, unavailable):
         return resume_later
-    flags = "".join(f" --without {quote(host)}" for host in unavailable)
-    return f"{resume_later}; otherwise, run `{resume}{flags}` to continue with the other hosts"
+    flags = repeated("--without", unavailable)
+    return Hint(resume_later, "; otherwise, run ", resume.with_options(*flags), " to continue with the other hosts")
 
 
 def hint_before_changes(plan: Plan, unavailable: Collection[str]) -> str:
@@ -148,17 +151,18 @@ def hint_before_changes(plan: Plan, unavailable: Collection[str]) -> str:
 
     Return an empty string for a recovery that cannot continue without those hosts.
     """
-    flags = "".join(f" --powered-off {quote(host)}" for host in unavailable)
+    flags = repeated("--powered-off", unavailable)
     verb = "is" if len(unavailable) == 1 else "are"
     if plan.kind == "replace member" or plan.switches:
         rerun = f"once {', '.join(unavailable)} {verb} back, rerun this command"
         enough = not skip_host.skip_blocker(plan, unavailable, moved=False, established=False)
-        return f"{rerun}; to continue with the other hosts, add `{flags.lstrip()}`" if enough else rerun
+        return f"{rerun}; to continue with the other hosts, add `{join(flags)}`" if enough else rerun
     if skip_host.skip_blocker(plan, unavailable, moved=False, established=False):
         return ""
-    return (
-        f"if you are sure that {', '.join(unavailable)} {verb} powered off, run `{plan.start_over}{flags}` to continue with "
-        "the other hosts"
+    return Hint(
+        f"if you are sure that {', '.join(unavailable)} {verb} powered off, run ",
+        plan.fresh_start.with_options(*flags).when("if the hosts are powered off"),
+        " to continue with the other hosts",
     )
 
 
@@ -171,74 +175,107 @@ def hint(journal: Journal, unavailable: Collection[str] = (), unwritable: Collec
     run, names = journal.plan.run, ", ".join(unavailable)
     hooks_left = journal.state == journals.FINISHED and not journal.successor and hooks_journal.pending(journal)
     hooks = (
-        (f"use `requorum hooks {run}` to run the remaining hooks (this machine has no record that they succeeded); ")
+        (
+            Hint(
+                "use ",
+                suggest("hooks", run),
+                " to run the remaining hooks (this machine has no record that they succeeded); ",
+            )
+        )
         if hooks_left
         else ""
     )
     if journal.plan.switches:
         return hooks + _power_hint(journal, unavailable)
     if journal.state == journals.ROLLING_BACK:
-        return f"run `requorum rollback {run}` to continue the rollback"
+        return Hint("run ", suggest("rollback", run), " to continue the rollback")
     if journal.state == journals.FINISHED and journal.plan.kind == "replace member":
-        return f"{hooks}run `requorum cleanup {run}` to delete the run's snapshot and any set-aside data"
+        return Hint(hooks, "run ", suggest("cleanup", run), " to delete the run's snapshot and any set-aside data")
     if journal.state == journals.FINISHED:
-        return (
-            f"{hooks}run `requorum rollback {run}` to undo the run, or `requorum cleanup {run}` to keep its "
-            "result and delete the old data"
+        return Hint(
+            hooks,
+            "run ",
+            suggest("rollback", run),
+            " to undo the run, or ",
+            suggest("cleanup", run),
+            " to keep its result and delete the old data",
         )
     if journal.state == journals.ROLLED_BACK and journal.discarded:
-        return (
-            f"the rollback set newer data aside; run `requorum rollback {run} --undo` to restore that data, or "
-            "`requorum recover` to start a new recovery without it"
+        return Hint(
+            "the rollback set newer data aside; run ",
+            suggest("rollback", run, "--undo"),
+            " to restore that data, or ",
+            suggest("recover"),
+            " to start a new recovery without it",
         )
     if journal.state == journals.ROLLED_BACK:
-        return (
-            f"run `{journal.plan.start_over}` to start a new recovery, or `requorum cleanup {run}` to delete this run's "
-            "set-aside data"
+        return Hint(
+            "run ",
+            journal.plan.fresh_start,
+            " to start a new recovery, or ",
+            suggest("cleanup", run),
+            " to delete this run's set-aside data",
         )
     if any(step.kind == "promote" and step.id in journal.done for phase in journal.plan.phases for step in phase.steps):
         return hint_after_promotion(journal, unavailable)
-    resume, rollback = f"requorum resume {run}", f"requorum rollback {run}"
+    resume, rollback = suggest("resume", run), suggest("rollback", run)
     if not unavailable:
-        return f"run `{resume}` to continue, or `{rollback}` to roll back"
-    resume_later = f"once {names} {'is' if len(unavailable) == 1 else 'are'} working again, run `{resume}`"
+        return Hint("run ", resume, " to continue, or ", rollback, " to roll back")
+    resume_later = Hint(
+        f"once {names} {'is' if len(unavailable) == 1 else 'are'} working again, run ",
+        resume.when("after the hosts are back", "host"),
+    )
     remaining = [member for member in journal.plan.members if member.host not in unavailable]
     if not remaining:
-        return f"{resume_later} to continue, or `{rollback}` to roll back"
-    partial_rollback = f"`{rollback}` to roll back the available hosts (rerun it later for the rest)"
+        return Hint(resume_later, " to continue, or ", rollback, " to roll back")
+    partial_rollback = Hint(rollback, " to roll back the available hosts (rerun it later for the rest)")
     # A new recovery can still read an unwritable disk, so it loses less than resuming without that host.
     source_readable = staging.builds_on(journal, unwritable) and not registry.data_moved(journal)
     if not skip_blocker(journal, unavailable) and not source_readable:
-        flags = "".join(f" --without {quote(host)}" for host in unavailable)
-        return (
-            f"{resume_later}; otherwise, run `{resume}{flags}` to continue with the other hosts, or {partial_rollback}"
+        flags = repeated("--without", unavailable)
+        return Hint(
+            resume_later,
+            "; otherwise, run ",
+            resume.with_options(*flags),
+            " to continue with the other hosts, or ",
+            partial_rollback,
         )
     quorum_holds = journal.plan.kind == "replace member" and (
         unwritable or (journal.plan.adds_member and journal.plan.replaced.host in unavailable)
     )
     if len(remaining) * 2 > len(journal.plan.members) and not quorum_holds:
-        flags = "".join(
-            f" --{'without' if host in unwritable else 'powered-off'} {quote(host)}" for host in unavailable
+        flags = ()
+        for host in unavailable:
+            flags += ("--without" if host in unwritable else "--powered-off", host)
+        return Hint(
+            resume_later,
+            "; otherwise, run ",
+            partial_rollback,
+            ", then run ",
+            journal.plan.fresh_start.with_options(*flags).when("after the previous command"),
+            " to start over with the available hosts",
         )
-        return (
-            f"{resume_later}; otherwise, run {partial_rollback}, then run `{journal.plan.start_over}{flags}` to "
-            "start over with the available hosts"
-        )
-    return f"{resume_later}; otherwise, run {partial_rollback}"
+    return Hint(resume_later, "; otherwise, run ", partial_rollback)
 
 
 def _power_hint(journal: Journal, unavailable: Collection[str]) -> str:
     run = journal.plan.run
     if journal.state:
-        return (
-            "run `requorum startup` to start the cluster, or `requorum shutdown` to stop it (add --poweroff to "
-            "power off the machines too)"
+        return Hint(
+            "run ",
+            suggest("startup"),
+            " to start the cluster, or ",
+            suggest("shutdown"),
+            " to stop it (add --poweroff to power off the machines too)",
         )
     flags = " ".join(f"--without {quote(host)}" for host in unavailable)
     skip_note = f" (add `{flags}` to use only the other hosts)" if unavailable else ""
     if journal.plan.kind == "startup":
-        return f"run `requorum resume {run}` to recheck the disks and continue{skip_note}"
-    return (
-        f"run `requorum resume {run}` to continue{skip_note}, or `requorum rollback {run}` to cancel the shutdown "
-        "and restart the cluster"
+        return Hint("run ", suggest("resume", run), f" to recheck the disks and continue{skip_note}")
+    return Hint(
+        "run ",
+        suggest("resume", run),
+        f" to continue{skip_note}, or ",
+        suggest("rollback", run),
+        " to cancel the shutdown and restart the cluster",
     )

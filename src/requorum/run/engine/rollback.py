@@ -11,6 +11,8 @@ from typing import Any
 
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway, UsageError
 from requorum.hosts.parallel import parallel_map
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan, PlanMember, Step, StepKind, host_of, target_of
 from requorum.run.engine import execute, hints, registry, strays
 from requorum.run.state import journal as journals
@@ -39,12 +41,18 @@ def require_reversible(context: Context) -> None:
     # voter.
     if plan.adds_member and journal.state != journals.ROLLING_BACK and _is_promoted(context):
         finish = (
-            "" if journal.state == journals.FINISHED else f"{hints.hint_after_promotion(journal, [*journal.absent])}; "
+            ""
+            if journal.state == journals.FINISHED
+            else Hint(hints.hint_after_promotion(journal, [*journal.absent]), "; ")
         )
         raise Refused(
             f"the replacement of {plan.replaced.name} cannot be rolled back: the new member is already a voter",
             code="irreversible",
-            hint=f"{finish}the set-aside data is kept until you run `requorum cleanup {plan.run}`",
+            hint=Hint(
+                finish,
+                "the set-aside data is kept until you run ",
+                suggest("cleanup", plan.run).when("after the run has finished"),
+            ),
         )
 
 
@@ -192,7 +200,10 @@ def _require_strays_stopped(context: Context, skipped: dict[str, str]) -> None:
         raise StoppedMidway(
             f"a member that could not be rolled back is still responding at {url} ({'; '.join(skipped.values())})",
             changed="the other members were reverted to their original data and remain fenced",
-            hint=f"stop that member's etcd or power off its host, then run `requorum rollback {journal.plan.run}`",
+            hint=Hint(
+                "stop that member's etcd or power off its host, then run ",
+                suggest("rollback", journal.plan.run).blocked(),
+            ),
         )
 
 

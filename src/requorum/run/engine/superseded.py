@@ -5,6 +5,8 @@ from dataclasses import dataclass
 
 from requorum.deployments import kinds as deployments
 from requorum.errors import Refused
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.procedures.model import PlanMember
 from requorum.run.engine import registry, rollback
 from requorum.run.history import data_extent, writes
@@ -13,7 +15,7 @@ from requorum.run.history.run_order import LaterRun
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import verify
 from requorum.run.support.context import Context
-from requorum.shell.shellwords import quote
+from requorum.shell.shellwords import repeated
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,13 +73,17 @@ def by_data(context: Context, current: Sequence[DataExtent]) -> Superseded | Non
 def refusal(run: str, superseded: Superseded) -> Refused:
     """Return the error for an attempt to roll back a superseded run."""
     if superseded.remaining_hosts:
-        flags = "".join(f" --without {quote(host)}" for host in superseded.hosts)
-        hint = f"run `requorum rollback {run}{flags}` to roll back only {', '.join(superseded.remaining_hosts)}"
+        flags = repeated("--without", superseded.hosts)
+        hint = Hint(
+            "run ", suggest("rollback", run, *flags), f" to roll back only {', '.join(superseded.remaining_hosts)}"
+        )
     elif superseded.first and not superseded.hosts:
-        hint = f"to undo the newer run as well, first run `requorum rollback {quote(superseded.first)}`"
+        hint = Hint("to undo the newer run as well, first run ", suggest("rollback", superseded.first))
     else:
-        hint = (
-            f"this run can no longer be rolled back; use `requorum cleanup {run}` to delete the data that it set aside"
+        hint = Hint(
+            "this run can no longer be rolled back; use ",
+            suggest("cleanup", run),
+            " to delete the data that it set aside",
         )
     return Refused(
         f"run {run} {superseded.why}; rolling it back would take the cluster's newer data out of service",

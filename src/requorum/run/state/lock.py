@@ -21,10 +21,11 @@ from requorum.errors import Locked, RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.remote import RemoteConnection
 from requorum.hosts.system import files, flock, processes
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import Suggestion, on_host, suggest
 from requorum.procedures.model import PlanMember
 from requorum.run.state import formats, journal
 from requorum.shell import shellwords
-from requorum.shell.shellwords import quote
 
 _BAD_LOCK_HINT = (
     "use `requorum status` to check whether a run is in progress; if not, delete the lock file and try again"
@@ -265,29 +266,42 @@ def _require_holder_dead(lock: dict[str, Any], run: str, *, take_over: bool, com
     if needs_take_over(lock) and not take_over:
         raise Locked(
             f"run {run} is locked by {lock.get('holder')} (pid {lock.get('pid')}, epoch {lock.get('epoch')})",
-            hint=f"if you are sure that the process has exited, run `{shellwords.requorum(command, run, '--take-over')}`",
+            hint=Hint(
+                "if you are sure that the process has exited, run ",
+                suggest(command, run, "--take-over").when("if the run's process has exited"),
+            ),
         )
 
 
 def _unlock_hint(host: Connection, member: PlanMember, run: str) -> str:
     """Return a hint for clearing the lock that ``run`` holds on a member."""
     if not (journal.is_run_name(run) and host.call(files.check_exists, path_of(member).with_name(run) / "plan.json")):
-        resume, remove = (
-            shellwords.join(("requorum", "resume", run, "-i")),
-            shellwords.join(("rm", str(path_of(member)))),
-        )
-        return (
-            f"{member.host} has the run's lock file but not its plan; try `{resume} INVENTORY`. If the run's "
-            f"process has exited and no host has a record of the run, delete the lock file with `{remove}` on "
-            f"{member.host}"
+        resume = suggest("resume", run, "-i", "INVENTORY").with_blank("INVENTORY")
+        remove = removal(member.host, path_of(member))
+        return Hint(
+            f"{member.host} has the run's lock file but not its plan; try ",
+            resume,
+            ". If the run's process has exited and no host has a record of the run, delete the lock file with ",
+            remove,
+            f" on {member.host}",
         )
     if is_power_run(run):
-        return (
-            "wait for that run to finish; if you are sure that its process has exited, run "
-            "`requorum startup --take-over` or `requorum shutdown --take-over`"
+        return Hint(
+            "wait for that run to finish; if you are sure that its process has exited, run ",
+            suggest("startup", "--take-over").when("if the run's process has exited"),
+            " or ",
+            suggest("shutdown", "--take-over").when("if the run's process has exited"),
         )
-    flags, run = "" if journal.exists_locally(run) else " -i INVENTORY", quote(run)
-    return f"run `requorum resume {run}{flags}` to continue that run, or `requorum rollback {run}{flags}` to undo it"
+    flags = () if journal.exists_locally(run) else ("-i", "INVENTORY")
+    resume = suggest("resume", run, *flags).with_blank("INVENTORY")
+    rollback = suggest("rollback", run, *flags).with_blank("INVENTORY")
+    return Hint("run ", resume, " to continue that run, or ", rollback, " to undo it")
+
+
+def removal(host: str, path: Path) -> Suggestion:
+    """Return the command that deletes a lock file. If its run is still alive, two runs could then change the data."""
+    command = on_host(host, shellwords.join(("rm", path)), purpose="delete the lock file", can_lose_data=True)
+    return command.when("if the run's process has exited")
 
 
 def _is_held_by_this_process(lock: dict[str, Any]) -> bool:

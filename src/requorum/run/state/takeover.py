@@ -23,10 +23,12 @@ from requorum.hosts.parallel import parallel_map
 from requorum.hosts.ssh.address import HERE
 from requorum.hosts.system import files, systemd
 from requorum.inventory.inventory import Host, Inventory
+from requorum.messages.hint import Hint, join_hints
+from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan, PlanHost, PlanMember
 from requorum.run.state import formats, lock
 from requorum.run.state import journal as journals
-from requorum.shell.shellwords import operand, quote
+from requorum.shell.shellwords import operands, quote
 from requorum.survey.member import binaries
 from requorum.survey.readers import disk_layout
 
@@ -89,12 +91,20 @@ def _no_majority_error(
             host for host, path in locks.items() if lock.read_at(connections[host], path).get("run") == plan.run
         ]
         replaced = next((member.name for member in plan.members if member.role == "replace"), "")
-        retry_command = f"requorum member replace {operand(replaced)}" if replaced else plan.start_over
-        remove_commands = ", ".join(f"`rm {quote(str(locks[host]))}` on {host}" for host in locked_hosts)
+        retry_command = suggest("member", "replace", *operands(replaced)) if replaced else plan.fresh_start
+        remove_commands = join_hints(
+            (Hint(lock.removal(host, locks[host]), f" on {host}") for host in locked_hosts), ", "
+        )
         hint = "this usually means that the run crashed while locking its members, before it changed anything; " + (
-            f"if that requorum process has exited, run {remove_commands}, then `{retry_command}`"
+            Hint(
+                "if that requorum process has exited, run ",
+                remove_commands,
+                ", then ",
+                retry_command.when("after the previous command"),
+                first=suggest("status"),
+            )
             if locked_hosts
-            else f"run `{retry_command}` to start over"
+            else Hint("run ", retry_command, " to start over")
         )
     elif {host.name for host in plan.hosts} <= {*names}:
         hint = (

@@ -11,6 +11,8 @@ from requorum.evidence.member_state import State, state_from
 from requorum.evidence.model import Peer
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.parallel import parallel_map
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.procedures import gates
 from requorum.procedures.model import Plan, PlanMember
 from requorum.run.support.context import Context
@@ -53,14 +55,22 @@ def refuse_if_live(context: Context, members: Sequence[PlanMember], changed: str
     if alive:
         has_changes = bool(changed)
         rollback_hint = (
-            f" (run `requorum rollback {context.plan.run}` to undo the changes made so far)" if has_changes else ""
+            Hint(" (run ", suggest("rollback", context.plan.run), " to undo the changes made so far)")
+            if has_changes
+            else ""
         )
         raise (Refused if has_changes else ClusterLive)(
             f"{describe_serving(alive)}; refusing to stop a live cluster for a recovery",
             code="cluster-live",
             changed=changed or "nothing was stopped or changed",
-            hint="run `requorum check` to inspect the live cluster. To abandon its current state and recover "
-            f"anyway, stop the cluster with `requorum fence`, then make a new plan{rollback_hint}",
+            hint=Hint(
+                "run ",
+                suggest("check"),
+                " to inspect the live cluster. To abandon its current state and recover anyway, stop the cluster with ",
+                suggest("fence").when("to abandon the live cluster"),
+                ", then make a new plan",
+                rollback_hint,
+            ),
         )
 
 

@@ -18,11 +18,12 @@ from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.location import Location, parse_location
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system.files import list_dir
+from requorum.messages.hint import Hint, join_hints
 from requorum.messages.long_lists import abridged
+from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan
 from requorum.run.support.context import Context
 from requorum.runtime.state import state_directory
-from requorum.shell.shellwords import quote
 from requorum.verdict.model import Verdict
 
 
@@ -84,20 +85,21 @@ def builder_note(plan: Plan) -> str:
     )
 
 
-def replan_hint(plan: Plan, verdict: Verdict) -> str:
+def replan_hint(plan: Plan, verdict: Verdict) -> Hint:
     """Return the hint to show when a full read of the copied dbs and WALs contradicts the plan.
 
     The files were copied from hosts without Python. Planning cannot read those hosts' dbs in full, so simply planning
     again would produce the same plan.
     """
-    rollback_hint = f"run `requorum rollback {plan.run}` to lift the fences"
+    rollback_hint = Hint("run ", suggest("rollback", plan.run), " to lift the fences")
     python_hint = (
         f"install python3 on {', '.join(plan.without_python)} so that requorum can read the dbs in full when it "
         "makes a new plan"
     )
-    choices = " or ".join(f"`requorum recover --source {quote(source.id)}`" for source in verdict.sources[:3])
-    return f"{rollback_hint}; then {python_hint}" + (
-        f", or run {choices} to choose which data to keep" if choices else ""
+    recoveries = [suggest("recover", "--source", source.id) for source in verdict.sources[:3]]
+    choices = join_hints((command.when("after the rollback") for command in recoveries), " or ")
+    return Hint(rollback_hint, f"; then {python_hint}") + (
+        Hint(", or run ", choices, " to choose which data to keep") if choices else ""
     )
 
 

@@ -16,7 +16,9 @@ from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.hosts.system import commands, processes
 from requorum.kubernetes.kubectl import Kubectl
+from requorum.messages.hint import Hint
 from requorum.messages.reasons import Reason, add_warnings
+from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan, PlanHost, PlanMember
 from requorum.proof import prove
 from requorum.proof.kubernetes import kubectl_for
@@ -164,7 +166,7 @@ def restarted_error(names: Sequence[str]) -> RequorumError:
     """Return the error for members that are running again after being stopped."""
     return RequorumError(
         f"etcd restarted unexpectedly on {', '.join(names)}",
-        hint="if a supervisor is restarting etcd, run `requorum shutdown --hold --force` to fence it",
+        hint=Hint("if a supervisor is restarting etcd, run ", suggest("shutdown", "--hold", "--force"), " to fence it"),
     )
 
 

@@ -12,11 +12,12 @@ from requorum.history.rewind.route import Route
 from requorum.hosts import transfer
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import files
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.procedures import restore
 from requorum.procedures.model import PlanMember
 from requorum.run.support import mirrors
 from requorum.run.support.context import Context
-from requorum.shell import shellwords
 from requorum.survey.snapshots import archives
 from requorum.verdict.model import Verdict
 from requorum.workbench.rewind import write_db
@@ -40,13 +41,13 @@ def require_archived_route(
     """
     snapshot = restore.usable_snapshot(finder.survey, verdict, backup)
     archive = archives.read(finder.files, backup, index)
-    alone = f"to restore only the backup, run `{shellwords.requorum('restore', backup)}`"
+    alone = Hint("to restore only the backup, run ", suggest("restore", backup))
     if archive.unread:
         error = RequorumError(
             f"cannot open the WAL archive after {backup}: {archive.problem}",
             code="store-failed" if archive.unread == "store-failed" else "backup-not-unpacked",
             changed=restore.UNCHANGED,
-            hint=f"rerun the command once it can be opened; {alone}",
+            hint=Hint("rerun the command once it can be opened; ", alone),
         )
         error.needs = "key" if archive.unread in KEY_CODES else ""
         raise error

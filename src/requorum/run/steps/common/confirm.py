@@ -4,6 +4,8 @@ from dataclasses import dataclass
 
 from requorum.errors import StoppedMidway
 from requorum.evidence.revision_bumps import format_max_writes
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.procedures import discarded, restore
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import QUOTA_NOTE
@@ -43,8 +45,13 @@ def do(context: Context, _: None) -> Confirmed:
             "the operation was not confirmed",
             code="not-confirmed",
             changed=f"{state}; no member's data was changed",
-            hint=f"run `requorum resume {context.plan.run}` to be asked again, or "
-            f"`requorum rollback {context.plan.run}` to {undo}",
+            hint=Hint(
+                "run ",
+                suggest("resume", context.plan.run),
+                " to be asked again, or ",
+                suggest("rollback", context.plan.run),
+                f" to {undo}",
+            ),
         )
     return Confirmed(confirmed=context.plan.cluster)
 

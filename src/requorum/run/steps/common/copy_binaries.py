@@ -13,6 +13,8 @@ from requorum.etcd.binaries import Binaries
 from requorum.hosts import transfer
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import files
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan, PlanMember, work_dir_of
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
@@ -73,8 +75,10 @@ def _find_donor(context: Context, minor: str) -> tuple[Connection, Binaries]:
             return context.host(member), member.tools
     raise RequorumError(
         f"no host has the binaries of etcd {minor}",
-        hint=f"put etcd and etcdctl {minor} in a directory on this machine, and run "
-        f"`requorum resume {context.plan.run} --etcd-dir DIR`",
+        hint=Hint(
+            f"put etcd and etcdctl {minor} in a directory on this machine, and run ",
+            suggest("resume", context.plan.run, "--etcd-dir", "DIR").with_blank("DIR"),
+        ),
     )
 
 

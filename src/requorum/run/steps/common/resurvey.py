@@ -21,7 +21,9 @@ from requorum.history.rewind.route import Route
 from requorum.hosts.connection import Connections
 from requorum.hosts.location import origin_of
 from requorum.inventory.inventory import Host, Inventory
+from requorum.messages.hint import Hint
 from requorum.messages.reasons import reasons_of, with_warnings
+from requorum.messages.suggestion import suggest
 from requorum.procedures import discarded, effective_plan, key_files, names, obstacles, restore
 from requorum.procedures.effective_plan import ResurveyResult
 from requorum.procedures.model import Plan
@@ -34,7 +36,7 @@ from requorum.run.steps.restore import build_snapshot
 from requorum.run.support import lost_writes, mirrors, rewind
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
-from requorum.shell.shellwords import Line, comment, line, quote
+from requorum.shell.shellwords import Line, comment, line, repeated
 from requorum.survey import gather
 from requorum.survey.compare import pairwise
 from requorum.survey.snapshots.stored import StoredBackups
@@ -66,19 +68,26 @@ def do(context: Context, _: None) -> ResurveyResult:
     verdict = decide_again(agreed, survey)
     changed = f"etcd is fenced on {', '.join(member.name for member in context.members)}; no member's data was changed"
     changed += "; certificates and keys from the backup are in place" if agreed.key_files else ""
-    hint = (
-        f"run `requorum rollback {agreed.run}` to lift the fences, then make a new plan from the current state of "
-        "the disks"
+    hint = Hint(
+        "run ",
+        suggest("rollback", agreed.run),
+        " to lift the fences, then make a new plan from the current state of the disks",
     )
-    if flags := "".join(f" --powered-off {quote(host)}" for host in context.journal.left_out):
-        hint = (
-            f"run `requorum rollback {agreed.run}` to lift the fences, then `{agreed.start_over}{flags}` to start "
-            "over without the skipped hosts"
+    if flags := repeated("--powered-off", context.journal.left_out):
+        hint = Hint(
+            "run ",
+            suggest("rollback", agreed.run),
+            " to lift the fences, then ",
+            agreed.fresh_start.with_options(*flags).when("after the previous command"),
+            " to start over without the skipped hosts",
         )
     elif agreed.restore or any(item.failure for item in survey.salvaged):
-        hint = (
-            f"fix the problem and run `requorum resume {agreed.run}`, or run `requorum rollback {agreed.run}` to lift "
-            "the fences"
+        hint = Hint(
+            "fix the problem and run ",
+            suggest("resume", agreed.run).blocked(),
+            ", or run ",
+            suggest("rollback", agreed.run),
+            " to lift the fences",
         )
     elif agreed.without_python:
         hint = mirrors.replan_hint(agreed, verdict)
@@ -88,9 +97,15 @@ def do(context: Context, _: None) -> ResurveyResult:
         if context.check_resurvey:
             context.check_resurvey(survey, current)
     except Obstructed as err:  # some checks, such as that of the ports, can be made only while etcd is stopped
-        rollback = f"run `requorum rollback {agreed.run}` to lift the fences, and start over"
+        rollback = Hint("run ", suggest("rollback", agreed.run), " to lift the fences, and start over")
         fixes = err.fixes + _parked_note(context, verdict)
-        hint = f"{fixes}; then run `requorum resume {agreed.run}`. Otherwise, {rollback}; {err.ways_past}"
+        hint = Hint(
+            f"{fixes}; then run ",
+            suggest("resume", agreed.run).blocked(),
+            ". Otherwise, ",
+            rollback,
+            f"; {err.ways_past}",
+        )
         raise Refused(err.message, code=err.code, changed=changed, hint=hint) from err
     except RequorumError as err:
         raise Refused(
@@ -117,8 +132,12 @@ def do(context: Context, _: None) -> ResurveyResult:
             f"predicted: {'; '.join(regressions)}",
             code="plan-weaker",
             changed=changed,
-            hint=f"{hint}. Alternatively, run `requorum resume {agreed.run}` in a terminal, without --yes, to "
-            "review and confirm the updated plan",
+            hint=Hint(
+                hint,
+                ". Alternatively, run ",
+                suggest("resume", agreed.run),
+                " in a terminal, without --yes, to review and confirm the updated plan",
+            ),
         )
     return ResurveyResult(
         verdict=verdict.kind,

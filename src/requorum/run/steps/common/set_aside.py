@@ -5,6 +5,8 @@ from pathlib import Path
 
 from requorum.errors import RequorumError
 from requorum.hosts.system import files, member_files
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan, PlanMember, dir_pairs
 from requorum.run.support.context import Context, move_in, move_out, parts, require_fenced
 from requorum.run.support.manual_commands import move_commands
@@ -56,8 +58,12 @@ def undo(context: Context, member: PlanMember) -> None:
         raise RequorumError(
             f"{member.name}: the set-aside file {missing[0].split()[0]} was not restored (total files not "
             f"restored: {len(missing)})",
-            hint=f"look for the file under {context.work_dir(member)}; nothing in that directory is deleted until "
-            f"you run `requorum cleanup {context.plan.run}`",
+            hint=Hint(
+                f"look for the file under {context.work_dir(member)}; nothing in that directory is deleted until "
+                "you run ",
+                suggest("cleanup", context.plan.run).blocked(),
+                first=suggest("status"),
+            ),
         )
     if host.call(files.check_exists, marker):
         host.call(files.remove_if_empty, Path(member.place.data_dir))

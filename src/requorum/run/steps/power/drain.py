@@ -7,8 +7,10 @@ from requorum.errors import RequorumError
 from requorum.hosts.parallel import parallel_map, process_limit
 from requorum.kubernetes import nodes
 from requorum.kubernetes.kubectl import Kubectl
+from requorum.messages.hint import Hint
 from requorum.messages.long_lists import abridged_warnings
 from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
+from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan
 from requorum.run.steps.power import cordon
 from requorum.run.support import power
@@ -43,7 +45,8 @@ def do(context: Context, _: None) -> Outcome:
     )
     if context.yes or not context.ask(question):
         raise RequorumError(
-            "; ".join(warnings), hint="run `requorum shutdown` without --drain to shut down without evicting these pods"
+            "; ".join(warnings),
+            hint=Hint("run ", suggest("shutdown"), " without --drain to shut down without evicting these pods"),
         )
     return outcome
 

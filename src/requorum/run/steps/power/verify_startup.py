@@ -4,7 +4,9 @@ from dataclasses import dataclass
 
 from requorum.errors import RequorumError
 from requorum.evidence.shutdown_record import ShutdownRecord
+from requorum.messages.hint import Hint
 from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
+from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan
 from requorum.proof import prove
 from requorum.proof.prove import Proof
@@ -68,8 +70,10 @@ def _matches_record(member: Endpoint, proof: Proof, record: ShutdownRecord) -> b
         raise RequorumError(
             f"the cluster's hash at revision {record.hash_revision} is {current_hash}, but it was "
             f"{record.hash} at shutdown",
-            hint="do not wipe any disk; if the cluster was deliberately restored or upgraded, run "
-            "`requorum startup --force`",
+            hint=Hint(
+                "do not wipe any disk; if the cluster was deliberately restored or upgraded, run ",
+                suggest("startup", "--force").when("if the data was changed on purpose"),
+            ),
         )
     return True
 

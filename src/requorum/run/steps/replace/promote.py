@@ -5,13 +5,15 @@ from dataclasses import dataclass
 
 from requorum.errors import RequorumError, StoppedMidway
 from requorum.evidence.model import known
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan
 from requorum.run.support import member_api
 from requorum.run.support.context import Context
 from requorum.run.support.manual_commands import etcdctl_argv
 from requorum.run.support.step_type import StepType
 from requorum.runtime.polling import attempts
-from requorum.shell.shellwords import Line, line, operand
+from requorum.shell.shellwords import Line, line, operands
 from requorum.survey.member import status as member_status
 from requorum.survey.member.endpoint import Denied
 
@@ -45,7 +47,9 @@ def do(context: Context, _: None) -> Promoted:
                         f"{learner.name} is still a learner, and cannot be promoted because it was excluded "
                         "from the run",
                         changed="the other members are serving; the old data is kept",
-                        hint=f"run `requorum rollback {context.plan.run}` to remove the new member from the cluster",
+                        hint=Hint(
+                            "run ", suggest("rollback", context.plan.run), " to remove the new member from the cluster"
+                        ),
                     )
                 member_api.change_membership(context, "member", "promote", f"{peer.id:x}")
             break
@@ -65,8 +69,12 @@ def do(context: Context, _: None) -> Promoted:
         raise StoppedMidway(
             f"{learner.name} is no longer a member: it was removed outside this run",
             changed="the member's old data was set aside and has not been deleted",
-            hint=f"to add the member again, run `requorum rollback {context.plan.run}`, then "
-            f"`requorum member replace {operand(learner.name)}`",
+            hint=Hint(
+                "to add the member again, run ",
+                suggest("rollback", context.plan.run),
+                ", then ",
+                suggest("member", "replace", *operands(learner.name)).when("after the previous command"),
+            ),
         )
     return Promoted(id=f"{peer.id:x}", seconds=round(time.monotonic() - started_at, 1))
 

@@ -17,6 +17,8 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import in_background
 from requorum.hosts.system import files, mounts
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan, PlanMember, dir_pairs, snap_work_dir_of, stored_trees, work_dir_of
 from requorum.run.state.journal import Journal
 from requorum.run.steps.restore import build_snapshot
@@ -94,7 +96,7 @@ def _write_files(context: Context, member: PlanMember, snapshot: Path | None) ->
     except ValueError as err:
         raise RequorumError(
             f"the members cannot form a cluster: {err}",
-            hint=f"run `requorum rollback {plan.run}`, correct etcd's settings, and start the recovery again",
+            hint=Hint("run ", suggest("rollback", plan.run), ", correct etcd's settings, and start the recovery again"),
         ) from err
     wal_dir, snap_dir = (Path(pair.kept) for pair in dir_pairs(member, plan.run, "new"))
     try:
@@ -138,9 +140,12 @@ def _audit_snapshot(context: Context, member: PlanMember, built: Path) -> Audit:
             f"{'; '.join(audited.differ)}",
             code="source-differs",
             changed=f"etcd is fenced on {', '.join(member.name for member in plan.members)}; no member's data was changed",
-            hint=f"do not wipe any disk; run `requorum rollback {plan.run}` to lift the fences. To use a "
-            "recovery source despite the differences, choose it explicitly with "
-            "`requorum plan --source ID`",
+            hint=Hint(
+                "do not wipe any disk; run ",
+                suggest("rollback", plan.run),
+                " to lift the fences. To use a recovery source despite the differences, choose it explicitly with ",
+                suggest("plan", "--source", "ID").with_blank("ID"),
+            ),
         )
     return audited
 
