@@ -19,7 +19,9 @@ from requorum.hosts.connection import Connections
 from requorum.inventory import find
 from requorum.inventory.hooks import CONTROL_PLANE, LOCAL, Hook
 from requorum.inventory.inventory import Inventory
+from requorum.messages.hint import Hint
 from requorum.messages.reasons import Reason, add_warnings, reasons_of
+from requorum.messages.suggestion import suggest
 from requorum.messages.warning_codes import WarningCode
 from requorum.operations import hosts
 from requorum.operations.backup import after_run
@@ -248,7 +250,8 @@ def _require_finished(journal: Journal) -> None:
         )
     if not journal.state:
         raise UsageError(
-            f"run {run} has not finished", hint=f"run `requorum resume {run}` to finish the run and execute its hooks"
+            f"run {run} has not finished",
+            hint=Hint("run ", suggest("resume", run), " to finish the run and execute its hooks"),
         )
     if journal.state != journals.FINISHED:
         raise UsageError(f"cannot run the hooks of run {run}, because the run's state is '{journal.state}'")

@@ -16,6 +16,8 @@ from requorum.errors import Refused, RequorumError, Unreachable, UsageError
 from requorum.evidence.model import Survey
 from requorum.hosts.system import cleanup, files
 from requorum.messages import display_names
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import Suggestion, suggest
 from requorum.operations import cleanup_remains, hosts, recover
 from requorum.operations import survey as surveys
 from requorum.operations.cleanup_remains import NOT_REMOVED, Remains
@@ -38,8 +40,7 @@ from requorum.run.steps.common import pin_images, put_back_keys
 from requorum.run.steps.repair import change_address, renew_certificates
 from requorum.run.support import leftover_fences, mirrors, other_clusters
 from requorum.run.support.context import Context
-from requorum.shell import shellwords
-from requorum.shell.shellwords import quote
+from requorum.shell.shellwords import quote, repeated
 
 __all__ = ["DELETE_NEWER_FLAG", "clean_up", "clean_up_all"]
 
@@ -131,7 +132,11 @@ def _approve_remains(remains: Remains, options: _Options) -> Remains:
             f"the cluster: {remains.newer.why}",
             code="newer-data",
             changed=NOT_REMOVED,
-            hint=f"run `{_cleanup_command(remains.run, options.without)} {DELETE_NEWER_FLAG}` to delete the data anyway",
+            hint=Hint(
+                "run ",
+                _cleanup_command(remains.run, options.without).with_options(DELETE_NEWER_FLAG),
+                " to delete the data anyway",
+            ),
         )
     return remains
 
@@ -354,10 +359,11 @@ def _check_state(
     )
     if supersession is not None and not supersession.remaining_hosts:
         return True
-    hint = hints.hint(journal) if supersession is None else superseded.refusal(run, supersession).hint
+    hint = hints.hint(journal) if supersession is None else superseded.refusal(run, supersession).advice
     if supersession is None and records.is_partially_rolled_back(journal):
-        hint += (
-            f"; if you have permanently lost {', '.join(pending_hosts)}, run `{_cleanup_command(run, pending_hosts)}`"
+        hint += Hint(
+            f"; if you have permanently lost {', '.join(pending_hosts)}, run ",
+            _cleanup_command(run, pending_hosts).when("if the hosts are permanently lost"),
         )
     raise Refused(
         f"run {run} cannot be cleaned up yet "
@@ -374,8 +380,10 @@ def _require_reachable(journal: Journal, without: Sequence[str]) -> None:
         raise Unreachable(
             "; ".join(f"{name}: {reason}" for name, reason in unreachable.items()),
             changed=NOT_REMOVED,
-            hint="rerun this command when every host is reachable; if the missing hosts are permanently lost, "
-            f"run `{_cleanup_command(journal.plan.run, [*journal.absent])}`",
+            hint=Hint(
+                "rerun this command when every host is reachable; if the missing hosts are permanently lost, run ",
+                _cleanup_command(journal.plan.run, [*journal.absent]).when("if the hosts are permanently lost"),
+            ),
         )
 
 
@@ -402,14 +410,20 @@ def _require_members_released(context: Context, *, abandoned: bool, take_over: b
         if abandoned and lock_info.get("run") == run:
             lock.require_acquirable(host, member, run, take_over=take_over, command="cleanup")
         elif lock_info and not (is_power_run(lock_info["run"]) and lock.claim_if_abandoned(host, member, lock_info)):
-            quoted = quote(str(lock_info.get("run")))
+            holder = str(lock_info.get("run"))
             raise Refused(
-                f"{member.name} is locked by run {quoted}",
+                f"{member.name} is locked by run {quote(holder)}",
                 code="other-run-active",
-                hint="run `requorum fence --lift` to remove the lock, then rerun this command"
+                hint=Hint("run ", suggest("fence", "--lift"), " to remove the lock, then rerun this command")
                 if lock_info["run"] == run and member.host in journal.left_out
                 else (
-                    f"run `requorum resume {quoted}` to continue that run, or `requorum rollback {quoted}` to undo it"
+                    Hint(
+                        "run ",
+                        suggest("resume", holder),
+                        " to continue that run, or ",
+                        suggest("rollback", holder),
+                        " to undo it",
+                    )
                 ),
             )
 
@@ -430,7 +444,9 @@ def _require_services_unfenced(context: Context) -> None:
                     f"kubelet or the control plane on {host.name} is still fenced by this run",
                     code="member-fenced",
                     changed=NOT_REMOVED,
-                    hint="run `requorum fence --lift` to restart the fenced services, then rerun this command",
+                    hint=Hint(
+                        "run ", suggest("fence", "--lift"), " to restart the fenced services, then rerun this command"
+                    ),
                 )
 
 
@@ -450,11 +466,13 @@ def _require_old_data_restored(context: Context) -> None:
 
 def _newer_refusal(approved: _Approved, newer: NewerData) -> Refused:
     run = approved.context.plan.run
-    hint = f"run `{_cleanup_command(run, approved.without)} {DELETE_NEWER_FLAG}` to delete the data anyway"
+    hint = Hint(
+        "run ", _cleanup_command(run, approved.without).with_options(DELETE_NEWER_FLAG), " to delete the data anyway"
+    )
     if approved.rolled_back and any(
         Path(location.path).name == data_extent.ROLLED_BACK for location in newer.locations
     ):
-        hint = f"run `requorum rollback {run} --undo` to restore the data, or {hint}"
+        hint = Hint("run ", suggest("rollback", run, "--undo"), " to restore the data, or ", hint)
     return Refused(
         f"the data that run {run} left in {_format_locations(newer)} may contain writes that are missing from "
         f"the cluster: {newer.why}",
@@ -464,8 +482,8 @@ def _newer_refusal(approved: _Approved, newer: NewerData) -> Refused:
     )
 
 
-def _cleanup_command(run: str, without: Sequence[str]) -> str:
-    return shellwords.requorum("cleanup", run, *(word for host in without for word in ("--without", host)))
+def _cleanup_command(run: str, without: Sequence[str]) -> Suggestion:
+    return suggest("cleanup", run, *repeated("--without", without))
 
 
 def _format_locations(newer: NewerData) -> str:

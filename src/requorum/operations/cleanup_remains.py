@@ -13,6 +13,7 @@ from requorum.deployments import kinds
 from requorum.errors import Refused, RequorumError
 from requorum.evidence.model import MemberEvidence, Unknown
 from requorum.hosts.system import cleanup, files
+from requorum.messages.hint import Hint
 from requorum.operations import hosts
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
@@ -96,8 +97,8 @@ def require_deletable(remains: Remains) -> None:
                 f"{item.host}: {item.what}" + (f" ({item.run})" if item.run else ""),
                 code="member-fenced" if item.kind == "fence" else "other-run-active",
                 changed=NOT_REMOVED,
-                hint=f"run `{item.command}` first"
-                if item.command
+                hint=Hint("run ", item.suggestion, " first")
+                if item.suggestion
                 else "wait for that run to finish, then rerun this command",
             )
     for member in remains.members:

@@ -13,6 +13,8 @@ from requorum.deployments.values import has_fixed_settings
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import processes
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
@@ -106,7 +108,14 @@ def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -
                 f"{member.name}: {str(err) or 'interrupted'}",
                 changed="no data was changed; initial-cluster-state may be either 'new' or 'existing' in "
                 f"{', '.join(member.deployment.files)} on {member.host}",
-                hint="rerun `requorum harden` once `requorum check` shows that all members are serving",
+                hint=Hint(
+                    "rerun ",
+                    suggest("harden").when("after all members are serving"),
+                    " once ",
+                    suggest("check"),
+                    " shows that all members are serving",
+                    first=suggest("check"),
+                ),
             ) from err
         detail = "the etcd pod was restarted and is serving" if _restarts_on_change(member) else "nothing was restarted"
         yield HardenResult(host=member.host, ok=True, what=f"initial-cluster-state is now 'existing'; {detail}")

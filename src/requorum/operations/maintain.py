@@ -22,7 +22,9 @@ from requorum.evidence.model import Survey
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files, flock, processes
 from requorum.hosts.timeouts import timeout_for_size
+from requorum.messages.hint import Hint, join_hints
 from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
+from requorum.messages.suggestion import suggest
 from requorum.operations import check
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
@@ -38,7 +40,7 @@ from requorum.run.support import nospace
 from requorum.run.support.context import member_directories
 from requorum.runtime.polling import attempts, wait_until
 from requorum.shell import shellwords
-from requorum.shell.shellwords import operand
+from requorum.shell.shellwords import operands
 from requorum.survey.member import binaries, health
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import data_dir
@@ -139,7 +141,14 @@ def maintain(
                 str(err) or "interrupted",
                 changed="no keys or values were changed, but the history may have been compacted, and some "
                 "members may have been defragmented",
-                hint="rerun `requorum maintain` once `requorum check` shows that all members are serving",
+                hint=Hint(
+                    "rerun ",
+                    suggest("maintain").when("after all members are serving"),
+                    " once ",
+                    suggest("check"),
+                    " shows that all members are serving",
+                    first=suggest("check"),
+                ),
             ) from err
 
 
@@ -201,10 +210,8 @@ def _refuse_if_corrupt(access: ClusterAccess, survey: Survey) -> None:
         )
     elif comparable and outliers and 2 * count > len(survey.members):
         detail = f"{count} members have the same hash, but the hash is different on {', '.join(outliers)}"
-        hint = (
-            f"run {' and '.join(f'`requorum member replace {operand(name)}`' for name in outliers)} (the old data is "
-            f"kept), then run `{disarm}`"
-        )
+        replacements = join_hints((suggest("member", "replace", *operands(name)) for name in outliers), " and ")
+        hint = Hint("run ", replacements, f" (the old data is kept), then run `{disarm}`")
     raise Refused(
         f"a CORRUPT alarm is active: etcd found members with different data and rejects all writes; {detail}",
         code="corrupt-alarm",

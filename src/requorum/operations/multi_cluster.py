@@ -8,6 +8,8 @@ import contextlib
 from collections.abc import Callable, Iterator, Sequence
 
 from requorum.errors import Refused, RequorumError, StoppedMidway
+from requorum.messages.hint import Hint, join_hints
+from requorum.messages.suggestion import suggest
 from requorum.operations import after_recovery, recover
 from requorum.operations import plan as plans
 from requorum.operations.hosts import ClusterAccess, HostSelection
@@ -57,7 +59,7 @@ def _recover_each(
         except NothingToRecover as err:
             notify(f"{access.inventory.cluster}: {err.message}")
         except RequorumError as err:
-            err.hint = "; ".join(filter(None, [err.hint, "use `--cluster NAME` to recover one cluster at a time"]))
+            err.hint = join_hints([err.advice, "use `--cluster NAME` to recover one cluster at a time"])
             raise
     if not planned:
         raise Refused(
@@ -86,13 +88,18 @@ def _recover_each(
         fenced = [journal.plan for journal, _ in journals if hints.has_changed(journal) and not journal.state]
         advice = [
             (
-                f"{plan.cluster} is fenced: run `requorum resume {plan.run}` to continue, or "
-                f"`requorum rollback {plan.run}` to undo"
+                Hint(
+                    f"{plan.cluster} is fenced: run ",
+                    suggest("resume", plan.run),
+                    " to continue, or ",
+                    suggest("rollback", plan.run),
+                    " to undo",
+                )
             )
             for plan in fenced
             if plan.run != current or not isinstance(err, StoppedMidway)  # StoppedMidway already has this hint
         ]
-        err.hint = "; ".join(filter(None, [err.hint, *advice]))
+        err.hint = join_hints([err.advice, *advice])
         raise
 
 
@@ -115,13 +122,10 @@ def cluster_error_context(
         name, selector = world.inventory.cluster, world.inventory.cluster_option
         select_one = f"use `--cluster {quote(selector)}`" if selector else "omit `--cluster`"
         err.message = f"{name}: {err.message}"
-        err.hint = "; ".join(
-            filter(
-                None,
-                [err.hint, f"{select_one} to select only {name}, or use `--cluster all` to continue with all clusters"],
-            )
+        err.hint = join_hints(
+            [err.advice, f"{select_one} to select only {name}, or use `--cluster all` to continue with all clusters"]
         )
         if not done:
             raise
         changed = "; ".join([*done, *([f"{name}: {err.changed}"] if err.changed else [])])
-        raise StoppedMidway(err.message, changed=changed, hint=err.hint) from raised
+        raise StoppedMidway(err.message, changed=changed, hint=err.advice) from raised

@@ -17,6 +17,7 @@ from requorum.evidence.store_search import StoreSearch
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
+from requorum.messages.hint import Hint, join_hints
 from requorum.messages.reasons import add_warnings
 from requorum.messages.suggestion import suggest
 from requorum.operations import recovery_stores
@@ -37,7 +38,6 @@ from requorum.run.hooks import journal
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import resurvey
 from requorum.run.support import disk_probe, lost_writes
-from requorum.shell import shellwords
 from requorum.shell.shellwords import quote
 from requorum.survey.member import status
 from requorum.survey.snapshots.disks import Disks
@@ -174,13 +174,13 @@ def plan_from_verdict(
         ):
             found_now = obstacles.of_members(judged.verdict, [member.name for member in judged.survey.members])
             fixes = dict.fromkeys(it.fix for it in found_now if not host_repairs.is_repaired(it))
-            err.hint = "; ".join([*fixes, combined, err.ways_past])
+            err.hint = join_hints([*fixes, combined, err.ways_past])
         if isinstance(err, NothingToRecover) and (renew_certificates or change_address) and not found.repair:
             err.hint = "no host needs the repair; run `requorum check` to inspect the cluster"
-        err.next = next_step.after_refusal(err, judged.survey, judged.verdict, choices)
-        for item in Blockers(world, judged).items() if err.next else ():
+        err.leading = next_step.after_refusal(err, judged.survey, judged.verdict, choices)
+        for item in Blockers(world, judged).items() if err.leading else ():
             if item.kind == "unfinished-run":  # any other command would be refused until the run has ended
-                err.next = (item.suggestion or suggest("status"),)
+                err.leading = (item.suggestion or suggest("status"),)
         raise
     plan = add_warnings(key_files.add_to(plan, repairs.files), *repairs.problems)
     plan = host_repairs.add_to(plan, found.repair, found.warnings)
@@ -374,7 +374,7 @@ def load(path: Path) -> Plan:
     if plan.switches:
         raise UsageError(
             f"{path} is a {plan.kind} plan, which cannot be run from a file",
-            hint=f"run `{shellwords.requorum(plan.kind)}`, which creates a new plan each time",
+            hint=Hint("run ", suggest(plan.kind), ", which creates a new plan each time"),
         )
     names = {member.name for member in plan.members}
     steps = [step for phase in plan.phases for step in phase.steps]

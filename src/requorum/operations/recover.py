@@ -15,7 +15,9 @@ from requorum.etcd.binaries import Binaries
 from requorum.evidence.model import Survey
 from requorum.hosts.connection import Connections, LocalConnection
 from requorum.hosts.system import files
+from requorum.messages.hint import Hint, join_hints
 from requorum.messages.reasons import Reason, merged, reasons_of, with_warnings
+from requorum.messages.suggestion import from_report, suggest
 from requorum.operations import after_recovery, hosts
 from requorum.operations import plan as plans
 from requorum.operations.hosts import ClusterAccess, HostSelection
@@ -136,9 +138,10 @@ def _require_no_unfinished_run(planned: PlanReport, cluster_access: ClusterAcces
             if lock_info := lock.read(host, member):
                 error = lock.locked_error(host, member, lock_info)
                 if blockers.standing(host_lock.run).state == journals.ROLLING_BACK and not host_lock.live:
-                    error.hint = (
-                        "the run that holds the lock is partially rolled back; run "
-                        f"`{blockers.finishing(host_lock.run)}` to finish the rollback"
+                    command = blockers.finishing(host_lock.run)  # empty if the run is live on another host
+                    finish = from_report(command) if command else "``"
+                    error.hint = Hint(
+                        "the run that holds the lock is partially rolled back; run ", finish, " to finish the rollback"
                     )
                 raise error
 
@@ -171,7 +174,7 @@ def recover_saved(plan: Plan, at: HostSelection, operator: Operator) -> Recovery
     StoppedMidway if a step fails after a change.
     """
     if plan.restore:
-        raise UsageError("the plan of a restore cannot be run from a file", hint=f"run `{plan.start_over}`")
+        raise UsageError("the plan of a restore cannot be run from a file", hint=Hint("run ", plan.fresh_start))
     plan = replace(plan, ignored_checks=tuple(dict.fromkeys((*plan.ignored_checks, *at.ignored_checks))))
     operator.gate_presence()
     operator.gate_name(plan.cluster)
@@ -216,7 +219,7 @@ def require_recovery_run(journal: Journal) -> None:
     if journal.plan.switches:
         raise UsageError(
             f"run {journal.plan.run} is a {journal.plan.kind}, not a recovery, and did not move any data",
-            hint="run `requorum startup` to start the cluster, or `requorum shutdown` to stop it",
+            hint=Hint("run ", suggest("startup"), " to start the cluster, or ", suggest("shutdown"), " to stop it"),
         )
 
 
@@ -262,7 +265,7 @@ def exclude_hosts(journal: Journal, without: Sequence[str]) -> dict[str, str]:
             f"etcd on an excluded host still responds at {url} and could form a separate cluster",
             code="member-running",
             changed=hints.describe_changes(journal),
-            hint=f"stop that etcd or power off its host, then rerun this command; {hints.hint(journal)}",
+            hint=Hint("stop that etcd or power off its host, then rerun this command; ", hints.hint(journal)),
         )
     return unavailable
 
@@ -317,18 +320,20 @@ _UNCHANGED_EXIT_CODES = (RequorumError.exit_code, Unreachable.exit_code)
 
 
 def _midway_error(journal: Journal, err: OSError | RequorumError) -> StoppedMidway:
-    hint = err.hint if isinstance(err, RequorumError) else ""
+    hint = err.advice if isinstance(err, RequorumError) else ""
     excluded = err.hosts if isinstance(err, Unreachable) else ()
     return StoppedMidway(
         execute.error_text(err),
         changed=hints.describe_changes(journal),
-        hint="; ".join(part for part in (hint, hints.hint(journal, excluded)) if part),
+        hint=join_hints([hint, hints.hint(journal, excluded)]),
     )
 
 
 def _create_journal(plan: Plan, connections: Connections) -> Journal:
     if (state_directory() / "runs" / plan.run).exists():
-        raise UsageError(f"run {plan.run} has already started", hint=f"run `requorum resume {plan.run}` to continue")
+        raise UsageError(
+            f"run {plan.run} has already started", hint=Hint("run ", suggest("resume", plan.run), " to continue")
+        )
     return journals.create(without_commands(plan), connections)
 
 

@@ -18,8 +18,10 @@ from requorum.history.rewind.route import Route
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.location import Location, parse_location
 from requorum.hosts.system import files
+from requorum.messages.hint import Hint, join_hints
 from requorum.messages.long_lists import abridged
 from requorum.messages.reasons import Reason, add_warnings
+from requorum.messages.suggestion import suggest
 from requorum.operations import after_recovery, hosts, recover, recovery_stores, restore_backup
 from requorum.operations import plan as plans
 from requorum.operations.hosts import ClusterAccess
@@ -305,7 +307,7 @@ def _point_at(
     try:
         moment = queries.moment([snapshot] if snapshot else [LIVE, *members], Inputs(where=access.where), time)
     except RequorumError as err:
-        err.hint = "; ".join(filter(None, [coverage, "" if stored else err.hint]))
+        err.hint = join_hints([coverage, "" if stored else err.advice])
         raise
     for note in filter(None, (moment.note, coverage)):
         access.where.tell(f"note: {note}")
@@ -327,8 +329,12 @@ def _single_file(access: ClusterAccess, text: str) -> str:
                 f"{text} matches {len(paths)} paths ({abridged([path.name for path in paths])}), but a restore needs "
                 "exactly one snapshot",
                 changed=procedure.UNCHANGED,
-                hint=f"name one file; run `requorum survey --snapshot {quote(text)}` to compare them. If it is a "
-                f"backup store, run `requorum restore latest --store {quote(text)}`",
+                hint=Hint(
+                    "name one file; run ",
+                    suggest("survey", "--snapshot", text),
+                    " to compare them. If it is a backup store, run ",
+                    suggest("restore", "latest", "--store", text),
+                ),
             )
         location = Location(location.host, str(paths[0])) if paths else location
     return hosts.absolute_snapshots([str(location)], access.connections.names())[0]

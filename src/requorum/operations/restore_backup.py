@@ -13,8 +13,10 @@ from requorum.datafiles.files import files_of
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import BACKUP_NAME, cluster_in
+from requorum.messages.hint import Hint, join_hints
 from requorum.messages.long_lists import abridged
 from requorum.messages.reasons import Reason
+from requorum.messages.suggestion import suggest
 from requorum.operations import recovery_stores
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
@@ -23,7 +25,6 @@ from requorum.reports.plan import PlanReport
 from requorum.run import archive_points, backup_names
 from requorum.run.archive_points import Chosen
 from requorum.run.backup_names import Named
-from requorum.shell import shellwords
 from requorum.survey.snapshots import stored
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.stored import StoredBackups
@@ -51,8 +52,8 @@ def choose(world: ClusterAccess, text: str, powered_off: Sequence[str]) -> Choic
         return None
     if not (match := BACKUP_NAME.fullmatch(text)):
         if (typo := _WORD.fullmatch(text)) and difflib.get_close_matches(typo[2].lower(), [LATEST], cutoff=0.75):
-            command = shellwords.requorum("restore", f"{typo[1] or ''}{LATEST}")
-            hint = f"if you meant the newest stored backup, run `{command} --dry-run`"
+            command = suggest("restore", f"{typo[1] or ''}{LATEST}")
+            hint = Hint("if you meant the newest stored backup, run ", command.with_options("--dry-run"))
             raise UsageError(f"{text}: no such file on this machine", changed=UNCHANGED, hint=hint)
         return None
     search = recovery_stores.search_to_name(world.inventory, world.where.stores)
@@ -122,8 +123,10 @@ def require_latest_known(text: str, planned: PlanReport) -> None:
             f"a backup that was not read may be newer than {source.db}: {problems}",
             code="store-not-read",
             changed=UNCHANGED,
-            hint="rerun the command once the store can be read, or go on without it by naming the backup: "
-            f"`{shellwords.requorum('restore', source.db.partition('/')[2])}`",
+            hint=Hint(
+                "rerun the command once the store can be read, or go on without it by naming the backup: ",
+                suggest("restore", source.db.partition("/")[2]),
+            ),
         )
 
 
@@ -134,9 +137,7 @@ def _by_id(listed: StoredBackups, name: str, *, anywhere: bool) -> str:
     if not paths:
         error = _not_found(listed, f"{name}: no such file on this machine, and no such backup", UsageError)
         if name.isdigit():
-            error.hint += (
-                f"; if you meant a revision, run `{shellwords.requorum('restore', '--at', name, '--dry-run')}`"
-            )
+            error.advice += Hint("; if you meant a revision, run ", suggest("restore", "--at", name, "--dry-run"))
         raise error
     return paths[0]
 
@@ -157,18 +158,23 @@ def _one_cluster(listed: StoredBackups, disks: Disks) -> list[Backup]:
 
 
 def _ambiguous(problem: str, paths: Sequence[str]) -> Refused:
-    commands = " or ".join(f"`{shellwords.requorum('restore', path)}`" for path in paths)
-    hint = f"check with `requorum backup list` which backup is this cluster's, then name it in full: {commands}"
+    commands = join_hints((suggest("restore", path).when("if that backup is this cluster's") for path in paths), " or ")
+    hint = Hint(
+        "check with ", suggest("backup", "list"), " which backup is this cluster's, then name it in full: ", commands
+    )
     return Refused(problem, code="snapshot-other-cluster", changed=UNCHANGED, hint=hint)
 
 
 def _not_found(
     listed: StoredBackups, problem: str, error: type[RequorumError], details: Sequence[str] = ()
 ) -> RequorumError:
-    hint = "run `requorum backup list` to see the backups, or add `--store URL` to look elsewhere"
+    hint = Hint("run ", suggest("backup", "list"), " to see the backups, or add `--store URL` to look elsewhere")
     if not listed.paths and (names := [cluster_in(path) for path in listed.other_names()]):
-        command = shellwords.requorum("restore", f"{names[0] if len(names) == 1 else 'NAME'}/{LATEST}")
-        hint = f"the stores have backups of {abridged(names)}; if this cluster had such a name, run `{command}`"
+        if len(names) == 1:
+            command = suggest("restore", f"{names[0]}/{LATEST}").when("if this cluster had that name")
+        else:
+            command = suggest("restore", f"NAME/{LATEST}").with_blank(f"NAME/{LATEST}")
+        hint = Hint(f"the stores have backups of {abridged(names)}; if this cluster had such a name, run ", command)
     urls = ", ".join(store.url for store in listed.search.stores or [recovery_stores.default_store()])
     failures = [f"cannot read {store.subject}: {store.text}" for store in listed.failures]
     message = "; ".join([f"{problem} in {urls}", *details, *failures])

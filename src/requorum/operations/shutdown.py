@@ -12,7 +12,9 @@ from requorum.evidence.model import SHUTDOWN, Survey
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.hosts.system import net
+from requorum.messages.hint import Hint
 from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
+from requorum.messages.suggestion import suggest
 from requorum.operations import hosts, multi_cluster, recover
 from requorum.operations import plan as plans
 from requorum.operations import shutdown_checks as checks
@@ -82,7 +84,7 @@ def plan_shutdown(
     a forced shutdown, any cluster after the first is skipped on error, unless another shutdown is already in progress.
     """
     for world in worlds:
-        world.inventory.require_hosts("shutdown", "to stop etcd safely, run `requorum fence`")
+        world.inventory.require_hosts("shutdown", Hint("to stop etcd safely, run ", suggest("fence")))
     wanted = replace(wanted, force=wanted.force or math.isfinite(within))
     skipped: list[str] = []
 

@@ -14,7 +14,9 @@ from requorum.hosts import machine
 from requorum.hosts.parallel import in_background, parallel_map
 from requorum.hosts.system import net
 from requorum.inventory.inventory import other_clusters
+from requorum.messages.hint import Hint
 from requorum.messages.reasons import Reason, merged, reasons_of, texts, with_warnings
+from requorum.messages.suggestion import suggest
 from requorum.operations import after_recovery, check, hosts, multi_cluster, recover, shutdown_checks
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
@@ -38,7 +40,7 @@ from requorum.run.steps.common import pin_images
 from requorum.run.steps.power import uncordon, verify_startup
 from requorum.run.support import live_guard, power
 from requorum.runtime.polling import attempts
-from requorum.shell.shellwords import quote
+from requorum.shell.shellwords import quote, repeated
 from requorum.verdict.checks import refusals
 from requorum.verdict.cluster import shutdown_record
 
@@ -72,13 +74,17 @@ class NotStarted(Refused):
     default_code = "startup-unsafe"
 
     def __init__(self, why: str, judged: SurveyAndVerdict, called: str) -> None:
-        forced = (
-            "; if the disks were changed on purpose, run `requorum startup --force` to ignore the state recorded "
-            "at shutdown"
+        forced = Hint(
+            "; if the disks were changed on purpose, run ",
+            suggest("startup", "--force").when("if the data was changed on purpose"),
+            " to ignore the state recorded at shutdown",
         )
-        hint = (
-            "run `requorum survey --verify` to see the recovery options and what each would lose; rerun "
-            "`requorum startup` after the recovery"
+        hint = Hint(
+            "run ",
+            suggest("survey", "--verify"),
+            " to see the recovery options and what each would lose; rerun ",
+            suggest("startup").blocked(),
+            " after the recovery",
         )
         hint += forced if shutdown_record.active_record(judged.survey.members) else ""
         super().__init__(why, changed=UNCHANGED, hint=shutdown_record.swapped_disks_hint(judged.survey) or hint)
@@ -137,7 +143,7 @@ def _start_each(
     take_over: bool,
 ) -> Iterator[Startup]:
     inventory = opened[0].inventory if opened else hosts.select_clusters(selection)[0].inventory()
-    inventory.require_hosts("startup", "to start etcd safely, run `requorum recover`")
+    inventory.require_hosts("startup", Hint("to start etcd safely, run ", suggest("recover")))
     operator.gate_presence()
     if wake:
         skipped = set(powered_off)
@@ -202,7 +208,7 @@ def _require_latest_shutdown(plan: Plan, survey: Survey) -> None:
             f"the cluster has since been shut down again by {last.by} (run {last.run})",
             code="shut-down-since",
             changed=UNCHANGED,
-            hint="run `requorum startup` to start the cluster anyway",
+            hint=Hint("run ", suggest("startup"), " to start the cluster anyway"),
         )
 
 
@@ -363,7 +369,7 @@ def _finish_after_recovery(
         raise StoppedMidway(
             err.message,
             changed=f"run {recovery.run} started etcd and the services that depend on it; nodes may still be cordoned",
-            hint="run `requorum startup` to finish",
+            hint=Hint("run ", suggest("startup"), " to finish"),
         ) from err
 
 
@@ -396,12 +402,20 @@ def _reachable_hosts(cluster_access: ClusterAccess, off: Sequence[str]) -> list[
 
 
 def _unreachable_error(reasons: Mapping[str, str], off: Sequence[str]) -> Unreachable:
-    flags = "".join(f" --powered-off {quote(name)}" for name in (*off, *reasons))
+    flags = repeated("--powered-off", (*off, *reasons))
     return Unreachable(
         "; ".join(reasons.values()) or "no etcd host is reachable",
         changed=UNCHANGED,
         hint="use `--wait 10m` to wait for hosts that are booting, or `--wake COMMAND` to power them on"
-        + (f"; run `requorum startup{flags}` to start only the reachable hosts" if reasons else ""),
+        + (
+            Hint(
+                "; run ",
+                suggest("startup", *flags).when("if the hosts are powered off"),
+                " to start only the reachable hosts",
+            )
+            if reasons
+            else ""
+        ),
     )
 
 

@@ -11,7 +11,9 @@ from functools import partial
 
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.evidence import source_ids
+from requorum.messages.hint import Hint
 from requorum.messages.reasons import Reason, add_warnings
+from requorum.messages.suggestion import suggest
 from requorum.operations import recover
 from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
@@ -23,7 +25,6 @@ from requorum.run.history import data_extent, run_order, writes
 from requorum.run.history.data_extent import DataExtent, Location
 from requorum.run.state import journal as journals
 from requorum.run.support.context import Context
-from requorum.shell import shellwords
 from requorum.verdict.explain.text import describe_serving
 from requorum.workbench import build
 
@@ -126,7 +127,7 @@ def _require_undoable(context: Context, best: DataExtent, options: Sequence[str]
             f"the rollback of run {run} was already undone: run {restoring_run} restored the set-aside data",
             code="run-superseded",
             changed=UNCHANGED,
-            hint=f"run `requorum cleanup {run}` to delete the set-aside copy",
+            hint=Hint("run ", suggest("cleanup", run), " to delete the set-aside copy"),
         )
     if serving := [data.member.name for data in current if data.serving]:
         raise Refused(
@@ -134,8 +135,11 @@ def _require_undoable(context: Context, best: DataExtent, options: Sequence[str]
             "has accepted since the rollback",
             code="cluster-live",
             changed=UNCHANGED,
-            hint=f"to undo the rollback anyway, stop the cluster with `{shellwords.requorum('fence', *options)}`, "
-            "then rerun this command",
+            hint=Hint(
+                "to undo the rollback anyway, stop the cluster with ",
+                suggest("fence", *options).when("to abandon the live cluster"),
+                ", then rerun this command",
+            ),
         )
 
 
@@ -159,11 +163,14 @@ def _build_snapshot(context: Context, best: DataExtent, selection: HostSelection
             build.build, recipe, work_dir / run_order.REPLAYED_SNAPSHOT, work_dir / "bench", context.binaries_of(member)
         )
     except (RequorumError, OSError) as err:
-        db_only = shellwords.requorum("recover", "--snapshot", str(db), "--source", source_ids.of_snapshot(db.path))
+        db_only = suggest("recover", "--snapshot", str(db), "--source", source_ids.of_snapshot(db.path))
         raise RequorumError(
             f"the set-aside WAL on {member.host} could not be replayed: {err}",
             changed=UNCHANGED,
-            hint=f"fix the problem and rerun this command, or run `{db_only}` to recover without the entries "
-            f"after {replay.from_index}",
+            hint=Hint(
+                "fix the problem and rerun this command, or run ",
+                db_only,
+                f" to recover without the entries after {replay.from_index}",
+            ),
         ) from err
     return Location(host=member.host, path=str(work_dir / run_order.REPLAYED_SNAPSHOT))

@@ -13,6 +13,8 @@ from requorum.backups.stores.base import Store
 from requorum.errors import Refused, RequorumError
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import files
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.operations.backup import describe
 from requorum.operations.backup.members import Member
 from requorum.runtime.state import state_directory
@@ -55,9 +57,14 @@ def require_own(
     raise Refused(
         f"{store.url}: the newest backup of {ours.cluster}, {newest.id}, seems to be of another cluster: {reason}",
         code="store-other-cluster",
-        hint="if two clusters share the store, give each its own `backups.name` in the inventory; if this cluster "
-        "lost its data, run `requorum restore latest`; if it replaces the old one, run "
-        "`requorum backup create --new-cluster` once",
+        hint=Hint(
+            "if two clusters share the store, give each its own `backups.name` in the inventory; if this "
+            "cluster lost its data, run ",
+            suggest("restore", "latest").when("if the cluster lost its data"),
+            "; if it replaces the old one, run ",
+            suggest("backup", "create", "--new-cluster").when("if the cluster replaces the old one"),
+            " once",
+        ),
     )
 
 

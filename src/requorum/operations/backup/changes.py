@@ -9,7 +9,9 @@ from requorum.backups import catalog, empty_stores, unfinished
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.stores.base import Missing, StoreError
 from requorum.errors import Refused, UsageError
+from requorum.messages.hint import Hint
 from requorum.messages.reasons import Reason, with_warnings
+from requorum.messages.suggestion import suggest
 from requorum.operations.backup import listing
 from requorum.operations.backup.targets import Target
 from requorum.reports.backup_change import BackupChange, ChangedCopy, Outcome
@@ -57,7 +59,7 @@ def delete(target: Target, name: str, *, allow_last: bool = False) -> BackupChan
         raise UsageError(
             f"{name!r} is not a whole ID",
             changed=_UNCHANGED,
-            hint=f"to delete {backup_id}, run `{shellwords.requorum('backup', 'delete', backup_id)}`",
+            hint=Hint(f"to delete {backup_id}, run ", suggest("backup", "delete", backup_id)),
         )
     for copy in copies:
         _require_unpinned(copy.entry)
@@ -96,7 +98,10 @@ def _require_not_uploading(entry: catalog.Entry) -> None:
             f"{entry.id} is incomplete in {entry.store.url}, and was written to in the last hour",
             code="delete-unsafe",
             changed=_UNCHANGED,
-            hint="its upload may still be running; repeat the command in an hour, or leave it to `requorum backup prune`",
+            hint=Hint(
+                "its upload may still be running; repeat the command in an hour, or leave it to ",
+                suggest("backup", "prune"),
+            ),
         )
 
 

@@ -64,7 +64,7 @@ def create(access: ClusterAccess, options: CreateOptions) -> BackupCreate:
             found = members.find(access, options.member)
             report = _try_sources(access, options, found, stores)
         except Denied as err:
-            raise Refused(err.message, code=err.code, hint=err.hint) from err
+            raise Refused(err.message, code=err.code, hint=err.advice) from err
         report = _check_continuity(report, stores, [store.url for store in (*settings, *inventory.backups.stores)])
         if report.manifest and not options.recipients:
             report = _warn_unencrypted(report, stores, default=not (options.stores or inventory.backups.stores))

@@ -2,6 +2,7 @@
 
 from requorum.errors import Refused
 from requorum.hosts import location
+from requorum.messages.hint import Hint
 from requorum.messages.long_lists import grouped_warnings
 from requorum.messages.reasons import reasons_of
 from requorum.operations.operator import Operator
@@ -48,7 +49,7 @@ def _require_same_snapshot(context: Context, agreed: Restore) -> None:
             f"{agreed.snapshot} is missing or has changed since it was verified",
             code="plan-outdated",
             changed=hints.describe_changes(journal),
-            hint=f"put the snapshot at that path and {hints.hint(journal)}",
+            hint=Hint("put the snapshot at that path and ", hints.hint(journal)),
         )
 
 
