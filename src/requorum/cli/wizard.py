@@ -15,6 +15,8 @@ from requorum.deployments.run_names import is_power_run
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.evidence.model import Survey
 from requorum.inventory import find
+from requorum.messages.hint import Hint, join_hints
+from requorum.messages.suggestion import suggest
 from requorum.operations import hosts, plan, runs
 from requorum.operations import replace as replacement
 from requorum.operations import survey as surveys
@@ -326,8 +328,8 @@ def _check_recovery(answers: _Answers, judged: SurveyAndVerdict, source: str = "
         _print("The cluster cannot be recovered yet.")
         supply = ["--etcd-dir", "DIR"] if err.code == "binaries-missing" and not answers.where.etcd_dir else []
         chosen = replace(answers.repairs, source=source).args
-        retry = shellwords.requorum("recover", *answers.recovery_args, *chosen, *supply)
-        err.hint = "; ".join(filter(None, [err.hint, f"run `{retry}` to try again"]))
+        retry = suggest("recover", *answers.recovery_args, *chosen, *supply).with_blank("DIR").blocked()
+        err.hint = join_hints([err.advice, Hint("run ", retry, " to try again")])
         raise
 
 
@@ -460,7 +462,7 @@ def _canceled_error(*args: str) -> Refused:
         "canceled at your request",
         code="not-confirmed",
         changed="nothing was changed",
-        hint=f"run `{shellwords.requorum(*args)}` when you are ready to continue",
+        hint=Hint("run ", suggest(*args), " when you are ready to continue"),
     )
 
 

@@ -11,7 +11,8 @@ from requorum.evidence import codec
 from requorum.fleet import results
 from requorum.fleet.engine import Records
 from requorum.fleet.fingerprint import Fingerprint
-from requorum.messages.suggestion import KEY_NEEDED
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import KEY_NEEDED, suggest
 from requorum.procedures.choices import NO_CHOICES, Choices
 from requorum.procedures.model import Plan
 from requorum.reports.fleet import Approval, PlanSummary
@@ -119,7 +120,7 @@ def load(records: Records, name: str) -> SavedPlan | None:
 def approvals(records: Records, name: str) -> tuple[Approval, ...]:
     """Return a cluster's approvals, oldest first. Raises UsageError if the log is damaged or has a newer format."""
     content = records.read("approvals", name)
-    hint = "move the cluster's `approvals` record away, or recover it with `requorum recover`"
+    hint = Hint("move the cluster's `approvals` record away, or recover it with ", suggest("recover"))
     return () if content is None else _decode(content, Approvals, f"the approvals of {name}", hint).approvals
 
 

@@ -10,6 +10,8 @@ from typing import ClassVar, Protocol, TypeVar
 
 from requorum.errors import RequorumError
 from requorum.messages.error_codes import ErrorCode
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 
 T = TypeVar("T")
 
@@ -17,7 +19,7 @@ CHUNK_BYTES = 1 << 20
 STALL_SECONDS = 30.0
 QUICK_SECONDS = 3.0
 _RETRY_PAUSES = (0.5, 1.5)
-FULL_HINT = "free space in the store, for example with `requorum backup prune`"
+FULL_HINT = Hint("free space in the store, for example with ", suggest("backup", "prune"))
 
 
 class StoreError(RequorumError):

@@ -14,6 +14,8 @@ from requorum.deployments.container.values import RunCommand
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import on_host, suggest
 from requorum.shell.shellwords import quote
 
 REMOVE_SECONDS = 120.0
@@ -99,10 +101,17 @@ def refuse_restartable_containers(host: Connection, run: RunCommand, directories
         ]
         if policy in _BOOT_POLICIES[engine] and writable:
             name = name.lstrip("/")
+            remove = on_host(
+                host.name, f"{engine} rm --force {quote(name)}", purpose="remove the container", can_lose_data=True
+            )
             raise RequorumError(
                 f"the fence is not effective: {engine} may restart container {name}, which can write to {writable[0]}",
-                hint=f"run `{engine} rm --force {quote(name)}` on {host.name} to remove the container; its "
-                "mounted data is kept",
+                hint=Hint(
+                    "run ",
+                    remove,
+                    f" on {host.name} to remove the container; its mounted data is kept",
+                    first=suggest("status"),
+                ),
             )
 
 

@@ -11,6 +11,8 @@ from requorum.fleet.plans import Proposal
 from requorum.fleet.tasks import proposals
 from requorum.hosts.system import files
 from requorum.messages.error_codes import ErrorCode
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.operations import hosts, recover
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
@@ -178,7 +180,7 @@ def _require_resumable(proposal: Proposal, journal: Journal, cluster: ClusterAcc
             text = f"{report.host} was fenced by {fence} after run {run} started"
             raise Refused(text, code="run-unfinished", hint=hints.hint(journal))
     if data_moved(journal) and (text := _second_outage(journal, cluster)):
-        hint = f"check the disks with `requorum survey --verify`; then {hints.hint(journal)}"
+        hint = Hint("check the disks with ", suggest("survey", "--verify"), "; then ", hints.hint(journal))
         raise Refused(text, code="run-unfinished", hint=hint)
     member_api.require_root(context)
 

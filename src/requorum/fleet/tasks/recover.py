@@ -10,7 +10,8 @@ from requorum.fleet import plans, results
 from requorum.fleet.engine import MISSING_INPUT_CODES, Records, Task
 from requorum.fleet.plans import SavedPlan
 from requorum.fleet.tasks import approved_run, proposals
-from requorum.messages.suggestion import Need
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import Need, suggest
 from requorum.operations import after_recovery, recover
 from requorum.operations.hosts import HostSelection, open_cluster
 from requorum.operations.operator import NullObserver, Operator
@@ -50,7 +51,7 @@ def run(
     with open_cluster(where, saved.plan.powered_off) as cluster:
         if proposals.host_names(cluster.inventory) != saved.proposal.hosts:
             error = approved_run.outdated("the inventory's hosts have changed since the plan was made")
-            error.hint += f"; if the run has started, use `requorum resume {saved.plan.run}` instead"
+            error.advice += Hint("; if the run has started, use ", suggest("resume", saved.plan.run), " instead")
             return _plan_again(task, error)
         journal = approved_run.claim(saved.plan, cluster)
         try:

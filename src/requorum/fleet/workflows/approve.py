@@ -12,6 +12,8 @@ from requorum.fleet.plans import SavedPlan
 from requorum.fleet.workflows import batches, sweep, table
 from requorum.fleet.workflows.confirmation import confirm, require_named
 from requorum.fleet.workflows.rollout import Candidate, Rollout
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.operations.operator import Operator
 from requorum.procedures.model import Plan
 from requorum.reports.fleet import ClusterResult, FleetReport, PlanSummary
@@ -103,8 +105,10 @@ def _require_plan(scope: Scope, cluster: Cluster, saved: SavedPlan | None, prefi
         command, purpose = "approve", "review it"
     else:
         return saved
-    line = shellwords.requorum("fleet", command, "--dry-run", *shellwords.operands(cluster.name))
-    raise Refused(problem, code="plan-outdated", changed="nothing was changed", hint=f"run `{line}` to {purpose}")
+    preview = suggest("fleet", command, "--dry-run", *shellwords.operands(cluster.name))
+    raise Refused(
+        problem, code="plan-outdated", changed="nothing was changed", hint=Hint("run ", preview, f" to {purpose}")
+    )
 
 
 def _question(saved: SavedPlan) -> str:

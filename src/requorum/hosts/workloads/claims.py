@@ -9,6 +9,8 @@ from requorum.errors import Unreachable
 from requorum.hosts.workloads import pod_specs
 from requorum.hosts.workloads.inheritance import Member
 from requorum.hosts.workloads.kubectl import Kubectl, Object
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import on_host, suggest
 from requorum.shell import shellwords
 
 
@@ -61,7 +63,13 @@ def _require_no_old_volume(kubectl: Kubectl, claim: Object, *, exists: bool) -> 
             kubectl.command("patch", f"pv/{old}", "-p", '{"spec":{"claimRef":{"uid":null,"resourceVersion":null}}}'),
             f"{shellwords.join(['echo', json.dumps(bound, separators=(',', ':'))])} | {kubectl.command('create', '-f', '-')}",
         ]
+        bind = on_host("", " && ".join(commands), purpose="bind the old volume again", can_lose_data=True)
         raise Unreachable(
             f"the claim {name} has no volume, but its old volume {old} was kept, and may have the data",
-            hint=f"bind it again with `{' && '.join(commands)}`; if that volume is lost, delete its object instead",
+            hint=Hint(
+                "bind it again with ",
+                bind,
+                "; if that volume is lost, delete its object instead",
+                first=suggest("status"),
+            ),
         )

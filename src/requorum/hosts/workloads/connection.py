@@ -90,7 +90,7 @@ class HelperConnection(RemoteConnection):
                 self.workload.start_helper()
         except RequorumError as err:
             message = f"{self.name}: {err.message.removeprefix(f'{self.name}: ')}"
-            failure = Unreachable(message, hint=err.hint, hosts=(self.name,))
+            failure = Unreachable(message, hint=err.advice, hosts=(self.name,))
             self._failure = time.monotonic() + _RETRY_SECONDS, failure
             raise failure from err
         return self._start_agent()
