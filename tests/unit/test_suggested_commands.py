@@ -70,6 +70,10 @@ def test_invalid_command_is_detected_in_every_output_format(message):
             suggested.check(output)
 
 
+def is_option_list(node):
+    return isinstance(node, ast.Starred) and "operands" not in ast.unparse(node)
+
+
 def literals(node):
     """Yield the line and text of each string under a node, except docstrings. Interpolated values become NAME."""
     if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
@@ -79,8 +83,9 @@ def literals(node):
     elif isinstance(node, ast.Constant) and isinstance(node.value, str):
         yield node.lineno, node.value
     elif isinstance(node, ast.Call) and ast.unparse(node.func) in COMMAND_BUILDERS:
-        words = [word.value if isinstance(word, ast.Constant) else "" for word in node.args]
-        if words and all(words):
+        words = [word.value if isinstance(word, ast.Constant) else "NAME" for word in node.args]
+        if words and "NAME" not in words[: 2 if words[0] in ("backup", "fleet") else 1]:
+            words = [word for word, arg in zip(words, node.args, strict=True) if not is_option_list(arg)]
             yield node.lineno, " ".join(["requorum", *words])
     else:
         for child in ast.iter_child_nodes(node):
@@ -92,7 +97,7 @@ def test_every_command_in_the_source_is_valid():
     problems, count = [], 0
     for path in sorted(SOURCE.rglob("*.py")):
         source = path.read_text()
-        if path.name == "json_upgrade.py" or "requorum " not in source:  # it recognizes what old versions wrote
+        if path.name == "json_upgrade.py" or not re.search(r"requorum |suggest\(", source):  # it has old commands
             continue
         for number, literal in literals(ast.parse(source)):
             for line in literal.split("\n"):
