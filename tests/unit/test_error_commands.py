@@ -30,7 +30,6 @@ EXEMPT = {
     # These are the texts of findings, warnings and reports.
     ("cli/render/power.py", "`requorum shutdown"),
     ("cli/render/power.py", "`requorum startup"),
-    ("procedures/replace.py", "`kubectl delete"),
     ("run/steps/common/verify.py", "`requorum fence"),
     ("run/steps/common/verify.py", "`requorum recover"),
     ("proof/health.py", "`requorum member"),

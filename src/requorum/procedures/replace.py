@@ -11,7 +11,7 @@ from requorum.evidence.majority import could_not_compare
 from requorum.evidence.model import MemberEvidence, Peer, Survey, Unknown
 from requorum.messages.hint import Hint
 from requorum.messages.reasons import Reason, with_warnings
-from requorum.messages.suggestion import suggest
+from requorum.messages.suggestion import on_host, suggest
 from requorum.procedures import gates, names, obstacles
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.outlines import (
@@ -181,11 +181,15 @@ def _lost_kubeadm_host(survey: Survey, name: str, powered_off: Sequence[str]) ->
 def _removal_plan(plan: Plan, host: str, old: Peer | None, listed: Sequence[Peer]) -> Plan:
     """Return a plan that only removes the member, so that ``kubeadm join`` can add its successor."""
     name = old.name if old and old.name else host
-    join_hint = (
-        f"first run `kubectl delete node {quote(name)}`. Next, on {plan.speaker.host}, run "
+    delete = on_host("", f"kubectl delete node {quote(name)}", purpose="delete the old node", can_lose_data=True)
+    join_hint = Hint(
+        "first run ",
+        delete,
+        f". Next, on {plan.speaker.host}, run "
         "`kubeadm token create --print-join-command "
         "--certificate-key $(kubeadm init phase upload-certs --upload-certs | tail -1)`. "
-        "Finally, run the printed `kubeadm join` command on the new host"
+        "Finally, run the printed `kubeadm join` command on the new host",
+        first=suggest("status"),
     )
     if old is None:
         raise Refused(
