@@ -137,12 +137,11 @@ def _require_no_unfinished_run(planned: PlanReport, cluster_access: ClusterAcces
             host, member = cluster_access.connections[host_lock.host], members[host_lock.host]
             if lock_info := lock.read(host, member):
                 error = lock.locked_error(host, member, lock_info)
-                if blockers.standing(host_lock.run).state == journals.ROLLING_BACK and not host_lock.live:
-                    command = blockers.finishing(host_lock.run)  # empty if the run is live on another host
-                    finish = from_report(command) if command else "``"
-                    error.hint = Hint(
-                        "the run that holds the lock is partially rolled back; run ", finish, " to finish the rollback"
-                    )
+                rolling_back = blockers.standing(host_lock.run).state == journals.ROLLING_BACK and not host_lock.live
+                # There is no command if the run is live on another host.
+                if rolling_back and (command := blockers.finishing(host_lock.run)):
+                    text = "the run that holds the lock is partially rolled back; run "
+                    error.hint = Hint(text, from_report(command), " to finish the rollback")
                 raise error
 
 
