@@ -32,6 +32,7 @@ from requorum.hosts.system import commands, ending_logs, files, helper, net, own
 from requorum.hosts.system.ending import Ending
 from requorum.hosts.workloads.base import Obstacle
 from requorum.hosts.workloads.connection import HelperConnection
+from requorum.messages.hint import join_hints
 from requorum.runtime.polling import wait_until
 from requorum.serialization import decoding
 
@@ -162,9 +163,9 @@ def obstacle(host: Connection) -> Refused | None:
 def _refusal(found: Sequence[Obstacle]) -> Refused | None:
     if not found:
         return None
-    text, hint = "; ".join(item.text for item in found), "; ".join(item.remedy for item in found)
+    text, hint = "; ".join(item.text for item in found), join_hints(item.remedy for item in found)
     kind = NotPaused if all(item.is_controller for item in found) else Refused
-    return kind(text, code="takeover-blocked", hint=f"{hint}; then rerun the command")
+    return kind(text, code="takeover-blocked", hint=hint + "; then rerun the command")
 
 
 def provide_storage(host: Connection) -> None:

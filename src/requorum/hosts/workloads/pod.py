@@ -17,6 +17,8 @@ from requorum.hosts.workloads.base import Description, Obstacle, Reference
 from requorum.hosts.workloads.inheritance import Member
 from requorum.hosts.workloads.kubectl import KubectlFailed, Object
 from requorum.hosts.workloads.pod_specs import MEMBER, ROLE
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import on_host
 from requorum.runtime.polling import attempts
 from requorum.shell import shellwords
 
@@ -279,7 +281,8 @@ class PodWorkload:
             command = shellwords.join(
                 ["helm", *(word for pair in options if pair[1] for word in pair), "rollback", release]
             )
-        return f"make that image available, or go back to the previous one with `{command}`"
+        undo = on_host("", command, purpose="go back to the previous image", can_lose_data=True)
+        return Hint("make that image available, or go back to the previous one with ", undo)
 
     def take_over(self) -> None:
         found, pod = self._read(fresh=False)
