@@ -66,6 +66,12 @@ def _render(node: ast.expr | None) -> str:
             text = "".join(map(_render, node.values))
         case ast.BinOp():
             text = _render(node.left) + _render(node.right)
+        case ast.Call(func=ast.Name(id="Hint")):
+            text = "".join(map(_render, node.args))
+        case ast.Call(func=ast.Name(id="suggest")):
+            text = f"`requorum {' '.join(map(_render, node.args))}`"
+        case ast.Call(func=ast.Attribute(attr="when" | "blocked" | "with_blank", value=command)):
+            text = _render(command)
         case _:
             text = "…"
     return re.sub("…+", "…", text)
