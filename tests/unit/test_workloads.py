@@ -144,6 +144,11 @@ def test_a_stop_hook_is_judged_by_its_text(text, expected):
         (["sh", "-c", "timeout 5 /hooks/missing.sh"], True, "/hooks/missing.sh"),
         (["sh", "-c", "cd /hooks; ./quiet"], True, "./quiet"),
         (["/hooks/binary", "leave"], True, "/hooks/binary"),
+        (["env", "X=1", "/hooks/inner"], True, ""),
+        (["sh", "-c", "timeout 9 /hooks/missing"], True, "/hooks/missing"),
+        (["sh", "-c", "ionice -c3 /hooks/wipe"], True, ""),
+        (["sh", "-c", 'source "$DIR/new_member_envs"; rm -f /d/member_id 2>/dev/null'], False, ""),
+        (["sh", "-c", 'date | sed "s|/a/b|c|" | /usr/bin/tee /x'], False, ""),
         (["manager", "leave"], True, "manager"),
     ],
 )
@@ -152,6 +157,7 @@ def test_a_stop_hook_that_cannot_be_read_may_erase(command, erases, unread):
         "/hooks/quiet": "#!/bin/sh\n. /opt/bitnami/scripts/libetcd.sh\nsleep $((10/2))\n",
         "/hooks/outer": ". /hooks/inner\n",
         "/hooks/inner": "/hooks/outer\nrm -r /data\n",
+        "/hooks/wipe": "#!/bin/sh\nrm -r /data\n",
         "/hooks/binary": "\x7fELF\0",
     }
     hook = stop_hooks.judge_command(command, lambda path: files.get(path, ""))

@@ -16,11 +16,15 @@ from requorum.shell import shellwords
 
 _REMOVAL = re.compile(r"\bmember\s+remove\b")
 _ERASURE = re.compile(r"(?<![\w.-])(?:rm|mv|unlink|shred|truncate|dd|mkfs[.\w]*|rmtree|--?delete)(?![\w.-])([^\n;&|]*)")
-_HARMLESS_FILES = re.compile(r"""(?:\s+(?:-f|\S*(?:member_id|\.pid|\.log|\.lock|\.sock|ready|healthy)["']?))+\s*""")
+_HARMLESS_FILES = re.compile(
+    r"""(?:\s+(?:-f|\d?>\S*|\S*(?:member_id|\.pid|\.log|\.lock|\.sock|ready|healthy)["']?))+\s*"""
+)
 _IF_IT_WORKED = re.compile(r"\$\?|&&\s*$|\A[^\n]*;\s*then\b")
 _OTHERWISE = re.compile(r"\b(?:else|elif|fi)\b|\|\||-ne\b|!=")
 _BITNAMI_SCRIPTS = "/opt/bitnami/scripts/"
 _MAX_SCRIPTS = 20
+_VARIABLES = (".env", "_envs")
+"""The endings of files that a script sources for their variables, if they exist."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,11 +65,17 @@ def judge_command(command: Sequence[str], read_file: Callable[[str], str]) -> St
     """Return what a hook may do, with the scripts that it runs. ``read_file`` returns "" for an unreadable file."""
     texts = [" ".join(command)]
     scripts = [path for path in text_files_in(command) if path.endswith("sh")]
+    # Any other path may be run too, by a wrapper that is not known here.
+    scripts += [
+        word for word in texts[0].split() if re.fullmatch(r"/[\w./-]+", word) and read_file(word).startswith("#!")
+    ]
     paths = [*dict.fromkeys([*files_run_by(command), *scripts])]
     for number, path in enumerate(paths):  # the list grows as scripts name others
         text = read_file(path) if path.startswith("/") and number < _MAX_SCRIPTS else ""
         if not text and path.startswith(_BITNAMI_SCRIPTS):
             text = "member remove"  # the most that any version of Bitnami's hook does
+        if not text and path.endswith(_VARIABLES):
+            continue
         if not text or "\0" in text:
             return replace(judge("\n".join(texts)), erases_files=True, needs_quorum=False, unread=path)
         texts.append(text)

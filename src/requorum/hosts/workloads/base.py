@@ -22,13 +22,31 @@ _ETCD_IMAGE = re.compile(r"(?:.*/)?etcd(?:-(?:amd64|arm64))?(?:[:@].*)?")
 _TEXT_FILE = re.compile(r"(?<![\w.}/-])/[\w./-]+\.(?:sh|bash|env|conf|json|ya?ml)(?![\w./-])", re.ASCII)
 _SERVER_VARIABLES = {"ETCD_DATA_DIR", "ETCD_ADVERTISE_CLIENT_URLS", "ETCD_LISTEN_CLIENT_URLS"}
 _CALLED_FILE = re.compile(
-    r"""(?:(?<!\\\n)^|[;&|`]|(?<!\()\(|(?<![\w.-])(?:if|then|else|do|exec|source|\.|(?:ba|da|a)?sh|python3?|perl)(?:\ +-\w+)*\ )
+    r"""(?:(?<!\\\n)^|[;&|`]|(?<!\()\(|(?<![\w.-])(?:if|then|else|do|exec|source|env|nohup|setsid|timeout\ \w+|\w+=[\w.-]*|
+    \.|(?:ba|da|a)?sh|python3?|perl)(?:\ +-\w+)*\ )
     [ \t"']*(?=([\w.${}-]*/[\w./${}-]+|[\w.-]+\.sh\b))""",
     re.MULTILINE | re.VERBOSE | re.ASCII,
 )
 _STANDARD_PROGRAMS = frozenset(
     ("sh", "bash", "dash", "ash", "env", "sleep", "kill", "pkill", "killall", "etcdctl", "curl", "wget", "rm", "sync")
-) | {"true", "echo", "cat", "cut", "grep", "awk", "sed", "seq", "touch", "date", "hostname"}
+) | {
+    "true",
+    "echo",
+    "cat",
+    "cut",
+    "grep",
+    "awk",
+    "sed",
+    "seq",
+    "touch",
+    "date",
+    "hostname",
+    "tee",
+    "head",
+    "tail",
+    "tr",
+    "test",
+}
 
 
 def files_run_by(command: Sequence[str] = (), script: str = "") -> list[str]:
@@ -36,7 +54,8 @@ def files_run_by(command: Sequence[str] = (), script: str = "") -> list[str]:
 
     In a script, only paths and names that end in ``.sh`` are found, because another word may be a function.
     """
-    called = [*command[:1], *_CALLED_FILE.findall(" ".join(command)), *_CALLED_FILE.findall(script)]
+    code = re.sub(r"\bs\|[^|\n]*\|[^|\n]*\|", "", f"{' '.join(command)}\n{script}")  # sed's bars are no pipes
+    called = [*command[:1], *_CALLED_FILE.findall(code)]
     return [path for path in dict.fromkeys(called) if path.rpartition("/")[2] not in _STANDARD_PROGRAMS]
 
 
