@@ -216,7 +216,8 @@ def test_a_stop_hook_that_erases_only_with_a_quorum(install):
     site = install(hosts=1, stopHook=["sh", "-c", "etcdctl member remove $ID && rm -r /var/lib/etcd/*"])
     assert "while the cluster has a leader" in " ".join(site.critical("--ready").split())
     crash_and(site, tear(site, 1, 2))
-    site.json("recover", *site.yes)
+    report = site.json("recover", *site.yes)
+    site.fails("takeover-blocked", "rollback", report["run"], *site.yes, "--discard-writes=100")
     assert_back(site)
 
 

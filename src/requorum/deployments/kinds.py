@@ -220,6 +220,11 @@ def takeover_refusal(host: Connection, deployment: Deployment) -> Refused | None
     return _workload.obstacle(host)
 
 
+def stop_refusal(host: Connection, deployment: Deployment) -> Refused | None:
+    """Return why stopping a member now could delete its data, or None. Only a pod has a stop hook."""
+    return _workload.hook_refusal(host) if isinstance(deployment, WorkloadDeployment) else None
+
+
 def provide_storage(host: Connection, deployment: Deployment) -> None:
     """Create the volumes that a member lacks, before a run writes to them. Only a pod can lack one."""
     if isinstance(deployment, WorkloadDeployment):

@@ -160,6 +160,16 @@ def obstacle(host: Connection) -> Refused | None:
     return _refusal(obstacles)
 
 
+def hook_refusal(host: Connection) -> Refused | None:
+    """Return the refusal for a pod whose stop hook could delete data if it were stopped now, or None."""
+    connection = _helper(host)
+    if not connection.describe().stop_hook:
+        return None
+    connection.describe(fresh=True)
+    found = launch.read(connection)
+    return _refusal([*stop_hooks.obstacles(connection, found, configuration.read(connection, found))])
+
+
 def _refusal(found: Sequence[Obstacle]) -> Refused | None:
     if not found:
         return None
@@ -179,11 +189,8 @@ def prepare_fence(_: Connection, __: WorkloadDeployment) -> None:
 
 def fence(host: Connection, deployment: WorkloadDeployment, run: str) -> None:
     """Write the fence, and take the pod or container over. A stop hook may change the cluster's membership."""
-    obstacles = [it for it in _helper(host).workload.obstacles() if it.blocks_fence]
-    if _helper(host).describe().stop_hook:  # the pod may have started, or found a leader, since the run's first checks
-        _helper(host).describe(fresh=True)
-        obstacles += stop_hooks.obstacles(_helper(host), launch.read(_helper(host)), read_config(host, deployment))
-    if refusal := _refusal(obstacles):
+    # The pod may have started, or found a leader, since the run's first checks.
+    if refusal := _refusal([it for it in _helper(host).workload.obstacles() if it.blocks_fence]) or hook_refusal(host):
         raise refusal
     _helper(host).provide_storage()
     content = _Fence(run=run, wanted=deployment.wanted, replicas=deployment.replicas)

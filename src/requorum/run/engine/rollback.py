@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
+from requorum.deployments import kinds
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway, UsageError
 from requorum.hosts.parallel import parallel_map
 from requorum.messages.hint import Hint
@@ -37,6 +38,11 @@ def require_reversible(context: Context) -> None:
             code="irreversible",
             hint="run `kubeadm join` to add a new member",
         )
+    if journal.state == journals.FINISHED:
+        # A stop hook that was harmless without a leader could now delete the old data together with the new.
+        for member in _available_members(journal, skipped_hosts(journal)):
+            if member.role != "keep" and (refusal := kinds.stop_refusal(context.host(member), member.deployment)):
+                raise refusal
     # A promotion can take effect after the rollback has started. The new member is then removed even though it is a
     # voter.
     if plan.adds_member and journal.state != journals.ROLLING_BACK and _is_promoted(context):
