@@ -6,8 +6,6 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from typing import Self
-
     from requorum.messages.suggestion import Suggestion
 
 
@@ -20,7 +18,7 @@ class Hint(str):  # noqa: SLOT000 (a str cannot have a slot for ``commands``)
 
     commands: tuple[Suggestion, ...]
 
-    def __new__(cls, *parts: str | Suggestion, first: Suggestion | None = None) -> Self:
+    def __new__(cls, *parts: str | Suggestion, first: Suggestion | None = None) -> Hint:  # noqa: PYI034 (Python 3.8 lacks Self)
         text = ""
         commands = [first] if first else []
         for part in parts:
