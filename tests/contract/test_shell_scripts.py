@@ -14,7 +14,7 @@ from requorum.hosts.system import processes
 from requorum.shell import shell_scripts
 from tests.unit.stand_in_host import StandInHost
 
-ROOT = Path(shell_scripts.__file__).parent
+ROOT = Path(shell_scripts.__file__).parents[1]
 SCRIPTS = {str(path.relative_to(ROOT)) for path in ROOT.rglob("*.sh")}
 
 

@@ -58,7 +58,7 @@ def test_other_members_can_start_without_it(member):
     survey = evidence.survey(unmounted(member), evidence.sound(2), evidence.sound(3))
     verdict = decide(survey)
     assert set(verdict.start.members) == {"m2", "m3"}
-    gates.check_all(survey, verdict, "", (), ("m1",))
+    gates.check_all(survey, verdict, (), "", ("m1",))
 
 
 def test_member_is_not_replaced_over_its_volume():
