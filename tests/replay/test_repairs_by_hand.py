@@ -127,10 +127,13 @@ def test_wal_files_that_were_copied_into_a_restored_data_dir(scene, etcd, token,
     scene.rebuilds(end, source=complete[0].id)
 
 
-@pytest.mark.parametrize("place", [".", "member", "member/snap", "member/wal/fetched", "fetched"])
+@pytest.mark.parametrize(
+    "place",
+    [".", "member", "member/snap", "member/wal/fetched", "fetched", "old-wal", "fetched/old-wal", "fetched/wal"],
+)
 def test_wal_files_elsewhere_in_a_restored_data_dir(scene, etcd, place):
-    data, *_ = [restored_disk(scene, etcd, member, "other", "never started") for member in etcd.members]
-    (data / place).mkdir(exist_ok=True)
+    data, *_ = [restored_disk(scene, etcd, member, "other", "idle") for member in etcd.members[1:]]
+    (data / place).mkdir(parents=True, exist_ok=True)
     fetch_old_wal(scene, etcd, data / place)
     verdict = scene.assess().verdict
     assert (verdict.kind, verdict.source.revision) == ("undecided", etcd.moments["end"].revision), str(listing(verdict))

@@ -498,6 +498,7 @@ CASES = [
         "leftover-db",
         with_leftovers(files=(LeftoverFile(path="/d/copy", kind="db", inside=True, note="it is damaged"),)),
     ),
+    ("stray-wal", with_leftovers(files=(LeftoverFile(path="/d/1-2.wal", kind="stray WAL", inside=True),))),
     ("foreign-files", with_leftovers(files=(LeftoverFile(path="/d/notes", kind="foreign", inside=True),))),
     (
         "leftovers-not-read rule:leftovers-not-read",

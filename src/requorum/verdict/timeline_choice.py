@@ -107,24 +107,30 @@ def _describe_stray_wal(survey: Survey, case: TimelineCase) -> str:
     """Describe WAL files that an operator fetched to continue a restored db, or return an empty string."""
     names = {member.name for member in survey.members}
     for member in survey.members:
-        for path in _fetched_wal_files(member):
-            copies = {copy.name: copy for copy in survey.wal_copies if copy.path == path}
+        for path in _fetched_wal_files(member, survey):
+            copies = {
+                copy.name: copy for copy in survey.wal_copies if copy.path == path and copy.host in ("", member.host)
+            }
             if any(not copy.wal.possible_writes or names.intersection(copy.agrees_with) for copy in copies.values()):
                 continue  # it has no writes, or they are of the members' timeline and have been counted
             users = [source for source in case.sources if any(piece.member in copies for piece in source.pieces)]
             remedy = "to replay it, pass the snapshot that it follows with `--snapshot FILE`"
-            if users:
+            if not copies:
+                remedy = (
+                    "it was not read; copy those files to a directory on this machine, and pass that to `--snapshot`"
+                )
+            elif users:
                 remedy = f"a replay onto {users[0].base or 'an empty store'} reaches revision {users[0].revision}"
             return f"{member.name}: {path} is not part of the member's WAL, and may have later writes; {remedy}"
     return ""
 
 
-def _fetched_wal_files(member: MemberEvidence) -> list[str]:
+def _fetched_wal_files(member: MemberEvidence, survey: Survey) -> list[str]:
     """Return the stray WAL files that may have been meant for this recovery."""
     wal, files = member.wal, member.leftovers.files if member.leftovers else ()
     strays = [file.path for file in files if file.kind == STRAY_WAL]
     if wal is None:
-        return strays
+        return [] if any(other.wal and not other.wal.unused_since_restore for other in survey.members) else strays
     if not wal.restored_at:
         return []  # the member's own WAL has its history, so another WAL is another cluster's
     # etcd cannot start with such a file in its WAL directory. Anywhere else, it may have been lying there for years.
@@ -168,10 +174,11 @@ def _was_bootstrapped_over(snapshot: SnapshotEvidence, survey: Survey, case: Tim
 
 def _ask_about_replay(survey: Survey, case: TimelineCase) -> Reason[TimelineState] | None:
     """Describe a replay that may save writes, but may also mix two timelines or follow an abandoned one."""
-    if case.sources and case.sources[0].pieces and case.sources[0].base in replays.forced_bases(survey, case.cluster):
-        best = case.sources[0]
-        text = f"{best.id} reaches revision {best.revision}, but {replays.describe_forced_base(best.base)}"
-        return Reason("unconfirmed replay", f"{text}; {_YOU_CHOOSE}")
+    forced = replays.forced_bases(survey, case.cluster)
+    for source in case.sources:
+        if source.pieces and source.base in forced and not case.sources[0].loss.proven_none:
+            text = f"{source.id} reaches revision {source.revision}, but {replays.describe_forced_base(source.base)}"
+            return Reason("unconfirmed replay", f"{text}; {_YOU_CHOOSE}")
     for source in replays.find_open_replays(survey, case.sources, "replay-unconfirmed"):
         risk = (
             "the cluster was restored from another snapshot"

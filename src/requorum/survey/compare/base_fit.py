@@ -128,15 +128,11 @@ def _has_index_of_other_wal(base: Base, timeline: Timeline, members: Sequence[Me
     # --force-new-cluster adds entries of its own, which change no key.
     if owner and timeline.was_left_by(owner):
         return True
-    # The operator restored a snapshot and started etcd, and only then fetched the WAL files that follow it.
-    if (
-        isinstance(head, WalCopy)
-        and head.data_origin == "file"
-        and owner
-        and owner.wal
-        and owner.wal.unused_since_restore
-    ):
-        return True
+    # The operator restored a snapshot by hand and started etcd, but the WAL files that follow it are still there.
+    if owner and owner.wal and owner.wal.unused_since_restore and isinstance(head, WalCopy):
+        runs = tuple(f"{run.path}/" for member in members if member.leftovers for run in member.leftovers.runs)
+        if head.data_origin != "archive" and not head.path.startswith(runs):
+            return True
     # A restore resets the index to the number of members.
     is_own_wal = not isinstance(head, WalCopy) and any(peer.id == timeline.wal.member_id for peer in db.peers)
     return db.applied_index == len(db.peers) and not is_own_wal

@@ -118,6 +118,8 @@ def _is_of_cluster(directory: LeftoverDir, members: Sequence[MemberEvidence]) ->
     without_flags = len(members) > 1 and all(wal.restored_at == 1 for wal in wals)
     if not (without_flags or all(wal.unused_since_restore for wal in wals)):
         return False
+    if wals and directory.inside and not directory.urls:
+        return True  # an old cluster's WAL files name no member, and someone put these into the restored data dir
     ids = {peer.id for member in members if member.readable_db for peer in member.readable_db.peers}
     urls = {url for member in members if member.known_config for url in member.known_config.peer_urls}
     urls |= {url for wal in wals for peer in wal.peers if peer.id == wal.member_id for url in peer.peer_urls}

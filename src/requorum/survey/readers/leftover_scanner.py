@@ -153,7 +153,8 @@ class Scanner:
                 wals = []
             # The member's WAL directory, or a renamed one such as wal.bak, is read as a whole.
             in_use = os.path.realpath(directory) == os.path.realpath(self.layout.wal_dir)
-            strays = wals[1:] if in_use or "wal" in os.path.basename(directory) else wals
+            renamed = "wal" in os.path.basename(directory) and any(file.path == f"{directory}/" for file in self.files)
+            strays = wals[1:] if in_use or renamed else wals
             self._stray_wals[directory] = {wal[0].path for wal in strays if wal}
         return entry.path in self._stray_wals[directory]
 
