@@ -328,6 +328,7 @@ def test_a_member_that_was_scaled_away_is_started_as_printed(install):
     site = install(hosts=1)
     site.release.kubectl("scale", "statefulset/etcd", "--replicas=2")
     site.wait(lambda: len(site.release.pods()) == 2 and site.release.is_serving(0), "two members serve", 120)
+    assert site.json("survey")["verdict"]["cause"]["code"] == "stopped"
     run_printed(site, re.search(r"next: (kubectl .*)", site.requorum("survey", codes=(0, 3)).out)[1])
     assert_back(site)
 

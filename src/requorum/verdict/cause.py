@@ -89,6 +89,7 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
         _first(_MEASURED, [*hidden_data, *obstacles])
         or _stopped_on_purpose(survey, down)
         or (_lost_or_damaged(down, about_down, damage) if too_few_left or not intact else None)
+        or _scaled_away(intact, about_down)
         or _first((*_SUPERVISOR, *_ENDINGS), about_down)
         or _first(("certificate-name-mismatch",), [it for it in about_down if it.subject in unanswered])
         or _without_known_fault(survey, intact, about_down)
@@ -160,6 +161,15 @@ def _stopped_on_purpose(survey: Survey, down: Sequence[MemberEvidence]) -> Cause
     run = runs[fenced[0]]
     by = "`requorum fence`" if run.startswith(MANUAL_FENCE_PREFIX) else f"run {run}"
     return Cause(code="fenced", subject=", ".join(fenced), text=f"etcd is stopped and fenced by {by}")
+
+
+def _scaled_away(intact: Sequence[MemberEvidence], findings: Sequence[Finding]) -> Cause | None:
+    """Return the cause if the intact members have no pod, because their StatefulSet was scaled down. Nothing failed."""
+    if not all(member.ending and member.ending.scaled_down for member in intact):
+        return None
+    names = {member.name for member in intact}
+    cause = _first(("start-blocked",), [finding for finding in findings if finding.subject in names])
+    return replace(cause, code="stopped") if cause else None
 
 
 def _lost_or_damaged(

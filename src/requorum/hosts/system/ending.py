@@ -52,6 +52,7 @@ class Ending:
     - ``memory_scope``: whether the kernel ran out of the memory within a limit, or of the host's. Empty if unknown.
     - ``start_timeout``: the unit's current TimeoutStartSec, as systemd prints it.
     - ``hindrance``: why the supervisor does not start it now.
+    - ``scaled_down``: whether it has no pod, because its StatefulSet has too few replicas.
     - ``log_command``: the command that shows its log.
     - ``enable_command``: the command that gives a restart policy to a stopped Docker container that has none.
     """
@@ -76,6 +77,7 @@ class Ending:
     log_command: str = ""
     failed_command: str = ""
     enable_command: str = ""
+    scaled_down: bool = False
 
     @property
     def disaster(self) -> str:

@@ -331,7 +331,7 @@ class PodWorkload:
         status: Object = next((it for it in _container_statuses(pod or {}) if it["name"] == container["name"]), {})
         command = self._kubectl.command("logs", self._name, "-c", container["name"], "--previous")
         ending = container_endings.from_pod(container, status, read_log, now)
-        return replace(ending, log_command=command)
+        return replace(ending, log_command=command, scaled_down=pod is None and not self.describe().wanted)
 
     @property
     def stands_in(self) -> bool:
