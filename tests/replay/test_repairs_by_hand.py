@@ -124,6 +124,7 @@ def test_wal_files_that_were_copied_into_a_restored_data_dir(scene, etcd, token,
         return
     assert complete, str(listing(verdict))
     assert verdict.source in complete or state == "used", str(listing(verdict))
+    assert state == "used" or "lacks 40 revisions of source 1" in scene.screen()
     scene.rebuilds(end, source=complete[0].id)
 
 

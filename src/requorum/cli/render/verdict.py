@@ -376,7 +376,13 @@ def print_sources(
         label = "snapshot + WAL" if source.from_snapshot and source.pieces else label
         label = f"salvage{' + WAL' if source.pieces else ''}" if source.salvage else label
         revision = f"{'' if source.revision_exact else '<= '}{source.revision}"
-        lines.append((rank, label, revision, "see below" if complex_loss else _format_loss(source), source.id))
+        lost = "see below" if complex_loss else _format_loss(source)
+        # The count begins at the restore, so it leaves out the very writes that the operator is asked about.
+        dropped = verdict.sources[0].revision - source.revision if verdict.rule_code == "restore-dropped-writes" else 0
+        if dropped > 0 and loss.known:
+            lost = "see below"
+            footnotes.setdefault(f"lacks {format_count(dropped, 'revision')} of source 1", []).append(rank)
+        lines.append((rank, label, revision, lost, source.id))
     # A rich table would break a long ID in the middle of a path, so the columns are aligned here.
     widths = [max(len(line[column]) for line in lines) for column in range(4)]
     for *cells, source_id in lines:
