@@ -42,13 +42,22 @@ def _find_voter_sets(
         return [live_set]
     wals = {member.name: member.wal for member in counted if member.wal and member.wal.voter_sets}
     if not wals:
-        return _voter_sets_from_db(counted)
+        return _voter_sets_from_db([member for member in counted if not _removed_active_member(member, counted)])
     head_wal = max(wals.values(), key=lambda wal: wal.last)
     if head is not None:
         head_wal = wals.get(head.name, head_wal)
     unusable = {*wal_checks.excluded, *_with_db_ahead_of_wal(counted)}
     usable_wals = [wal for name, wal in wals.items() if name not in unusable]
     return _voter_sets_from_wals(counted, head_wal, usable_wals)
+
+
+def _removed_active_member(member: MemberEvidence, counted: Sequence[MemberEvidence]) -> bool:
+    """Return whether a db has removed a member that went on committing other entries, as after ``--force-new-cluster``."""
+    db = member.readable_db
+    if db is None:
+        return False
+    wals = [other.wal for other in counted if other.wal and other.wal.member_id in db.removed]
+    return any(wal.commit > db.consistent_index and 0 < wal.term_at(db.consistent_index) < db.term for wal in wals)
 
 
 def _voter_sets_from_wals(
