@@ -116,5 +116,6 @@ def obstacles(host: HelperConnection, launch: Launch, config: MemberConfig) -> I
         when = " while the cluster has a leader" if hook.needs_quorum else ""
         yield Obstacle(
             f"the stop hook of {host.name} may delete its data when the pod is stopped{when}{hook.doubt}",
-            f"save the data with `{shellwords.requorum(*save)}`, remove the hook from the chart, and upgrade the release",
+            f"stop the clients, and save the data with `{shellwords.requorum(*save)}`; remove the hook from the chart, "
+            "and upgrade the release; the old pods still run the hook, so you may have to restore what you saved",
         )
