@@ -88,14 +88,12 @@ def test_wrapped_error_keeps_its_commands_after_the_leading_one():
 def test_hint_commands_are_in_the_event_but_get_no_next_line(monkeypatch, capsys):
     error = Refused("no", hint=Hint("run `requorum check`, then ", lock.removal("m1", Path("/lock.json"))))
     monkeypatch.setattr(current_call, "_current_args", [])
-    monkeypatch.setattr(log, "is_json", lambda: False)
+    monkeypatch.setattr(log, "_ENABLED", set())  # as in a new process
     failures.print_failure(error)
     assert capsys.readouterr().err == "error: no\nhint: run `requorum check`, then `rm /lock.json`\n"
 
-    events = []
-    monkeypatch.setattr(log, "is_json", lambda: True)
-    monkeypatch.setattr(log, "event", lambda _name, **fields: events.append(json.dumps(fields)))
+    log.use_json()
     failures.print_failure(error)
-    check, remove = json.loads(events[0])["next"]
+    check, remove = json.loads(capsys.readouterr().err)["next"]
     assert (check["argv"], remove["argv"]) == (["requorum", "check"], ["sh", "-c", "rm /lock.json"])
     assert (remove["host"], remove["needs"], remove["can_lose_data"]) == ("m1", "repair", True)
