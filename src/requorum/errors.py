@@ -69,7 +69,7 @@ class RequorumError(Exception):
         """The ``leading`` commands, then those of the hint. Assigning sets ``leading``."""
         return tuple(dict.fromkeys((*self.leading, *self.advice.commands)))
 
-    @next.setter  # noqa: A003
+    @next.setter  # noqa: A003 (the attribute's name is released)
     def next(self, commands: tuple[Suggestion, ...]) -> None:
         self.leading = commands
 

@@ -1,7 +1,7 @@
 """Find the backups that nobody supplied, and decide which of them a survey should include.
 
 :func:`search` lists the usual places, and reads only headers. :func:`read_ahead` then opens the backups that have more
-than the disks, and :func:`read_fallbacks` those that can stand in for damaged disks.
+than the disks, and :func:`read_fallbacks` those that can replace damaged disks.
 """
 
 from collections.abc import Sequence
