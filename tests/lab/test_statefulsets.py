@@ -212,6 +212,20 @@ def test_a_stop_hook_that_may_erase_the_data_is_not_run(install):
     assert_back(site)
 
 
+def test_the_advice_for_an_erasing_stop_hook_keeps_every_write(install):
+    site = install(hosts=1, replicas=1, stopHook=["sh", "-c", "rm -r /var/lib/etcd/*"])
+    site.selection += ("--store", site.folder / "store")
+    site.json("backup", "create")
+    site.write()
+    refusal = site.requorum("restore", "latest", *site.yes, codes=(4,)).err
+    site.end(site.start(*shlex.split(printed(refusal, "requorum backup"))[1:], inventory=False), codes=(0, 3))
+    site.release.helm("upgrade", stopHook=[])
+    site.release.kubectl("rollout", "status", "statefulset/etcd")
+    site.release.wait_ready()
+    site.follow(printed(site.critical(), "requorum restore"))
+    assert_back(site)
+
+
 def test_a_stop_hook_that_erases_only_with_a_quorum(install):
     site = install(hosts=1, stopHook=["sh", "-c", "etcdctl member remove $ID && rm -r /var/lib/etcd/*"])
     assert "while the cluster has a leader" in " ".join(site.critical("--ready").split())
