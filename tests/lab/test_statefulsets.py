@@ -332,6 +332,10 @@ def test_a_run_ends_by_finding_a_second_cluster(install):
     run_id = site.run_name()
     assert "two-clusters" in str(site.json("resume", run_id, "--take-over", *yes))
     site.fails("two-clusters", "cleanup", run_id, *yes)
+    site.lab.ssh(site.hosts[0].name, "pkill -STOP -f '^[^ ]*etcd .*--name=etcd-[01]'")
+    assert "does not give its status" in " ".join(site.requorum("cleanup", run_id, *yes, codes=(4,)).err.split())
+    site.lab.ssh(site.hosts[0].name, "pkill -CONT -x etcd")
+    site.wait(lambda: all(map(site.release.is_serving, (0, 1))), "the empty cluster serves again", 240)
     advice = site.critical()
     for command in ("fence", "recover"):
         site.follow(printed(advice, f"requorum {command}"))

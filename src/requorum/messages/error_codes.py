@@ -96,7 +96,7 @@ ERRORS: Mapping[str, str] = {
     "irreversible": "A membership change cannot be rolled back.",
     "run-superseded": "The run cannot be rolled back, because a later run has changed the cluster.",
     "run-unfinished": "The run is unfinished and must be resumed or rolled back first.",
-    "two-clusters": "A cleanup was refused, because the members serve different clusters.",
+    "two-clusters": "A cleanup was refused, because the members serve different clusters, or may do so.",
     "newer-data": "A cleanup would delete writes that are, or may be, missing from the cluster.",
     "member-fenced": "The run cannot be cleaned up until its fences on etcd and Kubernetes are lifted.",
     "other-run-active": "Another run has locked the member.",

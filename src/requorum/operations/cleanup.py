@@ -17,6 +17,7 @@ from requorum.evidence.model import Survey
 from requorum.hosts.system import cleanup, files
 from requorum.messages import display_names
 from requorum.messages.hint import Hint
+from requorum.messages.phrases import join_names
 from requorum.messages.suggestion import Suggestion, suggest
 from requorum.operations import cleanup_remains, hosts, recover
 from requorum.operations import survey as surveys
@@ -312,9 +313,10 @@ def _approve(context: Context, current: Sequence[DataExtent], options: _Options)
     if approved.rolled_back:
         _require_old_data_restored(context)
     served = {extent.member.name: extent.cluster_id for extent in current if extent.serving}
-    if served and journal.plan.powered_off:
-        served |= other_clusters.served_by(context)
-    other_clusters.require_one(served, NOT_REMOVED)
+    asked = other_clusters.served_by(context) if served and journal.plan.powered_off else {}
+    other_clusters.require_one(served | asked, NOT_REMOVED)
+    if (silent := [name for name, cluster_id in asked.items() if not cluster_id]) and not options.delete_newer_data:
+        raise _silent_refusal(approved, silent)
     newer = newer_data.find(context, current, later)
     if newer is not None and not options.delete_newer_data:
         raise _newer_refusal(approved, newer)
@@ -462,6 +464,22 @@ def _require_old_data_restored(context: Context) -> None:
                     hint="inspect that directory, and restore or move its contents manually before you rerun "
                     "this command",
                 )
+
+
+def _silent_refusal(approved: _Approved, names: Sequence[str]) -> Refused:
+    run = approved.context.plan.run
+    return Refused(
+        f"a second cluster may be serving: run {run} left out {join_names(names)}, where a server now listens but "
+        "does not give its status",
+        code="two-clusters",
+        changed=NOT_REMOVED,
+        hint=Hint(
+            "run ",
+            suggest("check"),
+            " to see what serves there; to delete the data anyway, run ",
+            _cleanup_command(run, approved.without).with_options(DELETE_NEWER_FLAG),
+        ),
+    )
 
 
 def _newer_refusal(approved: _Approved, newer: NewerData) -> Refused:

@@ -18,7 +18,7 @@ HINT = "run `requorum check` to see which data to keep"
 
 
 def served_by(context: Context) -> dict[str, int]:
-    """Return the cluster ID of each member that has a leader, by name.
+    """Return the cluster ID of each member that has a leader, by name. It is 0 for a left-out member that is silent.
 
     The plan has no login for a member that it left out, so a serving member asks that one at its own client port.
     """
@@ -29,7 +29,8 @@ def served_by(context: Context) -> dict[str, int]:
         planned = {member.config.name for member in context.plan.members}
         endpoints = [*_sibling_endpoints(asking, context.plan.powered_off), *_peer_endpoints(asking.config)]
         outsiders = {name: url for name, url in endpoints if name not in planned}
-        served |= {name: number for name, url in outsiders.items() if (number := _ask(context, asking, url))}
+        answers = {name: _ask(context, asking, url) for name, url in outsiders.items()}
+        served |= {name: number for name, number in answers.items() if number is not None}
     return served
 
 
@@ -48,13 +49,17 @@ def _peer_endpoints(config: MemberConfig) -> Iterator[tuple[str, str]]:
                 yield name, f"{own.scheme}://{peer}:{own.port}"
 
 
-def _ask(context: Context, member: PlanMember, endpoint: str) -> int:
-    """Return the ID of the cluster that serves at an endpoint, as seen from a member's host, or 0."""
+def _ask(context: Context, member: PlanMember, endpoint: str) -> int | None:
+    """Return the ID of the cluster that serves at an endpoint, as seen from a member's host.
+
+    Return None if nothing listens there or it has no leader, and 0 if that cannot be found out.
+    """
     host, config = context.host(member), replace(member.config, endpoint=endpoint)
     with contextlib.suppress(RequorumError, OSError):
-        if status.is_listening(host, endpoint):
-            answer = known(status.query(host, config, context.binaries_of(member)))
-            return answer.cluster_id if answer and answer.leader else 0
+        if not status.is_listening(host, endpoint):
+            return None
+        if answer := known(status.query(host, config, context.binaries_of(member))):
+            return answer.cluster_id if answer.leader else None
     return 0
 
 
