@@ -1,4 +1,9 @@
-"""Count and describe the writes that a restore discards, and find the highest revision that clients may have seen."""
+"""Count and describe the writes that a restore discards, and find the highest revision that clients may have seen.
+
+The verdict counts against the disks of a stopped cluster, and only for its own sources. A restore can also replace a
+serving cluster, whose files are changing, or go back to a revision that is not a source. So this module counts from the
+last shared revision to the cluster's latest. It takes any loss beyond that from the verdict.
+"""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -64,8 +69,10 @@ def count(survey: Survey, verdict: Verdict, snapshot: Source, lineage: Lineage, 
         loss = loss if best.loss.known else best.loss
     else:
         loss = next((source.loss for source in verdict.sources if source.id == snapshot.id), unclear)
-        if any(member.sound_db for member in survey.members):  # the verdict may have compared only revision numbers
-            loss = _widen(loss, snapshot.revision - max(lineage.shared, 1), _describe_lineage(lineage))
+        unshared = snapshot.revision - max(lineage.shared, 1)
+        # The verdict may have compared only revision numbers.
+        if unshared > 0 and any(member.sound_db for member in survey.members):
+            loss = loss.widened(unshared, _describe_lineage(lineage))
     return _cross_check(loss, survey, verdict, snapshot)
 
 
@@ -88,7 +95,7 @@ def _complete_source(verdict: Verdict) -> Source | None:
 
 def _cross_check(loss: Loss, survey: Survey, verdict: Verdict, snapshot: Source) -> Loss:
     missed = count_missed_writes(survey, replace(snapshot, loss=loss), verdict.cluster_id) if loss.known else 0
-    return _widen(loss, missed, "an independent count gives a higher bound")
+    return loss.widened(missed, "an independent count gives a higher bound") if missed > 0 else loss
 
 
 def _count_up_to(revision: int, survey: Survey, verdict: Verdict, snapshot: Source, lineage: Lineage) -> Loss:
@@ -100,12 +107,6 @@ def _count_up_to(revision: int, survey: Survey, verdict: Verdict, snapshot: Sour
     if not why and ((compacted and not lineage.unbroken) or writes != max(revision - shared, 0)):
         why.append("the history since the snapshot was compacted, and a revision bump may have skipped part of it")
     return Loss(at_most=writes, exact=not why, why=tuple(why), unproven="")
-
-
-def _widen(loss: Loss, writes: int, why: str) -> Loss:
-    if writes <= 0 or not loss.known:
-        return loss
-    return replace(loss, at_most=loss.at_most + writes, exact=False, why=(*loss.why, why))
 
 
 def _describe_lineage(lineage: Lineage) -> str:

@@ -120,6 +120,12 @@ class Loss:
             return self
         return replace(self, unproven=doubt.text, unproven_code=doubt.code)
 
+    def widened(self, writes: int, why: str) -> "Loss":
+        """Return a copy of this loss that is larger by up to ``writes``. An unknown loss is unchanged."""
+        if not self.known:
+            return self
+        return replace(self, at_most=self.at_most + writes, exact=False, why=(*self.why, why))
+
     def unbounded(self, doubt: Doubt) -> "Loss":
         """Return a copy of this loss that is unproven and has no upper bound, listing ``doubt`` as the first reason."""
         return replace(

@@ -47,9 +47,8 @@ class Adjustment:
             return Loss.unknown(self.doubt)
         if self.effect == "unbound":
             return loss.unbounded(self.doubt)
-        if self.effect == "add" and loss.known:
-            why = (*loss.why, self.why or self.doubt.text)
-            loss = replace(loss, at_most=loss.at_most + self.writes, exact=False, why=why)
+        if self.effect == "add":
+            loss = loss.widened(self.writes, self.why or self.doubt.text)
         return loss.doubted(self.doubt)
 
 
