@@ -33,7 +33,7 @@ def test_on_call_leads_to_the_hosts_backup(installed, new_writes):
     if new_writes:  # only the operator can choose between those writes and the backup's
         assert recovered.code == 4, recovered
         available = " ".join(recovered.screen.split()).partition("`--source ID` (available: ")[2]
-        recovered = operator.type(*printed["recover"], "--source", re.search(r"snapshot \S+", available)[0])
+        recovered = operator.type(*printed["recover"], "--source", re.search(r"snapshot [^\s']+", available)[0])
     assert recovered.code in SUCCESS, recovered
     assert not site.audit(writes).lost
 

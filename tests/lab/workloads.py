@@ -68,7 +68,7 @@ class Site(World):
                 return
             text = " ".join(ended.err.split())
             if source := re.search(r"\(available: (.+?) \((?:at most )?revision", text):
-                words += ["--source", source[1]]
+                words += ["--source", *shlex.split(source[1])]
             elif name := re.search(r"`--confirm (\S+)`", text):
                 words += ["--confirm", name[1]]
         raise AssertionError(ended.err)

@@ -1,5 +1,7 @@
 """Tests for stopped disks that are ahead of the live cluster, membership checks, and the hints in refusals."""
 
+import re
+import shlex
 from dataclasses import replace
 
 import pytest
@@ -217,7 +219,8 @@ class TestRefusals:
         assert verdict.kind == model.UNDECIDED
         error = planning_error(surveyed)
         chosen = verdict.sources[0].id
-        assert f"`--source ID` (available: {chosen}" in error.hint
+        listed = re.findall(r"(?:available:|\);) (.+?) \(revision", error.hint)
+        assert [shlex.split(text) for text in listed] == [[source.id] for source in verdict.sources]
         assert "--snapshot FILE" in error.hint
         assert not any(word in error.hint for word in ("leave", "exclude", "omit", "--without"))
         plan = make_plan(

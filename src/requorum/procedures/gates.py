@@ -152,7 +152,7 @@ def undecided_hint(verdict: Verdict) -> str:
             "a last resort, `--snapshot FILE --source 'snapshot FILE'` discards the writes that are only on the disks"
         )
     available = "; ".join(
-        f"{source.id} ({'' if source.revision_exact else 'at most '}revision {source.revision})"
+        f"{quote(source.id)} ({'' if source.revision_exact else 'at most '}revision {source.revision})"
         for source in verdict.sources
     )
     salvage = ""
