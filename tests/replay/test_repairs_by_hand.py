@@ -119,12 +119,14 @@ def test_wal_files_that_were_copied_into_a_restored_data_dir(scene, etcd, token,
     verdict = scene.assess().verdict
     assert verdict.kind == "undecided", str(listing(verdict))
     complete = [source for source in verdict.sources if source.revision == end.revision]
+    claims = {(it.loss.at_most, it.loss.proven, it.bump > 0) for it in verdict.sources if it not in complete}
+    assert claims == {(-1 if state == "used" else 40, False, True)}, str(listing(verdict))
     if state == "used" and not given:  # the dbs have gone another way
         assert (complete, ".wal" in verdict.summary) == ([], True), str(listing(verdict))
         return
     assert complete, str(listing(verdict))
     assert verdict.source in complete or state == "used", str(listing(verdict))
-    assert state == "used" or "lacks 40 revisions of source 1" in scene.screen()
+    assert state == "used" or "at most 40 (unproven)" in scene.screen()
     scene.rebuilds(end, source=complete[0].id)
 
 

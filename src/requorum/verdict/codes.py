@@ -292,7 +292,7 @@ DOUBTS: Mapping[str, str] = {
         "that the other members lack."
     ),
     "other-timeline-unreadable": "A WAL that has diverged, or belongs to another cluster, cannot be read to the end.",
-    "data-before-restore": "A leftover directory predates a restore and may contain writes that are missing from the data dirs.",
+    "data-before-restore": "A leftover directory or WAL file predates a restore and may have writes that the members lack.",
     "db-ahead-of-repair": "A db contains writes that etcd's automatic repair truncated from the WAL.",
     "db-beyond-wals": "A member without a WAL has a db that differs from the other members' dbs and is ahead of all their WALs.",
     "db-other-incarnation": (

@@ -13,7 +13,7 @@ from requorum.verdict.recovery import excluded_disks, loss_rules, ranking, repla
 from requorum.verdict.recovery.candidates import Candidate, to_source, without_repeats
 from requorum.verdict.recovery.loss_rules import LossFacts, adjust
 from requorum.verdict.recovery.timeline_case import TimelineCase
-from requorum.verdict.timeline_choice import describe_missing_db, longest_branch
+from requorum.verdict.timeline_choice import describe_missing_db, describe_stray_wal, longest_branch
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,7 +58,18 @@ def list_candidates(situation: Situation) -> tuple[list[Candidate], str]:
     if salvaged and (rival := ranking.best(intact, facts)):
         facts = replace(facts, fuller_salvage={salvage.id for salvage in salvaged if salvages.outranks(salvage, rival)})
     ordered = ranking.order([*intact, *salvaged], facts)
-    return ordered, ranking.deciding(ordered, facts)
+    return _with_writes_before_restore(situation, ordered), ranking.deciding(ordered, facts)
+
+
+def _with_writes_before_restore(situation: Situation, ordered: list[Candidate]) -> list[Candidate]:
+    """Correct the losses for an old WAL that survived a manual restore. The order stays."""
+    survey, case = situation.survey, situation.case
+    if replay := replays.beyond_unused_restore(survey, case.cluster, case.sources):
+        facts = LossFacts(disk_revision=case.baseline.state.revision, dropped_revision=replay.revision)
+        return adjust(ordered, [loss_rules.dropped_by_restore], facts)
+    if text := describe_stray_wal(survey, case):
+        return adjust(ordered, [loss_rules.stray_wal], LossFacts(stray_wal=Reason("data-before-restore", text)))
+    return ordered
 
 
 def _intact_candidates(situation: Situation) -> list[Candidate]:

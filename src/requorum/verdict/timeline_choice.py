@@ -92,7 +92,7 @@ def manual_choice_reason(
     if replay := replays.beyond_unused_restore(survey, case.cluster, case.sources):
         text = f"the members were restored and have no writes since, but {replay.id} reaches revision {replay.revision}"
         return Reason("restored over", f"{text}; {_YOU_CHOOSE}")
-    if stray := _describe_stray_wal(survey, case):
+    if stray := describe_stray_wal(survey, case):
         return Reason("unconfirmed replay", f"{stray}; {_YOU_CHOOSE}")
     if not can_start and (candidates := backup_timelines.describe_choice(survey, case.cluster, case.sources)):
         return Reason("snapshots diverge", f"{candidates}; {_YOU_CHOOSE}")
@@ -103,7 +103,7 @@ def manual_choice_reason(
     return None
 
 
-def _describe_stray_wal(survey: Survey, case: TimelineCase) -> str:
+def describe_stray_wal(survey: Survey, case: TimelineCase) -> str:
     """Describe WAL files that an operator fetched to continue a restored db, or return an empty string."""
     names = {member.name for member in survey.members}
     for member in survey.members:

@@ -377,11 +377,6 @@ def print_sources(
         label = f"salvage{' + WAL' if source.pieces else ''}" if source.salvage else label
         revision = f"{'' if source.revision_exact else '<= '}{source.revision}"
         lost = "see below" if complex_loss else _format_loss(source)
-        # The count begins at the restore, so it leaves out the very writes that the operator is asked about.
-        dropped = verdict.sources[0].revision - source.revision if verdict.rule_code == "restore-dropped-writes" else 0
-        if dropped > 0 and loss.known:
-            lost = "see below"
-            footnotes.setdefault(f"lacks {format_count(dropped, 'revision')} of source 1", []).append(rank)
         lines.append((rank, label, revision, lost, source.id))
     # A rich table would break a long ID in the middle of a path, so the columns are aligned here.
     widths = [max(len(line[column]) for line in lines) for column in range(4)]

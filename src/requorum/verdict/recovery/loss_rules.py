@@ -29,6 +29,8 @@ class LossFacts:
     - ``repair_revision``: the revision of a db with writes that etcd's repair cut from the WAL.
     - ``other_incarnations``: why a member's db may be from another incarnation, by member.
     - ``salvages``: the candidates from salvaged dbs.
+    - ``dropped_revision``: the revision of a replay of the WAL that a manual restore replaced, or 0.
+    - ``stray_wal``: why WAL files that the operator copied in may have writes that no count includes.
     - ``missed_writes``: the lost writes that only the cross-check found.
     """
 
@@ -50,6 +52,8 @@ class LossFacts:
     missed_backup: Doubt | None = None
     ambiguous: Doubt | None = None
     salvages: Sequence[Candidate] = ()
+    dropped_revision: int = 0
+    stray_wal: Doubt | None = None
     disagreement: Doubt | None = None
     missed_writes: int = 0
     only_set_aside: Doubt | None = None
@@ -154,6 +158,23 @@ def salvage_ahead(candidate: Candidate, facts: LossFacts) -> Adjustment | None:
             doubt: Doubt = Reason("db-salvaged", f"{salvage.member}'s salvaged db reaches revision {salvage.revision}")
             return Adjustment(effect="unbound", doubt=doubt, reached=salvage.revision)
     return None
+
+
+def dropped_by_restore(candidate: Candidate, facts: LossFacts) -> Adjustment | None:
+    """Count the writes in a WAL that a manual restore replaced. The disks' own count begins at that restore."""
+    writes = facts.dropped_revision - max(candidate.revision, facts.disk_revision)
+    if writes <= 0 or not candidate.loss.known:
+        return None
+    text = f"the WAL from before the restore reaches revision {facts.dropped_revision}"
+    return Adjustment(effect="add", doubt=Reason("data-before-restore", text), writes=writes)
+
+
+def stray_wal(candidate: Candidate, facts: LossFacts) -> Adjustment | None:
+    """Withdraw the bound if the candidate leaves out copied WAL files whose writes could not be counted."""
+    replays_copy = any(piece.data_origin != "member-disk" for piece in candidate.pieces)
+    if facts.stray_wal is None or replays_copy or not candidate.loss.known:
+        return None
+    return Adjustment(effect="unbound", doubt=facts.stray_wal)
 
 
 def cross_check_disagrees(candidate: Candidate, facts: LossFacts) -> Adjustment | None:
