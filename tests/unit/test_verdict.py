@@ -363,6 +363,19 @@ class TestMembership:
         assert verdict.kind == model.UNDECIDED
         assert verdict.rule_code == "clusters-equal"
 
+    @pytest.mark.parametrize(("last", "ahead"), [(900, True), (50, False)])
+    def test_a_tie_does_not_hide_a_smaller_cluster_that_is_ahead(self, last: int, ahead: bool) -> None:
+        five = (1, 2, 3, 4, 5)
+        disks = [(CLUSTER, 100), (CLUSTER, 100), (FOREIGN, 100), (FOREIGN, 100), (FOREIGN + 1, last)]
+        members = [
+            member(n, db(end - 10, of=peers(*five)), log(n, end, cluster=cluster, sets=voters((0, five))), of=five)
+            for n, (cluster, end) in enumerate(disks, 1)
+        ]
+        verdict = decide(survey(*members))
+        assert verdict.rule_code == "clusters-equal"
+        assert ("m5's disk may have newer data" in verdict.summary) == ahead
+        assert any(source.revision == last and not source.last_resort for source in verdict.sources) == ahead
+
     def test_accidental_one_member_clusters_do_not_outvote_a_real_member(self) -> None:
         impostors = [
             member(n, db(30), log(70 + n, 40, cluster=FOREIGN + n, sets=voters((0, (70 + n,))))) for n in (2, 3)

@@ -44,7 +44,10 @@ def choose_cluster(
     findings.extend(_other_cluster_findings(wals, chosen, lone_clusters))
 
     if tied:
-        return chosen, _tie_ambiguity([chosen, *tied]), tuple(tied)
+        # Members that were restored separately can tie, while a smaller cluster has the newest data.
+        ahead = _member_ahead_of_tie(survey, members, [chosen, *tied])
+        smaller = [cluster_id_of(ahead)] if ahead and cluster_id_of(ahead) else []
+        return chosen, _tie_ambiguity([chosen, *tied], ahead), (*tied, *smaller)
     # If most members were restored from an older backup or re-bootstrapped, the minority has the newest data.
     if ahead := _minority_member_ahead(survey, members, chosen):
         ambiguity = _minority_ambiguity(ahead, chosen)
@@ -101,9 +104,24 @@ def _other_cluster_findings(
     return findings
 
 
-def _tie_ambiguity(clusters: Sequence[int]) -> Ambiguity:
+def _member_ahead_of_tie(
+    survey: Survey, members: Sequence[MemberEvidence], tied: Sequence[int]
+) -> MemberEvidence | None:
+    """Return a member that belongs to none of the ``tied`` clusters and may have newer data than one, or None."""
+    outside = [member for member in members if cluster_id_of(member) not in tied]
+    for cluster in tied:
+        own = [member for member in members if cluster_id_of(member) == cluster]
+        if ahead := _minority_member_ahead(survey, [*own, *outside], cluster):
+            return ahead
+    return None
+
+
+def _tie_ambiguity(clusters: Sequence[int], ahead: MemberEvidence | None) -> Ambiguity:
     ids = join_names(f"{cluster:x}" for cluster in clusters)
-    return Reason("equal", f"the disks belong to different clusters, and clusters {ids} are tied for the most disks")
+    text = f"the disks belong to different clusters, and clusters {ids} are tied for the most disks"
+    if ahead:
+        text += f"; {ahead.name}'s disk may have newer data, up to revision {highest_revision(ahead)}"
+    return Reason("equal", text)
 
 
 def _minority_ambiguity(ahead: MemberEvidence, chosen: int) -> Ambiguity:
