@@ -246,3 +246,11 @@ def test_quorum_is_unknown_if_permission_is_denied(cause, code) -> None:
     unknown = Unknown(code=cause, unknown="not read")
     surveyed = survey(*(replace(lost(number), db=unknown, log=unknown) for number in (1, 2, 3)))
     assert quorum_finding_keys(surveyed)[0] == (code, "cluster")
+
+
+def test_unread_wal_is_reported_although_the_db_is_absent() -> None:
+    surveyed = survey(member(1, GONE, Unknown(code="denied", unknown="Permission denied")), lost(2), lost(3))
+    verdict = decide(surveyed)
+    assert [(it.subject, it.code) for it in verdict.findings if it.code.startswith("wal-")] == [("m1", "wal-not-read")]
+    assert verdict.rule_code == "disks-not-read"
+    assert "as root" in planning_error(surveyed).hint

@@ -114,9 +114,13 @@ def _check_hosts(survey: Survey, verdict: Verdict, powered_off: Sequence[str], w
     _require_voters_surveyed(survey, verdict, powered_off)
 
 
+def _is_denied(member: MemberEvidence) -> bool:
+    return any(isinstance(part, Unknown) and part.code == "denied" for part in (member.db, member.log))
+
+
 def _unread_files_hint(survey: Survey) -> str:
     """Return advice for files that were not read for lack of permission, a key, a store or a configuration, if any."""
-    if denied := [member for member in survey.members if isinstance(member.db, Unknown) and member.db.code == "denied"]:
+    if denied := [member for member in survey.members if _is_denied(member)]:
         return f"the current user cannot read the members' files: {advice_for(denied[0], survey).gain_access}"
     if packing.lacks_key(survey):
         return "first rerun the command with the encrypted backup's private key, as `--identity FILE`"

@@ -14,7 +14,7 @@ from requorum.verdict.cause import find_cause
 from requorum.verdict.checks import backup_search, failed_start, hidden_data, leftovers, packing
 from requorum.verdict.checks import start as start_findings
 from requorum.verdict.checks.live_cluster import LiveState, check_live_cluster, describe_down_members, startable_members
-from requorum.verdict.checks.members import is_inaccessible, is_not_located, member_findings
+from requorum.verdict.checks.members import has_only_unread_wal, is_inaccessible, is_not_located, member_findings
 from requorum.verdict.checks.refusals import find_refusals
 from requorum.verdict.cluster.origin import find_origin
 from requorum.verdict.cluster.view import ClusterView, cluster_views
@@ -283,7 +283,7 @@ def _data_question(
 def _unread_data(survey: Survey) -> Reason[ReadState] | None:
     """Return the first place that could not be read. It may hold the newest data, so nothing may be called gone."""
     return (
-        _unread_dbs(survey)
+        _unread_files(survey)
         or leftovers.unread_data_reason(survey)
         or packing.unread_reason(survey)
         or stores.unread_reason(survey)
@@ -318,13 +318,16 @@ def _snapshots_ahead(case: TimelineCase) -> list[Source]:
     ]
 
 
-def _unread_dbs(survey: Survey) -> Reason[ReadState] | None:
-    """Report the dbs that could not be accessed and so may still contain data. Return None if there are none."""
+def _unread_files(survey: Survey) -> Reason[ReadState] | None:
+    """Report the files that could not be accessed and so may still contain data. Return None if there are none."""
     unread = [
         f"{member.name}'s db: {member.db.unknown}"
         for member in survey.members
         if isinstance(member.db, Unknown) and (is_inaccessible(survey, member) or is_not_located(member))
     ]
+    for member in filter(has_only_unread_wal, survey.members):
+        if isinstance(member.log, Unknown) and member.log.code == "denied":  # as for a db, an I/O error is damage
+            unread.append(f"{member.name}'s WAL: {member.log.unknown}")
     text = f"no usable data was found, but some files could not be read: {'; '.join(unread)}"
     return Reason("not disks", text) if unread else None
 

@@ -42,6 +42,12 @@ def is_not_located(member: MemberEvidence) -> bool:
     return not member.data_dir and isinstance(member.db, Unknown) and member.db.code not in NO_DATA_CODES
 
 
+def has_only_unread_wal(member: MemberEvidence) -> bool:
+    """Return whether a member's db is missing or invalid, and its WAL could not be read. That WAL may have every write."""
+    no_db = isinstance(member.db, Unknown) and member.db.code in (*NO_DATA_CODES, "invalid")
+    return no_db and isinstance(member.log, Unknown) and member.log.code in ("denied", "io-error", "changed", "failed")
+
+
 def is_unmanaged(member: MemberEvidence) -> bool:
     """Return whether a member's settings come only from its process, so that requorum cannot stop or start it."""
     return member.known_config is not None and member.known_deployment is None
@@ -303,10 +309,11 @@ def _file_findings(survey: Survey, member: MemberEvidence) -> list[Finding]:
 def _unusable_file_findings(survey: Survey, member: MemberEvidence, part: str, evidence: Unknown) -> list[Finding]:
     if not evidence.unknown:
         return []
-    if part == "WAL" and member.readable_db is None:  # if neither is usable, only the db is reported
+    only_wal_unread = part == "WAL" and has_only_unread_wal(member)
+    if part == "WAL" and member.readable_db is None and not only_wal_unread:  # the db's finding covers both
         return []
     # A file that could not be read may hold the newest data, so it must not be reported as missing.
-    if is_inaccessible(survey, member) or is_not_located(member) or evidence.code == "changed":
+    if only_wal_unread or is_inaccessible(survey, member) or is_not_located(member) or evidence.code == "changed":
         text = f"{part} not read: {evidence.unknown}"
         return [Finding(code=_NOT_READ[part], level="warning", subject=member.name, text=text)]
     text = f"{describe_unusable(part, evidence)}: {evidence.unknown}"
