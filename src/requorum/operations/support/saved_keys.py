@@ -78,13 +78,17 @@ def find(
     if not manifests:
         if replace_roots:
             hint = "name a stored backup that was taken with `include_secrets`, or add `--store URL`"
+            hint = "; ".join([*(problem.text for problem in _not_compared(unread)), hint])
             raise UsageError("--replace-keys found no keys to compare", changed="nothing was changed", hint=hint)
+        # A host that was not read may be the only one that has lost its keys.
+        if unread and _manifests(files, survey, search, restored, every=True):
+            return Repairs(problems=_not_compared(unread))
         return Repairs()
 
     # A cluster that lost its certificates may still be serving. Only a restore is meant to stop such a cluster.
     if not restoring and (running := _running_without_keys(hosts)):
         why = "etcd is running there, and may have a leader"
-        return Repairs(problems=_not_compared(dict.fromkeys(running, why)))
+        return Repairs(problems=_not_compared(dict.fromkeys(running, why) | unread))
 
     try:
         hosts = _with_same_roots(files, [_with_saved(files, host, manifests) for host in hosts], manifests)
@@ -92,7 +96,7 @@ def find(
         if replace_roots or any(map(_lacks_etcd_keys, hosts)):
             raise
         # etcd has its own files, so a backup that cannot be opened must not hold up its recovery.
-        return Repairs(problems=_not_compared({"the hosts": err.message}))
+        return Repairs(problems=_not_compared({"the hosts": err.message} | unread))
 
     choice = key_files.choose([host.keys for host in hosts], restoring=restoring, replace_roots=replace_roots)
     return Repairs(_files_to_write(files, hosts, choice.paths), (*choice.warnings, *_not_compared(unread)))
