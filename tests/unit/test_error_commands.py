@@ -5,15 +5,26 @@ import json
 import re
 from pathlib import Path
 
+import msgspec
 import pytest
 
 import requorum
 from requorum.cli import log
 from requorum.cli.terminal import current_call, failures
+from requorum.deployments.advice import for_target
+from requorum.deployments.config import Hazard
 from requorum.errors import Refused
+from requorum.hosts.workload_target import Target
 from requorum.messages.hint import Hint, join_hints
-from requorum.messages.suggestion import suggest
+from requorum.messages.suggestion import on_host, suggest
+from requorum.procedures import gates
 from requorum.run.state import lock
+from requorum.verdict.decide import decide
+from requorum.verdict.model import Finding, Verdict
+
+from .clusters import stopped
+from .test_mount_findings import unmounted
+from .test_start_checks import PORT_TAKEN, third
 
 SOURCE = Path(requorum.__file__).parent
 DANGEROUS = re.compile(
@@ -97,3 +108,45 @@ def test_hint_commands_are_in_the_event_but_get_no_next_line(monkeypatch, capsys
     check, remove = json.loads(capsys.readouterr().err)["next"]
     assert (check["argv"], remove["argv"]) == (["requorum", "check"], ["sh", "-c", "rm /lock.json"])
     assert (remove["host"], remove["needs"], remove["can_lose_data"]) == ("m1", "repair", True)
+
+
+def refusal_of(survey):
+    verdict = decide(survey)
+    assert msgspec.json.decode(msgspec.json.encode(verdict), type=Verdict) == verdict
+    with pytest.raises(Refused) as raised:
+        gates.check_all(survey, verdict, ())
+    return raised.value
+
+
+@pytest.mark.parametrize(
+    ("member", "command"),
+    [
+        (stopped(3, start=PORT_TAKEN), "kill 7"),
+        (unmounted(stopped(3)), "systemctl stop etcd.service && mount '/my disk'"),
+    ],
+)
+def test_fix_of_a_finding_reaches_the_error_as_a_value(member, command):
+    error = refusal_of(third(member))
+    assert [(it.host, it.command, it.needs) for it in error.next] == [(member.host, command, "repair")]
+    assert f"on {member.host}, run `{command}`" in error.hint
+
+
+def test_remedy_of_a_setting_reaches_the_error_with_its_host():
+    remedy = Hint("run ", on_host("", "systemctl restart etcd", purpose="restart etcd", can_lose_data=True))
+    hazard = Hazard(
+        kind="unconfirmed", setting="s", where="w", effect="e", remedy=remedy, level="warning", refuses=True
+    )
+    member = stopped(3, config={"hazards": (hazard,)})
+    assert [(it.host, it.command) for it in refusal_of(third(member)).next] == [(member.host, "systemctl restart etcd")]
+
+
+def test_commands_of_a_finding_leave_its_json_unchanged():
+    fixes = Hint("run ", suggest("fence")), "run `requorum fence`"
+    typed, plain = (Finding(level="danger", subject="m1", text="", fix=fix) for fix in fixes)
+    assert msgspec.json.encode(typed) == msgspec.json.encode(plain)
+    assert (typed.advice.commands, plain.advice.commands) == ((suggest("fence"),), ())
+
+
+def test_deleting_a_pod_waits_for_the_corrected_setting():
+    (delete,) = for_target(Target(statefulset="db/etcd", name="etcd-0")).correct_settings.commands
+    assert (delete.command.endswith("delete pod etcd-0"), delete.needs) == (True, "repair")

@@ -442,9 +442,9 @@ def _ask_for_backup(answers: _Answers, judged: SurveyAndVerdict) -> SurveyAndVer
     ):
         answer = _ask("Your newest backup or its directory, local or HOST:/path (Enter to skip)")
         if not answer and judged.verdict.kind == model.NOTHING:
-            retry = shellwords.requorum("recover", *answers.recovery_args, "--snapshot", "FILE")
-            fix = judged.verdict.cause.fix if judged.verdict.cause else ""
-            hint = "; ".join(filter(None, [fix, f"once you have found a backup, run `{retry}`"]))
+            retry = suggest("recover", *answers.recovery_args, "--snapshot", "FILE").with_blank("FILE")
+            fix = judged.verdict.cause.advice if judged.verdict.cause else ""
+            hint = join_hints([fix, Hint("once you have found a backup, run ", retry)])
             raise NoSource(judged.verdict.summary, changed="nothing was changed", hint=hint)
         if not answer:
             break

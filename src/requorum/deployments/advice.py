@@ -6,6 +6,8 @@ from dataclasses import dataclass
 
 from requorum.hosts.workload_target import Target
 from requorum.hosts.workloads.kubectl import Kubectl
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import on_host
 from requorum.shell.shellwords import join
 
 
@@ -64,6 +66,7 @@ def for_target(target: Target | None, scaled_to: int | None = None) -> Advice:
         )
     kubectl = Kubectl(target.statefulset.partition("/")[0], target.context, target.kubeconfig)
     restart = (*kubectl.argv, "delete", "pod", target.name)
+    delete = on_host("", join(restart), purpose="restart the pod", can_lose_data=True)
     start = restart
     if scaled_to is not None:  # it has no pod; add one at a time
         name = target.statefulset.partition("/")[2]
@@ -73,8 +76,11 @@ def for_target(target: Target | None, scaled_to: int | None = None) -> Advice:
         restart=start,
         gain_access="set the pod's fsGroup to the member's group, so that kubelet corrects the volume's owners",
         explain_settings="do not delete the pod's claim",
-        correct_settings=f"correct the setting in the chart's values, upgrade the release, and run `{join(restart)}` "
-        "if that pod keeps the old setting",
+        correct_settings=Hint(
+            "correct the setting in the chart's values, upgrade the release, and run ",
+            delete.when("if the pod keeps the old setting after the upgrade"),
+            " if that pod keeps the old setting",
+        ),
         settings_in="the chart's values or the manifest",
         issuer="renew its Secret with the chart or controller that issued it, and then restart the pods one at a time",
         free_space="expand the member's claim",

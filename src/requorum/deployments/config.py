@@ -7,6 +7,7 @@ from typing import Literal
 
 from requorum.etcdfiles.raft import identity
 from requorum.hosts.system.peer_transfer import PeerTls
+from requorum.messages.hint import KeepsCommands
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,7 +32,7 @@ class Setting:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Hazard:
+class Hazard(KeepsCommands):
     """A setting that would cause harm the next time etcd starts or, at level ``info``, a note on a setting.
 
     - ``setting``: the setting as written in the configuration
@@ -41,6 +42,8 @@ class Hazard:
     - ``refuses``: whether the hazard blocks a recovery
     - ``flag``: if set, only etcd versions that recognize this flag are affected
     """
+
+    _ADVICE_FIELD = "remedy"
 
     kind: str
     setting: str

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
 if TYPE_CHECKING:
     from requorum.messages.suggestion import Suggestion
@@ -37,6 +37,28 @@ class Hint(str):  # noqa: SLOT000 (a str cannot have a slot for ``commands``)
 
     def __radd__(self, other: str) -> Hint:
         return Hint(other, self)
+
+
+class KeepsCommands:
+    """A base for a serializable dataclass whose field ``_ADVICE_FIELD`` may be given a :class:`Hint`.
+
+    The field holds plain text, because msgspec cannot encode a Hint. The commands are kept outside the fields, so a
+    decoded or copied value has only the text. To keep them in ``dataclasses.replace``, pass ``advice`` for the field.
+    """
+
+    __slots__ = ("_advice",)
+    _ADVICE_FIELD: ClassVar[str]
+
+    def __post_init__(self) -> None:
+        given = getattr(self, self._ADVICE_FIELD)
+        if isinstance(given, Hint):
+            object.__setattr__(self, "_advice", given)
+            object.__setattr__(self, self._ADVICE_FIELD, str(given))
+
+    @property
+    def advice(self) -> Hint:
+        """The field's text with its commands, for use in an error's hint."""
+        return Hint(getattr(self, "_advice", getattr(self, self._ADVICE_FIELD)))
 
 
 def join_hints(parts: Iterable[str | Suggestion], separator: str = "; ") -> Hint:

@@ -173,7 +173,7 @@ def plan_from_verdict(
             combined := host_repairs.combined_hint(judged.survey, judged.verdict, choices)
         ):
             found_now = obstacles.of_members(judged.verdict, [member.name for member in judged.survey.members])
-            fixes = dict.fromkeys(it.fix for it in found_now if not host_repairs.is_repaired(it))
+            fixes = dict.fromkeys(it.advice for it in found_now if not host_repairs.is_repaired(it))
             err.hint = join_hints([*fixes, combined, err.ways_past])
         if isinstance(err, NothingToRecover) and (renew_certificates or change_address) and not found.repair:
             err.hint = "no host needs the repair; run `requorum check` to inspect the cluster"

@@ -53,7 +53,7 @@ def check_all(
     # A rebuild gives its files to etcd's user, and one from a snapshot does not depend on the members' version.
     avoided = {"files-denied": source_id, "version-mismatch": snapshot}.get(verdict.refusal_code)
     if verdict.refusal and not avoided:
-        refused = Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.refusal_hint)
+        refused = Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.advice)
         _require_startable(survey, verdict, without, refused)
     if source_id and verdict.rebuild_refusal and not snapshot:
         raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
@@ -93,7 +93,7 @@ def check_restore(
     if refusal := refusals.for_snapshot(survey, snapshot, without):
         raise Refused(refusal.text, code=refusal.code, changed="nothing was changed", hint=refusal.hint)
     if verdict.refusal and verdict.refusal_code not in ("version-mismatch", "files-denied"):
-        refused = Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.refusal_hint)
+        refused = Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.advice)
         _require_startable(survey, verdict, without, refused)
     _check_hosts(survey, verdict, powered_off, without)
 

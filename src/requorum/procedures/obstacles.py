@@ -65,7 +65,7 @@ def require_none(
     if other or any(finding.code == "certificate-unreadable" for finding in found):  # these add to the findings' fixes
         raise Refused(message, code=code, changed="nothing was changed", hint=hint)
     err = Obstructed(message, code=code, changed="nothing was changed", hint=hint)
-    err.fixes, err.ways_past = "; ".join(fixes), "; ".join(filter(None, ways_past))
+    err.fixes, err.ways_past = join_hints(fixes), "; ".join(filter(None, ways_past))
     raise err
 
 
@@ -77,7 +77,7 @@ def _is_left_to_the_run(survey: Survey, finding: Finding) -> bool:
 
 def _fix(survey: Survey, finding: Finding) -> str:
     if finding.code != "certificate-unreadable":
-        return finding.fix
+        return finding.advice
     if may_be_serving(survey):
         return "put the file back first; if a stored backup has it, `requorum backup get latest DIRECTORY` unpacks it"
     hints = ["put the file back first; requorum does that if a stored backup has it, and you pass `--identity FILE`"]

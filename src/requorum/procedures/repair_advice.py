@@ -5,8 +5,10 @@ from dataclasses import dataclass
 
 from requorum.evidence.kubeadm import KUBELET_CONF, ROOT, Installation, Issued, Move, Repair
 from requorum.evidence.model import MemberEvidence
+from requorum.messages.hint import Hint, join_hints
 from requorum.messages.phrases import join_names
 from requorum.messages.reasons import Reason
+from requorum.messages.suggestion import suggest
 from requorum.shell import shellwords
 from requorum.shell.shellwords import AND, INTO, Syntax, join, quote
 from requorum.verdict.explain import renewal
@@ -61,8 +63,8 @@ def address_without_kubeadm(host: str, member: MemberEvidence | None, old: Seque
     for item in member.certificates if member else ():
         if member and {*item.names} & {*old} and new not in item.names:
             steps.append(renewal.signing_advice(item, member, (*item.names, new), template=True))
-    steps.append(f"then run `{shellwords.requorum('recover')}`")
-    return Problem(host, "kubeadm did not install it", "; ".join(steps))
+    steps.append(Hint("then run ", suggest("recover").blocked()))
+    return Problem(host, "kubeadm did not install it", join_hints(steps))
 
 
 def renewal_without_kubeadm(host: str, member: MemberEvidence | None, paths: Sequence[str]) -> Problem:
@@ -75,8 +77,8 @@ def renewal_without_kubeadm(host: str, member: MemberEvidence | None, paths: Seq
     steps = [*dict.fromkeys(own.values())]
     if rest := [path for path in paths if path not in own]:
         steps.append(f"renew {join_names(rest)} with the tool that issued it")
-    steps.append(f"then run `{shellwords.requorum('recover')}`")
-    return Problem(host, f"kubeadm did not issue {join_names(paths)}", "; ".join(steps))
+    steps.append(Hint("then run ", suggest("recover").blocked()))
+    return Problem(host, f"kubeadm did not issue {join_names(paths)}", join_hints(steps))
 
 
 def kubeadm_unusable(host: Installation) -> Problem:

@@ -26,7 +26,7 @@ from requorum.evidence.kubeadm import (
     Repair,
 )
 from requorum.evidence.model import MemberEvidence, Survey, as_static_pod
-from requorum.messages.hint import Hint
+from requorum.messages.hint import Hint, join_hints
 from requorum.messages.phrases import format_count, join_names
 from requorum.messages.reasons import Reason, add_warnings
 from requorum.messages.suggestion import suggest
@@ -94,7 +94,7 @@ def choose(survey: Survey, hosts: Sequence[Installation], *, renew: bool, addres
             f"cannot repair {'; '.join(dict.fromkeys(f'{problem.host}: {problem.why}' for problem in problems))}",
             code="repair-refused",
             changed="nothing was changed",
-            hint="; ".join(dict.fromkeys(problem.remedy for problem in problems)),
+            hint=join_hints(dict.fromkeys(problem.remedy for problem in problems)),
         )
     if gates.is_down(survey):
         return Repair(hosts=tuple(repairs), moves=moves)

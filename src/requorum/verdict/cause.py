@@ -10,6 +10,7 @@ from dataclasses import replace
 from requorum.evidence.advice import advice_for
 from requorum.evidence.member_state import state_of
 from requorum.evidence.model import MANUAL_FENCE_PREFIX, MemberEvidence, Survey
+from requorum.messages.hint import join_hints
 from requorum.messages.long_lists import group_subjects
 from requorum.shell import shellwords
 from requorum.verdict.checks.live_cluster import crashed_on_unread_files
@@ -146,7 +147,7 @@ def _first(codes: Sequence[FindingCode], findings: Sequence[Finding]) -> Cause |
                 subject=", ".join(dict.fromkeys(finding.subject for finding in same)),
                 text=same[0].text,
                 evidence=same[0].evidence,
-                fix="; ".join(dict.fromkeys(finding.fix for finding in matching if finding.fix)),
+                fix=join_hints(dict.fromkeys(finding.advice for finding in matching)),
             )
     return None
 
@@ -192,7 +193,7 @@ def _lost_or_damaged(
     if cause.code in _FILE_DAMAGE:  # the findings give each file and offset
         subject = ", ".join(member.name for member in down if member.name in affected)
         cause = replace(cause, subject=subject, text=_FILE_DAMAGE[cause.code])
-    return replace(cause, evidence=cause.evidence or next(filter(None, lines), ""))
+    return replace(cause, fix=cause.advice, evidence=cause.evidence or next(filter(None, lines), ""))
 
 
 def _without_known_fault(survey: Survey, intact: Sequence[MemberEvidence], findings: Sequence[Finding]) -> Cause | None:

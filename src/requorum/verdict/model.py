@@ -7,6 +7,7 @@ from typing import Final, Literal
 from requorum.evidence.member_state import MemberState
 from requorum.evidence.model import Comparison, DataOrigin, IndexRange, WalSlice, origin_of
 from requorum.evidence.salvage import SalvageSummary
+from requorum.messages.hint import KeepsCommands
 from requorum.verdict.codes import (
     CauseCode,
     Doubt,
@@ -35,7 +36,7 @@ SNAPSHOT: Final = "snapshot"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Finding:
+class Finding(KeepsCommands):
     """An observation for the operator about the cluster, a host, a member or a file.
 
     - ``text``: the human-readable message. Program logic uses ``code`` instead.
@@ -44,6 +45,8 @@ class Finding:
     - ``evidence``: what was measured or read, such as a log line. May be empty.
     - ``fix``: what to do, with any commands in backquotes. May be empty.
     """
+
+    _ADVICE_FIELD = "fix"
 
     level: Level
     subject: str
@@ -55,11 +58,13 @@ class Finding:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Cause:
+class Cause(KeepsCommands):
     """Why members are down, or serve the wrong files.
 
     ``subject`` names them. ``fix`` is empty if nothing must be repaired by hand, so that the next command is the fix.
     """
+
+    _ADVICE_FIELD = "fix"
 
     code: CauseCode
     subject: str
@@ -330,7 +335,7 @@ class StartAsIs:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Verdict:
+class Verdict(KeepsCommands):
     """The decision on how to recover a cluster, with the supporting evidence.
 
     - ``cluster``: the name to type as confirmation (the inventory's name plus the first 8 digits of the cluster ID).
@@ -354,6 +359,8 @@ class Verdict:
     - ``cause``: why members are down, or None if none was shown to be.
     - ``first_source_by``: the criterion that put the first source above the second, or empty.
     """
+
+    _ADVICE_FIELD = "refusal_hint"
 
     schema: Literal["requorum/Verdict/v1"] = "requorum/Verdict/v1"
     kind: Outcome

@@ -18,6 +18,8 @@ from requorum.deployments.wrappers.tracing import Start
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system.systemd import Unit
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import on_host
 from requorum.shell.shellwords import join
 
 _LOCATING = ("data-dir", "wal-dir", "config-file")
@@ -141,7 +143,9 @@ def _notes(deployment: SystemdDeployment, file: str, what: str, missing: list[st
         remedy = "give etcd a literal value in the unit or in a shell script"
     elif observed.changed:
         effect = f"requorum read this from {_SOURCES[observed.source]}, but {observed.changed} has changed since"
-        remedy = f"copy the data dir and run `{join(['systemctl', 'restart', '--no-block', deployment.unit])}`"
+        command = join(["systemctl", "restart", "--no-block", deployment.unit])
+        restart = on_host("", command, purpose="restart etcd", can_lose_data=True)  # the verdict adds the host
+        remedy = Hint("copy the data dir and run ", restart.when("after you have copied the data dir"))
     else:
         effect = f"computed at each start, so requorum read this from {_SOURCES[observed.source]}"
         remedy = "requorum does not edit computed settings"

@@ -9,7 +9,9 @@ from requorum.evidence.model import (
     container_definition,
     engine_and_container,
 )
+from requorum.messages.hint import Hint
 from requorum.messages.phrases import format_count, format_duration
+from requorum.messages.suggestion import on_host
 from requorum.shell import shellwords
 from requorum.shell.shellwords import AND, INTO
 from requorum.verdict.checks import kubelet
@@ -38,8 +40,11 @@ def _outdated_settings(member: MemberEvidence) -> list[Finding]:
     text = f"etcd was started before the settings of {unit} were written, so it listens on the wrong URLs"
     evidence = f"it listens on {', '.join(member.outdated_urls)}, but the unit sets {', '.join(config.listen_urls)}"
     command = shellwords.join(["systemctl", "restart", "--no-block", *shellwords.operands(unit)])
-    fix = (
-        f"on {member.host}, run `{command}`; if this follows a boot, order the unit after whatever writes its settings"
+    restart = on_host(member.host, command, purpose="apply the unit's settings", can_lose_data=True)
+    fix: str = Hint(
+        f"on {member.host}, run ",
+        restart,
+        "; if this follows a boot, order the unit after whatever writes its settings",
     )
     if any(hazard.level == "danger" for hazard in config.hazards):
         fix = "correct the dangerous settings first, because a restart would apply them"

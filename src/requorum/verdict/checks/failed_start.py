@@ -10,7 +10,9 @@ from requorum.etcd.versions import parse
 from requorum.evidence.advice import advice_for
 from requorum.evidence.leftovers import FOREIGN
 from requorum.evidence.model import MemberEvidence, Survey, is_absent
+from requorum.messages.hint import Hint
 from requorum.messages.long_lists import abridged
+from requorum.messages.suggestion import on_host, suggest
 from requorum.shell import shellwords
 from requorum.shell.shellwords import AND, chain, line
 from requorum.verdict.checks.versions import binary_version
@@ -74,15 +76,23 @@ def _is_unfinished(member: MemberEvidence) -> bool:
 def _interrupted_first_start(member: MemberEvidence) -> Finding:
     restart, path = commands_for(member), f"{member.data_dir}/member"
     command = chain(*restart.stop, line("mv", "-T", path, f"{path}.unfinished"), *restart.start)
-    on_host = f"on {member.host}, run `{command}`{'' if restart.start else ', and start etcd'}"
+    reset = on_host(member.host, command, purpose="start with an empty data dir", can_lose_data=True)
+    by_hand = Hint(
+        f"on {member.host}, run ",
+        reset.when("only if this cluster is new"),
+        "" if restart.start else ", and start etcd",
+    )
     return Finding(
         code="first-start-interrupted",
         level="warning",
         subject=member.name,
         text="etcd was cut off while it created its db, which has never held a write",
         evidence=f"the db in {member.data_dir} is incomplete and has no commit, and there is no WAL",
-        fix=f"only if this cluster is new, {advice_for(member).start_afresh or on_host}. If it had data, find that "
-        "data or restore a backup instead",
+        fix=Hint(
+            "only if this cluster is new, ",
+            advice_for(member).start_afresh or by_hand,
+            ". If it had data, find that data or restore a backup instead",
+        ),
     )
 
 
@@ -171,5 +181,5 @@ def _way_past_v2(survey: Survey, sources: Sequence[Source]) -> str:
     complete = next((source for source in sources if source.kind == BARE_DB and source.loss.proven_none), None)
     if complete is None:
         return f"{go_back}; before the next upgrade, {_SNAPSHOT_FIRST}"
-    command = shellwords.requorum("restore", f"{complete.host}:{complete.db}")
-    return f"run `{command}`, because that db has every write and no v2 data; or {go_back}"
+    command = suggest("restore", f"{complete.host}:{complete.db}")
+    return Hint("run ", command, f", because that db has every write and no v2 data; or {go_back}")

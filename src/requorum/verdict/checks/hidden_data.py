@@ -10,9 +10,11 @@ from dataclasses import replace
 from requorum.evidence.host import MissingMount
 from requorum.evidence.leftovers import HidingMount
 from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey, Unknown
+from requorum.messages.hint import Hint, join_hints
 from requorum.messages.long_lists import abridged
 from requorum.messages.phrases import join_names
-from requorum.shell.shellwords import Line, chain, line, operands, requorum
+from requorum.messages.suggestion import on_host, suggest
+from requorum.shell.shellwords import Line, chain, line, operands
 from requorum.verdict.cluster.wal_checks import is_running
 from requorum.verdict.codes import Reason
 from requorum.verdict.explain.restart import Restart, commands_for
@@ -119,7 +121,7 @@ def _finding(member: MemberEvidence, fix: str) -> Finding:
         subject=member.name,
         text=first.description,
         evidence="; ".join(evidence),
-        fix=f"{fix}. If the volume is lost, or you moved the data off it on purpose, {entry} instead",
+        fix=fix + f". If the volume is lost, or you moved the data off it on purpose, {entry} instead",
     )
 
 
@@ -162,7 +164,8 @@ def _fix(survey: Survey, members: Sequence[MemberEvidence]) -> str:
     has read that volume yet, and etcd would truncate a damaged WAL on it.
     """
     stops: list[tuple[str, tuple[Line, ...]]] = []
-    starts, last = [], []
+    starts = []
+    last: list[str] = []
     for member in members:
         if member.known_deployment and member.known_deployment.fenced_by and not is_running(member):
             stops.append((member.host, ()))  # whatever set the fence also starts the member
@@ -172,9 +175,13 @@ def _fix(survey: Survey, members: Sequence[MemberEvidence]) -> str:
         stops.append((member.host, restart.stop))
         if _has_rejoined(survey, member):
             starts.append((member.host, tuple(_mount_commands(member))))
+            rejoin = suggest("member", "replace", *operands(member.name)).blocked()
             last.append(
-                f"run `{requorum('member', 'replace', member.name)}`, because {member.name} has rejoined without the "
-                "volume, whose data is now outdated"
+                Hint(
+                    "run ",
+                    rejoin,
+                    f", because {member.name} has rejoined without the volume, whose data is now outdated",
+                )
             )
         elif others_serve(survey):
             starts.append((member.host, (*_mount_commands(member), *restart.start)))
@@ -183,7 +190,12 @@ def _fix(survey: Survey, members: Sequence[MemberEvidence]) -> str:
             starts.append((member.host, tuple(_mount_commands(member))))
             last = ["leave etcd stopped, because a recovery checks its files before it starts it"]
     steps = [(members[0].host, stops[0][1] + starts[0][1])] if len(members) == 1 else stops + starts
-    return "; then ".join([*(f"on {host}, run `{chain(*lines)}`" for host, lines in steps if lines), *last])
+    return join_hints([*(_step(host, lines) for host, lines in steps if lines), *last], "; then ")
+
+
+def _step(host: str, lines: Sequence[Line]) -> Hint:
+    command = on_host(host, chain(*lines), purpose="fix the mount", can_lose_data=True)
+    return Hint(f"on {host}, run ", command.when("to fix the mount, in the order of the hint"))
 
 
 def others_serve(survey: Survey) -> bool:

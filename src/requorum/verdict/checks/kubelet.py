@@ -4,6 +4,8 @@ A finding is a danger only if a start is certain to fail. A run starts a daemon 
 """
 
 from requorum.evidence.model import CgroupMismatch, Daemon, KubeletEvidence, MemberEvidence
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import on_host
 from requorum.shell import shellwords
 from requorum.shell.shellwords import AND, quote
 from requorum.verdict.codes import FindingCode
@@ -132,11 +134,11 @@ def _cgroups(member: MemberEvidence, mismatch: CgroupMismatch) -> Finding:
         f"{mismatch.runtime}{effect}",
         evidence=f"{mismatch.kubelet_config or 'kubelet'}: {mismatch.kubelet}; {mismatch.runtime_config}: "
         f"{mismatch.runtime}; cgroup v{2 if mismatch.unified else 1}",
-        fix=f"on {member.host}, {_use_systemd_driver(mismatch)}",
+        fix=Hint(f"on {member.host}, ", _use_systemd_driver(member.host, mismatch)),
     )
 
 
-def _use_systemd_driver(mismatch: CgroupMismatch) -> str:
+def _use_systemd_driver(host: str, mismatch: CgroupMismatch) -> str:
     """Return how to move the side that uses cgroupfs to the systemd driver, which Kubernetes recommends."""
     restart: tuple[str, ...] = ("systemctl", "try-restart", "kubelet.service")
     if mismatch.runtime == "systemd":
@@ -149,6 +151,6 @@ def _use_systemd_driver(mismatch: CgroupMismatch) -> str:
         path = mismatch.runtime_config if mismatch.runtime_line else ""
         setting = _SYSTEMD_DRIVER.get(mismatch.runtime_unit, "SystemdCgroup = true in runc's options")
         manual = f"set {setting} in {mismatch.runtime_config}"
-    if path:
-        return f"run `{shellwords.join(['sed', '-i', edit, path, AND, *restart])}`"
-    return f"{manual}, then run `{shellwords.join(restart)}`"
+    line = shellwords.join(["sed", "-i", edit, path, AND, *restart] if path else restart)
+    command = on_host(host, line, purpose="switch to the systemd cgroup driver", can_lose_data=True)
+    return Hint("run ", command) if path else Hint(f"{manual}, then run ", command.blocked())

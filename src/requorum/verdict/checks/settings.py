@@ -15,6 +15,7 @@ from requorum.evidence.model import (
     Setting,
     Survey,
 )
+from requorum.messages.hint import Hint
 from requorum.shell.shellwords import Syntax, join
 from requorum.verdict.checks.versions import binary_version
 from requorum.verdict.codes import Refusal
@@ -102,6 +103,12 @@ def refusal(survey: Survey, members: Sequence[MemberEvidence]) -> tuple[str, str
     return (blocker.text, blocker.hint) if blocker else ("", "")
 
 
+def _hazard_hint(host: str, remedy: Hint, where: str) -> str:
+    hint = Hint(f"on {host}, {remedy} ({where}), then rerun the command")
+    hint.commands = tuple(command if command.args else replace(command, host=host) for command in remedy.commands)
+    return hint
+
+
 def coded_refusal(survey: Survey, members: Sequence[MemberEvidence]) -> Refusal | None:
     """Return a refusal for the first setting that prevents ``members`` from being started safely, or None."""
     for member in members:
@@ -110,7 +117,7 @@ def coded_refusal(survey: Survey, members: Sequence[MemberEvidence]) -> Refusal 
             continue
         for hazard in _drop_irrelevant_hazards(config, binary_version(member, survey)).hazards:
             if hazard.refuses:
-                hint = f"on {member.host}, {hazard.remedy} ({hazard.where}), then rerun the command"
+                hint = _hazard_hint(member.host, hazard.advice, hazard.where)
                 text = f"{member.name}: {hazard.where} has {hazard.setting}: {hazard.effect}"
                 return Refusal(code="hazardous-setting", text=text, hint=hint)
         version = binary_version(member, survey)

@@ -6,6 +6,8 @@ from requorum.evidence.advice import advice_for
 from requorum.evidence.member_state import state_of
 from requorum.evidence.model import MemberEvidence, Survey, as_static_pod
 from requorum.evidence.start import TakenPort
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import Suggestion, on_host, suggest
 from requorum.shell.shellwords import AND, join, quote
 from requorum.verdict.checks import certificates, peer_connections
 from requorum.verdict.cluster.addresses import suggest_addresses
@@ -45,13 +47,13 @@ def _unmeasured(member: MemberEvidence) -> Iterator[Finding]:
         )
 
 
-def _repair_command(survey: Survey, found: Sequence[Finding]) -> str:
+def _repair_command(survey: Survey, found: Sequence[Finding]) -> Suggestion:
     """Return the command for all kubeadm hosts with a new address. A run is refused unless it makes every repair."""
     moved = [member for member in survey.members if member.start.missing_addresses and _can_repair(member)]
     options = [word for it in moved for word in ("--change-address", f"{it.host}={_current_address(survey, it)}")]
     of_etcd = [finding for member in survey.members for finding in certificates.certificate_findings(member)]
     expired = any(it.code.endswith("certificate-expired") and it.level == "danger" for it in (*found, *of_etcd))
-    return join(["requorum", "recover", *options, *(["--renew-certificates"] if expired else [])])
+    return suggest("recover", *options, *(["--renew-certificates"] if expired else []))
 
 
 def _can_repair(member: MemberEvidence) -> bool:
@@ -63,13 +65,13 @@ def _current_address(survey: Survey, member: MemberEvidence) -> str:
     return (*likeliest_first, *member.start.host_addresses, "NEW_ADDRESS")[0]
 
 
-def _missing_addresses(survey: Survey, member: MemberEvidence, repair: str) -> Iterator[Finding]:
+def _missing_addresses(survey: Survey, member: MemberEvidence, repair: Suggestion) -> Iterator[Finding]:
     config, facts = member.known_config, member.start
     if config is None or not facts.missing_addresses:
         return
     missing, current = " and ".join(facts.missing_addresses), _current_address(survey, member)
     if _can_repair(member):
-        change = f"run `{repair}`"
+        change: str = Hint("run ", repair)
     else:
         places = dict.fromkeys(setting.where.partition(":")[0] for setting in config.settings if "urls" in setting.name)
         change = f"replace it with {current} in {' and '.join(places) or 'the settings'} on every member's host"
@@ -80,15 +82,21 @@ def _missing_addresses(survey: Survey, member: MemberEvidence, repair: str) -> I
         subject=member.name,
         text=f"etcd listens on {missing}, but its host no longer has that address",
         evidence=f"the addresses of {member.host} are {', '.join(facts.host_addresses) or 'all on loopback'}",
-        fix=f"give {member.host} its old address back; if the change is permanent, {change}",
+        fix=Hint(f"give {member.host} its old address back; if the change is permanent, ", change),
     )
 
 
 def _taken_port(member: MemberEvidence, taken: TakenPort) -> Finding:
+    def stop(*argv: str) -> Suggestion:  # the port's owner may be another etcd
+        command = on_host(member.host, join(argv), purpose="free the port", can_lose_data=True)
+        return command.when("if the program on that port may be stopped")
+
     if taken.unit and taken.unit not in ("docker.service", "containerd.service", "ssh.service", "sshd.service"):
-        fix = f"run `{join(['systemctl', 'disable', '--now', taken.unit])}`, or move that service to another port"
+        fix: str = Hint(
+            "run ", stop("systemctl", "disable", "--now", taken.unit), ", or move that service to another port"
+        )
     elif taken.pid:  # the units above hold other programs' processes too
-        fix = f"run `kill {taken.pid}`, and keep {taken.program} from taking the port again"
+        fix = Hint("run ", stop("kill", str(taken.pid)), f", and keep {taken.program} from taking the port again")
     else:
         fix = f"run `ss -tanp sport = :{taken.port:d}` to find the process, and stop it"
     owner = f"{taken.program} (pid {taken.pid}{f', {taken.unit}' if taken.unit else ''})" if taken.pid else ""
@@ -98,7 +106,7 @@ def _taken_port(member: MemberEvidence, taken: TakenPort) -> Finding:
         subject=member.name,
         text=f"etcd's port {taken.port} is in use by {taken.program or 'another process'}",
         evidence=f"{taken.address} port {taken.port} cannot be bound{owner and f', because {owner} holds it'}",
-        fix=f"on {member.host}, {fix}",
+        fix=Hint(f"on {member.host}, ", fix),
     )
 
 

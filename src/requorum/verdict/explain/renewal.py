@@ -5,6 +5,8 @@ from collections.abc import Sequence
 
 from requorum.evidence.advice import advice_for
 from requorum.evidence.model import Certificate, MemberConfig, MemberEvidence
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.shell.shellwords import AND, PIPE, join
 
 KUBEADM = "run `kubeadm certs renew all`, then restart the control-plane pods"
@@ -18,7 +20,7 @@ EMBEDDED = (
     "kubeadm does not renew this certificate; point kubelet.conf at /var/lib/kubelet/pki/kubelet-client-current.pem"
 )
 OTHER = "kubeadm does not manage this certificate; renew it with the tool that issued it"
-REPAIR = "run `requorum recover --renew-certificates`"
+REPAIR = Hint("run ", suggest("recover", "--renew-certificates"))
 MISSING = "put the file back; a backup that was taken with `include_secrets` has it"
 
 _CA_KEY = "CA_KEY"
@@ -60,7 +62,7 @@ def etcd_advice(certificate: Certificate, member: MemberEvidence, *, template: b
 def reissue_advice(certificate: Certificate, member: MemberEvidence, missing: Sequence[str]) -> str:
     """Return how to get a certificate that also covers the ``missing`` names and addresses."""
     if member.start.kubeadm and certificate.path.startswith(_KUBEADM_DIRECTORY):
-        return f"run `{join(['requorum', 'recover', '--change-address', f'{member.host}={missing[0]}'])}`"
+        return Hint("run ", suggest("recover", "--change-address", f"{member.host}={missing[0]}"))
     return signing_advice(certificate, member, [*certificate.names, *missing])
 
 

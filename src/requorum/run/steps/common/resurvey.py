@@ -100,7 +100,8 @@ def do(context: Context, _: None) -> ResurveyResult:
         rollback = Hint("run ", suggest("rollback", agreed.run), " to lift the fences, and start over")
         fixes = err.fixes + _parked_note(context, verdict)
         hint = Hint(
-            f"{fixes}; then run ",
+            fixes,
+            "; then run ",
             suggest("resume", agreed.run).blocked(),
             ". Otherwise, ",
             rollback,
