@@ -9,6 +9,7 @@ from requorum.cli.render.status import print_status
 from requorum.evidence.model import Service
 from requorum.operations.support.blockers import Blockers
 from requorum.procedures.model import PlanHost
+from requorum.reports.runs import FenceRow
 from requorum.reports.status import Item, Status
 from requorum.run.engine import hints, rollback_preview
 from requorum.run.state.journal import FINISHED, ROLLING_BACK
@@ -95,3 +96,11 @@ def test_progress_explains_skipped_phases(capsys):
         progress.phase(number, 18, "x")
     progress.pause()
     assert capsys.readouterr().err == "1/18 x\nphases 2 to 12 are already done or not needed\n13/18 x\n14/18 x\n"
+
+
+def test_reports_keep_a_command_as_a_value():
+    blockers = object.__new__(Blockers)
+    blockers.options = ("-i", "my file")
+    row = FenceRow(host="h1", ok=False, what="", command=blockers.typed("member", "replace", "-m1"))
+    assert (type(row.command), row.command) == (str, "requorum member replace -i 'my file' -- -m1")
+    assert [it.args for it in row.advice.commands] == [("member", "replace", "-i", "my file", "--", "-m1")]

@@ -93,11 +93,6 @@ def suggest(*args: str, purpose: str = "", needs: Need = "", lossless: bool = Fa
     return Suggestion(argv=("requorum", *args), purpose=purpose, can_lose_data=not safe, needs=needs)
 
 
-def from_report(command: str) -> Suggestion:
-    """Return the requorum command that a report stores as a shell line."""
-    return suggest(*shellwords.split(command)[1:])
-
-
 def on_host(host: str, command: str, *, purpose: str, can_lose_data: bool) -> Suggestion:
     """Return a shell command for root on ``host``."""
     return Suggestion(argv=("sh", "-c", command), purpose=purpose, can_lose_data=can_lose_data, host=host)

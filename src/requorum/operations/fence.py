@@ -18,7 +18,6 @@ from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
 from requorum.messages.hint import Hint
-from requorum.messages.suggestion import from_report
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
@@ -129,7 +128,7 @@ def _require_liftable(blockers: Blockers, run: str) -> None:
             f"--run cannot lift the fences of {run}, because they were set by {blockers.origin(run)}",
             code="run-unfinished",
             changed="nothing was changed",
-            hint=Hint("run ", from_report(command), " instead") if command else "wait for the run to finish",
+            hint=Hint("run ", *Hint(command).commands, " instead") if command else "wait for the run to finish",
         )
 
 

@@ -17,7 +17,7 @@ from requorum.hosts.connection import Connections, LocalConnection
 from requorum.hosts.system import files
 from requorum.messages.hint import Hint, join_hints
 from requorum.messages.reasons import Reason, merged, reasons_of, with_warnings
-from requorum.messages.suggestion import from_report, suggest
+from requorum.messages.suggestion import suggest
 from requorum.operations import after_recovery, hosts
 from requorum.operations import plan as plans
 from requorum.operations.hosts import ClusterAccess, HostSelection
@@ -141,7 +141,7 @@ def _require_no_unfinished_run(planned: PlanReport, cluster_access: ClusterAcces
                 # There is no command if the run is live on another host.
                 if rolling_back and (command := blockers.finishing(host_lock.run)):
                     text = "the run that holds the lock is partially rolled back; run "
-                    error.hint = Hint(text, from_report(command), " to finish the rollback")
+                    error.hint = Hint(text, *Hint(command).commands, " to finish the rollback")
                 raise error
 
 

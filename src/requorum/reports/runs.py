@@ -6,6 +6,7 @@ from requorum.errors import Locked, Refused, RequorumError, UsageError
 from requorum.history.losses.model import LostWrites
 from requorum.history.rewind.route import Rewind
 from requorum.messages.error_codes import ErrorCode
+from requorum.messages.hint import KeepsCommands
 from requorum.messages.reasons import Reason
 from requorum.messages.suggestion import Suggestion, suggest
 from requorum.procedures.model import PlanKind
@@ -317,7 +318,7 @@ class Runs:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FenceRow:
+class FenceRow(KeepsCommands):
     """The result of setting or lifting the fences on one host. ``what`` describes the outcome.
 
     If etcd had to stay fenced, ``ok`` is false and these fields are set:
@@ -326,6 +327,8 @@ class FenceRow:
     - ``released``: the services and locks that were released anyway
     - ``command``: the command that puts the member back in service
     """
+
+    _ADVICE_FIELD = "command"
 
     host: str
     ok: bool

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
+from requorum.messages.hint import KeepsCommands
 from requorum.messages.suggestion import Suggestion, on_host, suggest
 from requorum.shell import shellwords
 
@@ -22,7 +23,7 @@ class IncompleteHost:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Item:
+class Item(KeepsCommands):
     """One thing that requorum has left behind, such as a fence, a lock or set-aside data.
 
     - ``host``: the host that has the item; empty for an unfinished run, pending hooks, and a kept snapshot on this machine
@@ -36,6 +37,8 @@ class Item:
     - ``rollback_preview``: for an unfinished recovery or replacement that ``command`` resumes, the command that
       previews a rollback instead
     """
+
+    _ADVICE_FIELD = "command"
 
     kind: ItemKind
     host: str
@@ -55,6 +58,9 @@ class Item:
         purpose = f"clear the {self.kind.replace('-', ' ')}"
         if self.on_host or self.kind == "kept-snapshot":
             return on_host(self.host, self.command, purpose=purpose, can_lose_data=self.kind not in ("fence", "lock"))
+        if commands := self.advice.commands:
+            return commands[0]
+        # An item that was read from JSON has only the text.
         return suggest(*shellwords.split(self.command)[1:]) if self.command else None
 
 

@@ -11,7 +11,6 @@ from requorum.cli import confirm as cli_confirm
 from requorum.cli import options
 from requorum.errors import RequorumError, UsageError
 from requorum.messages.hint import Hint
-from requorum.messages.suggestion import from_report
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
@@ -75,7 +74,7 @@ def fence(
             raise RequorumError(
                 f"no host was fully unfenced; etcd stays fenced on {', '.join(row.host for row in kept)}",
                 changed="; ".join(changes),
-                hint=Hint("run ", from_report(kept[0].command), " to return the member to service"),
+                hint=Hint("run ", *kept[0].advice.commands, " to return the member to service"),
             )
         raise RequorumError("the fences could not be lifted on any host" if lift else "no host could be fenced")
     return errors.DONE_WITH_WARNINGS if report.failed else errors.DONE

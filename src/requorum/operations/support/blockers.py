@@ -10,6 +10,8 @@ from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.evidence.leftovers import LeftoverRun
 from requorum.evidence.model import MemberEvidence
 from requorum.inventory.inventory import other_clusters
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.operations.hosts import ClusterAccess
 from requorum.procedures.replace import is_serving_voter
 from requorum.proof import advice
@@ -219,7 +221,10 @@ class Blockers:
         options = [*self.options]
         if "--cluster" in words and "--cluster" in options:
             del options[options.index("--cluster") : options.index("--cluster") + 2]
-        return shellwords.requorum(*words, *options)
+        if words[:2] == ("member", "replace"):
+            words = (*words[:2], *shellwords.operands(*words[2:]))
+        command = suggest(*words).with_options(*options)
+        return Hint(command.command, first=command)  # a report shows the line without backticks
 
     def origin(self, run: str) -> str:
         """Describe the run that owns a fence or lock as a noun phrase, such as "an unfinished run"."""
