@@ -222,7 +222,7 @@ def _extend_archive(site: _Site, count: int) -> int:
             batch.append(messages.encode_entry(messages.Entry(0, header.anchor.term, number, data)))
         header = replace(header, first=index + 1, last=index + len(batch), revision=revision)
         store.put(
-            shipments.piece_of(end.timeline, header).key, [shipments.pack(header, batch, [site.recipient]).encode()]
+            shipments.piece_of(end.series, header).key, [shipments.pack(header, batch, [site.recipient]).encode()]
         )
         index += len(batch)
     return revision

@@ -15,14 +15,14 @@ from requorum.etcdfiles.wal import following, writing
 from requorum.etcdfiles.wal.chain import SNAPSHOT
 from requorum.etcdfiles.wal.following import Lacking, Report
 
-TIMELINE = layout.Timeline("20260101T000000Z-abcdef", "1f", "prod")
+SERIES = layout.Series("20260101T000000Z-abcdef", "1f", "prod")
 START = 1_767_225_600
 
 
 def shipment(first, last, time):
     anchor, packed = Anchor(index=1, term=1, request_id="1"), b"x" * (last - first + 1)
     fields = {"first": first, "last": last, "complete_at": time, "read_at": time, "size": len(packed)}
-    return Shipment(Header(timeline=TIMELINE.base, etcd_minor="3.5", revision=last, anchor=anchor, **fields), packed)
+    return Shipment(Header(timeline=SERIES.base, etcd_minor="3.5", revision=last, anchor=anchor, **fields), packed)
 
 
 def random_wal(rng):
@@ -95,7 +95,7 @@ def test_overlapping_shipments_merges_into_few_objects_without_a_gap(tmp_path):
     for second in range(0, 3 * 3600, 120):
         for archiver in (0, 1):
             part = shipment(ends[archiver] + 1, max(ends) + rng.randrange(3), START + second + archiver)
-            store.put(shipments.piece_of(TIMELINE, part.header).key, [part.encode()])
+            store.put(shipments.piece_of(SERIES, part.header).key, [part.encode()])
             ends[archiver] = part.header.last
     (before,) = layout.spans_of(layout.pieces_in(store.objects()))
     groups = [*upkeep.groups_to_merge([before])]

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from requorum.backups.archive import layout, shipments
-from requorum.backups.archive.layout import Piece, Timeline
+from requorum.backups.archive.layout import Piece, Series
 from requorum.backups.archive.shipments import Archived, Shipment
 from requorum.backups.catalog import Altered
 from requorum.backups.identity import parse_id
@@ -40,10 +40,10 @@ _SHORT_ENTRY = 400
 
 
 class Reader:
-    """One timeline in some stores, any of which may supply each entry. The methods raise StoreError."""
+    """One series in some stores, any of which may supply each entry. The methods raise StoreError."""
 
-    def __init__(self, stores: Sequence[Store], timeline: Timeline) -> None:
-        self._stores, self._timeline = stores, timeline
+    def __init__(self, stores: Sequence[Store], series: Series) -> None:
+        self._stores, self._series = stores, series
         self._failures: dict[str, StoreError] = {}
         self._unread = self._list()
         self.problem = ""
@@ -52,7 +52,7 @@ class Reader:
         found = []
         for store in self._stores:
             try:
-                pieces = layout.pieces_in(store.objects(self._timeline.key("").rstrip("/")))
+                pieces = layout.pieces_in(store.objects(self._series.key("").rstrip("/")))
             except StoreError as err:
                 self._failures[store.url] = err
             else:
@@ -104,7 +104,7 @@ class Reader:
 
 def unpack(
     stores: Sequence[Store],
-    timeline: Timeline,
+    series: Series,
     base: Manifest | int,
     last: int,
     identities: Sequence[Path],
@@ -114,11 +114,11 @@ def unpack(
 
     Raises CannotUnpack if a key or a store is lacking, because the entries may then be intact.
     """
-    decrypt, wal = age.decryptor(identities), _Wal(work, parse_id(timeline.cluster_id))
+    decrypt, wal = age.decryptor(identities), _Wal(work, parse_id(series.cluster_id))
     after = base if isinstance(base, int) else base.index
     first, headers, problem = max(after - layout.OVERLAP, 1), [], ""
     try:
-        reader = Reader(stores, timeline)
+        reader = Reader(stores, series)
         for shipment in reader.shipments(first, last, after + 1):
             header = shipment.header
             if header.last >= max(header.first, first, wal.last + 1):
@@ -133,7 +133,7 @@ def unpack(
                 headers.append(header)
         problem = reader.problem
     except ValueError as err:
-        problem = f"a shipment in {timeline.key('')} cannot be used: {err}"
+        problem = f"a shipment in {series.key('')} cannot be used: {err}"
     except StoreError as err:
         raise CannotUnpack("store-failed", err.message, err.hint or "repair the store") from err
     wal.close()

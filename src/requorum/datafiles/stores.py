@@ -116,7 +116,7 @@ class Client:
         listing.loaded |= {entry.id: catalog.load(entry) for entry in listing.entries if not entry.complete}
         by_time = sorted(entries, key=lambda entry: -entry.objects[catalog.MANIFEST].modified)
         likely = (*entries[:NEWEST], *by_time[:SAMPLES], *entries[:: -(len(entries) // SAMPLES + 1)])
-        starts = {piece.timeline.base for piece in listing.pieces}
+        starts = {piece.series.base for piece in listing.pieces}
         likely += tuple(entry for entry in entries if entry.id in starts)[:NEWEST]
         parallel_map(load, {entry.id: entry for entry in likely}.values(), limit=catalog.PARALLEL_READS)
 
@@ -175,14 +175,14 @@ class Stores:
         name, _, backup_id = backup.partition("/")
         copies = [] if after else parallel_map(lambda client: client.copy_of(backup), self._clients)
         manifest, spans = next((copy.manifest for copy in copies if copy and copy.manifest), None), self.spans(name)
-        begun = next((span.timeline for span in spans if after and span.timeline.base == backup_id), None)
+        begun = next((span.series for span in spans if after and span.series.base == backup_id), None)
         continuing = layout.span_after(manifest, spans) if manifest else None
         current = next(iter(layout.timelines_of(manifest, spans)), None) if manifest else begun
-        if not (timeline := continuing.timeline if continuing else current):
+        if not (series := continuing.series if continuing else current):
             advice = "add `--store URL` or `-i INVENTORY` for a store that has it"
             raise CannotUnpack("store-failed", "no store that can be read has this WAL archive", advice)
         with self._opened() as opened:
-            found = archived.unpack(opened, timeline, manifest or after, last, identities, workspace)
+            found = archived.unpack(opened, series, manifest or after, last, identities, workspace)
         paths = datadir.layout_of(str(workspace.root), inner="")
         packing = Packing(layers=("age", "zstd"))
         return Content(layout=paths, has_db=False, has_wal=found.last > found.after, packing=packing, archived=found)

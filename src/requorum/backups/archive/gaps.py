@@ -55,11 +55,11 @@ def _undated(period: Period) -> Iterator[Gap]:
 def _cause(earlier: Period, later: Period, spans: Sequence[Span], pieces: Mapping[Store, Sequence[Piece]]) -> str:
     if hole := layout.hole_after(earlier.span, spans):
         return hole
-    timeline = later.span.timeline
-    if later.bases[0].id != timeline.base:
-        return f"the backup {timeline.base} is gone or damaged"
+    series = later.span.series
+    if later.bases[0].id != series.base:
+        return f"the backup {series.base} is gone or damaged"
     for store in pieces:
         with contextlib.suppress(StoreError):
-            text = take(store.get(timeline.key(layout.STARTED)), _MAX_CAUSE)[:_MAX_CAUSE].decode(errors="replace")
+            text = take(store.get(series.key(layout.STARTED)), _MAX_CAUSE)[:_MAX_CAUSE].decode(errors="replace")
             return "".join(filter(str.isprintable, text))
     return "the archive began again"

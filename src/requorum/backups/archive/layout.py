@@ -3,8 +3,8 @@
 CLUSTER/wal/BASE-CLUSTERID/FIRST-LAST-rREVISION-SINCE-UNTIL.wal
 CLUSTER/wal/BASE-CLUSTERID/started.txt
 
-Each directory is one timeline, which begins with the backup BASE. An archiver adds to it only after it has found the
-timeline's last request in the member's WAL, so all its objects have the same entry at each index, and may overlap.
+Each directory is one series, which begins with the backup BASE. An archiver adds to it only after it has found the
+series' last request in the member's WAL, so all its objects have the same entry at each index, and may overlap.
 """
 
 import datetime
@@ -30,7 +30,7 @@ _KEY = re.compile(
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Timeline:
+class Series:
     """One directory of the archive. ``base`` is the ID of the backup that it began with, which may be gone."""
 
     base: str
@@ -46,11 +46,11 @@ class Timeline:
 class Piece:
     """An object with the entries ``first`` to ``last``. It has none if ``first`` is higher.
 
-    The timeline has every write that was acknowledged before the Unix time ``until`` by entry ``last``. The cluster was
+    The series has every write that was acknowledged before the Unix time ``until`` by entry ``last``. The cluster was
     then at ``revision``. ``since`` is the same time for the object's first shipment. A time of 0 is unknown.
     """
 
-    timeline: Timeline
+    series: Series
     first: int
     last: int
     revision: int
@@ -64,14 +64,14 @@ class Piece:
         """The object's key."""
         times = (datetime.datetime.fromtimestamp(time, datetime.UTC) for time in (self.since, self.until))
         since, until = (f"{time:%Y%m%dT%H%M%SZ}" for time in times)
-        return self.timeline.key(f"{self.first:012}-{self.last:012}-r{self.revision}-{since}-{until}.wal")
+        return self.series.key(f"{self.first:012}-{self.last:012}-r{self.revision}-{since}-{until}.wal")
 
 
 @dataclass(frozen=True)
 class Span:
-    """The objects of one timeline that have consecutive entries, in order."""
+    """The objects of one series that have consecutive entries, in order."""
 
-    timeline: Timeline
+    series: Series
     pieces: tuple[Piece, ...]
 
     @cached_property
@@ -129,7 +129,7 @@ def pieces_in(objects: Iterable[StoredObject]) -> list[Piece]:
     for stored in objects:
         if (match := _KEY.fullmatch(stored.key)) and int(match[4]) <= int(match[5]) + 1:
             piece = Piece(
-                timeline=Timeline(match[2], match[3], match[1]),
+                series=Series(match[2], match[3], match[1]),
                 first=int(match[4]),
                 last=int(match[5]),
                 revision=int(match[6]),
@@ -143,50 +143,48 @@ def pieces_in(objects: Iterable[StoredObject]) -> list[Piece]:
     return sorted(pieces, key=order)
 
 
-def order(piece: Piece) -> tuple[Timeline, int, int, float]:
+def order(piece: Piece) -> tuple[Series, int, int, float]:
     """Return the sort key that puts each object after those that it continues."""
-    return piece.timeline, piece.first, piece.last, piece.until
+    return piece.series, piece.first, piece.last, piece.until
 
 
 def spans_of(pieces: Iterable[Piece]) -> list[Span]:
-    """Split objects, which may be from several stores, wherever an entry is missing. The newest timeline comes last."""
+    """Split objects, which may be from several stores, wherever an entry is missing. The newest series comes last."""
     groups: list[list[Piece]] = []
     last = 0
     for piece in sorted(pieces, key=order):
-        if not groups or piece.timeline != groups[-1][0].timeline or piece.first > last + 1:
+        if not groups or piece.series != groups[-1][0].series or piece.first > last + 1:
             groups.append([])
             last = piece.last
         groups[-1].append(piece)
         last = max(last, piece.last)
-    spans = [Span(group[0].timeline, tuple(group)) for group in groups]
+    spans = [Span(group[0].series, tuple(group)) for group in groups]
     began = _beginnings(spans)
-    return sorted(spans, key=lambda span: began[span.timeline])
+    return sorted(spans, key=lambda span: began[span.series])
 
 
-def _beginnings(spans: Sequence[Span]) -> dict[Timeline, float]:
-    """Return when each timeline began. A fast clock cannot put that after the store received one of its objects."""
-    began: dict[Timeline, float] = {}
+def _beginnings(spans: Sequence[Span]) -> dict[Series, float]:
+    """Return when each series began. A fast clock cannot put that after the store received one of its objects."""
+    began: dict[Series, float] = {}
     for span in spans:
-        earlier = began.get(span.timeline, catalog.id_time(span.timeline.base))
-        began[span.timeline] = min(earlier, span.first_stored)
+        earlier = began.get(span.series, catalog.id_time(span.series.base))
+        began[span.series] = min(earlier, span.first_stored)
     return began
 
 
-def timelines_of(manifest: Manifest, spans: Sequence[Span]) -> list[Timeline]:
+def timelines_of(manifest: Manifest, spans: Sequence[Span]) -> list[Series]:
     """Return the timelines of a backup's cluster that were current when it was taken, newest first.
 
     That is the last one to begin, and any that went on beside it, as in another store.
     """
-    ours = [span for span in spans if span.timeline.cluster_id == manifest.cluster_id]
+    ours = [span for span in spans if span.series.cluster_id == manifest.cluster_id]
     began = _beginnings(ours)
     earlier = [it for it in began if it.base == manifest.id or began[it] <= timestamp(manifest.time)]
     if not earlier:
         return []
-    last = next((timeline for timeline in earlier if timeline.base == manifest.id), earlier[-1])
-    first_time = min(piece.since or piece.modified for span in ours if span.timeline == last for piece in span.pieces)
-    beside = [
-        span.timeline for span in ours if span.timeline in earlier[: earlier.index(last)] and span.until > first_time
-    ]
+    last = next((series for series in earlier if series.base == manifest.id), earlier[-1])
+    first_time = min(piece.since or piece.modified for span in ours if span.series == last for piece in span.pieces)
+    beside = [span.series for span in ours if span.series in earlier[: earlier.index(last)] and span.until > first_time]
     return [*dict.fromkeys([last, *reversed(beside)])]
 
 
@@ -194,10 +192,10 @@ def span_after(manifest: Manifest, spans: Sequence[Span]) -> Span | None:
     """Return the span that continues a backup furthest, as far as names and times show. Only its entries can prove that."""
     timelines, index, found = timelines_of(manifest, spans), manifest.index, []
     for span in spans:
-        if span.timeline in timelines and span.first <= index + 1 and index <= span.last:
+        if span.series in timelines and span.first <= index + 1 and index <= span.last:
             # A cluster that was wiped keeps its ID. Entries that were stored before a backup began cannot follow it.
             later = [max(piece.modified, piece.until) for piece in span.pieces if piece.last > index]
-            if span.timeline.base == manifest.id or not later or min(later) + SKEW >= timestamp(manifest.time):
+            if span.series.base == manifest.id or not later or min(later) + SKEW >= timestamp(manifest.time):
                 found.append(span)
     return max(found, key=lambda span: (span.until, span.last), default=None)
 
@@ -220,10 +218,10 @@ def periods_of(spans: Sequence[Span], backups: Iterable[Backup]) -> list[Period]
 
 
 def hole_after(span: Span, spans: Sequence[Span]) -> str:
-    """Describe the missing entries between a span and the rest of its timeline, or return "" if it is the last."""
-    return _hole([span.timeline], span.last, spans)
+    """Describe the missing entries between a span and the rest of its series, or return "" if it is the last."""
+    return _hole([span.series], span.last, spans)
 
 
-def _hole(timelines: Sequence[Timeline], last: int, spans: Sequence[Span]) -> str:
-    following = [span.first for span in spans if span.timeline in timelines and span.first > last + 1]
+def _hole(timelines: Sequence[Series], last: int, spans: Sequence[Span]) -> str:
+    following = [span.first for span in spans if span.series in timelines and span.first > last + 1]
     return f"the objects with entries {last + 1} to {min(following) - 1} are missing" if following else ""

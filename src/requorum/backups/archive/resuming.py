@@ -12,23 +12,23 @@ from requorum.backups.stores.base import Missing, Store
 _EMPTY = "the archive was empty"
 _REBUILT = "the cluster was restored or rebuilt"
 EXPECTED_CAUSES = (_EMPTY, _REBUILT)
-"""The causes of a new timeline that need no warning."""
+"""The causes of a new series that need no warning."""
 _MAX_READS = 3
 
 
 class NeedsBase(Exception):
-    """No timeline can be continued."""
+    """No series can be continued."""
 
 
 def span_to_continue(spans: Sequence[Span], backups: Sequence[Backup], cluster_id: str) -> Span:
-    """Return the entries that follow the newest of ``backups`` in a cluster's newest timeline. Raises NeedsBase."""
+    """Return the entries that follow the newest of ``backups`` in a cluster's newest series. Raises NeedsBase."""
     if not spans:
         raise NeedsBase(_EMPTY)
-    if not (ours := [span for span in spans if span.timeline.cluster_id == cluster_id]):
+    if not (ours := [span for span in spans if span.series.cluster_id == cluster_id]):
         raise NeedsBase(_REBUILT)
-    timeline = ours[-1].timeline
-    indexes = [it.manifest.index for it in backups if timeline in layout.timelines_of(it.manifest, spans)]
-    reachable = [span for span in ours if span.timeline == timeline and span.first <= max([-1, *indexes]) + 1]
+    series = ours[-1].series
+    indexes = [it.manifest.index for it in backups if series in layout.timelines_of(it.manifest, spans)]
+    reachable = [span for span in ours if span.series == series and span.first <= max([-1, *indexes]) + 1]
     if not indexes or not reachable:
         raise NeedsBase("no usable backup precedes the archived entries")
     return reachable[-1]

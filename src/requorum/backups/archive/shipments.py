@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 import msgspec
 
 from requorum.backups import packing
-from requorum.backups.archive.layout import Piece, Timeline
+from requorum.backups.archive.layout import Piece, Series
 from requorum.backups.catalog import Altered
 from requorum.backups.stores.base import Store
 from requorum.etcdfiles.wal.waldir import SEGMENT_NAME
@@ -28,7 +28,7 @@ _MAX_TIME = 1e11
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Anchor:
-    """The timeline's last entry that has a request. No other incarnation of the cluster has that request.
+    """The series' last entry that has a request. No other incarnation of the cluster has that request.
 
     ``member``, ``segment`` and ``offset`` say where it was read, so that the next shipment need not search for it.
     """
@@ -45,7 +45,7 @@ class Anchor:
 class Header:
     """The description of a shipment with the entries ``first`` to ``last``. It has none if ``first`` is higher.
 
-    - ``timeline``: the ID of the backup that the timeline began with.
+    - ``timeline``: the ID of the backup that the series began with.
     - ``complete_at``: a Unix time before which every acknowledged write is in an entry up to ``last``, or 0.
     - ``revision``: the revision that the cluster had reached just after that time.
     - ``read_at``: a Unix time by which every entry up to ``last`` had been written.
@@ -116,12 +116,10 @@ def split_entries(plain: bytes) -> Iterator[bytes]:
         yield plain[start:offset]
 
 
-def piece_of(timeline: Timeline, header: Header) -> Piece:
+def piece_of(series: Series, header: Header) -> Piece:
     """Return the object that holds one shipment."""
     time = header.complete_at // 1
-    return Piece(
-        timeline=timeline, first=header.first, last=header.last, revision=header.revision, since=time, until=time
-    )
+    return Piece(series=series, first=header.first, last=header.last, revision=header.revision, since=time, until=time)
 
 
 def read(store: Store, piece: Piece) -> Iterator[Shipment]:
@@ -130,7 +128,7 @@ def read(store: Store, piece: Piece) -> Iterator[Shipment]:
     try:
         for shipment in parse(store.get(piece.key)):
             header = shipment.header
-            if header.timeline != piece.timeline.base or header.first > reached + 1 or header.last > piece.last:
+            if header.timeline != piece.series.base or header.first > reached + 1 or header.last > piece.last:
                 raise ValueError("its contents do not match its name")
             reached = max(reached, header.last)
             yield shipment

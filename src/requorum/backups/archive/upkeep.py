@@ -4,7 +4,7 @@ Merging needs no key and no lock.
 
 Invariant: a merge deletes only objects whose entries are all in the object that it has just written.
 
-Invariant: objects are deleted only from the start of a timeline, so a prune never leaves a gap inside a period.
+Invariant: objects are deleted only from the start of a series, so a prune never leaves a gap inside a period.
 """
 
 import itertools
@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from requorum.backups.archive import layout, shipments
-from requorum.backups.archive.layout import Period, Piece, Span, Timeline
+from requorum.backups.archive.layout import Period, Piece, Series, Span
 from requorum.backups.archive.shipments import Shipment
 from requorum.backups.catalog import Altered
 from requorum.backups.selection import Backup
@@ -33,7 +33,7 @@ class Unmergeable(Altered):
 
 
 def groups_to_merge(spans: Sequence[Span]) -> Iterator[list[Piece]]:
-    """Yield the groups of objects to merge, newest first. The last quarter of an hour of a timeline may still grow."""
+    """Yield the groups of objects to merge, newest first. The last quarter of an hour of a series may still grow."""
     for span in reversed(spans):
         periods = itertools.groupby(span.pieces, key=lambda piece: piece.until // MERGE_SECONDS)
         for group in reversed([[*pieces] for _, pieces in periods][:-1]):
@@ -119,21 +119,21 @@ def plan_expiry(
 ) -> Expiry:
     """Decide what the ``kept`` backups no longer need. If ``seconds`` is 0, they need all their entries.
 
-    A timeline that is newer than every period is left alone, because its base may have been stored after the listing.
+    A series that is newer than every period is left alone, because its base may have been stored after the listing.
     So are the timelines of the clusters of ``others``.
     """
     periods = layout.periods_of(spans, kept)
-    starts: dict[Timeline, int] = {}
+    starts: dict[Series, int] = {}
     for period in _window(periods, seconds, now) if seconds else periods:
         first = period.bases[0].manifest.index - layout.OVERLAP
-        starts[period.span.timeline] = min(starts.get(period.span.timeline, first), first)
-    newest = max((number for number, span in enumerate(spans) if span.timeline in starts), default=0)
+        starts[period.span.series] = min(starts.get(period.span.series, first), first)
+    newest = max((number for number, span in enumerate(spans) if span.series in starts), default=0)
     foreign = {backup.manifest.cluster_id for backup in others}
     due: list[Piece] = []
     for number, span in enumerate(spans):
-        if span.timeline in starts:
-            due += [piece for piece in span.pieces if piece.last < starts[span.timeline]]
-        elif number < newest and span.timeline.cluster_id not in foreign:
+        if span.series in starts:
+            due += [piece for piece in span.pieces if piece.last < starts[span.series]]
+        elif number < newest and span.series.cluster_id not in foreign:
             due += span.pieces
     remaining = {piece for span in spans for piece in span.pieces} - set(due)
     return Expiry(tuple(due), tuple(layout.spans_of(remaining)))
@@ -143,7 +143,7 @@ def expire(store: Store, expiry: Expiry) -> None:
     """Delete the expired objects, oldest first, and merge the rest. Raises StoreError."""
     for start in range(0, len(expiry.due), _BATCH):
         parallel_map(store.delete, [piece.key for piece in expiry.due[start : start + _BATCH]])
-    for timeline in {piece.timeline for piece in expiry.due} - {span.timeline for span in expiry.remaining}:
-        store.delete(timeline.key(layout.STARTED))
+    for series in {piece.series for piece in expiry.due} - {span.series for span in expiry.remaining}:
+        store.delete(series.key(layout.STARTED))
     for group in groups_to_merge(expiry.remaining):
         merge_intact(store, group)  # the archiver and `backup verify` report damage

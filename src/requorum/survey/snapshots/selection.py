@@ -109,9 +109,9 @@ class Selection:
         """Return whether a usable backup of a span's timeline already has its entries up to ``last``."""
         usable = {snapshot.path for snapshot in self._read.values() if snapshot.sound_db}
         return span is not None and any(
-            backup.manifest.index >= last and span.timeline in layout.timelines_of(backup.manifest, stored.spans)
+            backup.manifest.index >= last and span.series in layout.timelines_of(backup.manifest, stored.spans)
             for backup in stored.backups
-            if f"{span.timeline.cluster}/{backup.id}" in usable
+            if f"{span.series.cluster}/{backup.id}" in usable
         )
 
     def _continue_disks(self, stored: "StoredBackups") -> None:
@@ -121,11 +121,11 @@ class Selection:
         if span is None or any(archive.unread or archive.last >= span.last for archive in self._archives.values()):
             return
         after = max(span.first - 1, *(db.applied_index for db in disks.dbs), 0 if disks.dbs else disks.last_index, 1)
-        timeline, hole = f"{span.timeline.cluster}/{span.timeline.base}", layout.hole_after(span, stored.spans)
-        archive = archives.read(self._reader.files, timeline, span.last, after=after, hole=hole)
+        series, hole = f"{span.series.cluster}/{span.series.base}", layout.hole_after(span, stored.spans)
+        archive = archives.read(self._reader.files, series, span.last, after=after, hole=hole)
         if archive.problem and not archive.unread and after < disks.last_index and archive.last < disks.last_index:
             after = disks.last_index  # the WALs have the entries of the damaged object
-            archive = archives.read(self._reader.files, timeline, span.last, after=after, hole=hole)
+            archive = archives.read(self._reader.files, series, span.last, after=after, hole=hole)
         self._archives[archive.path] = archive
         if archive.last > after and not self._is_passed(stored, span, archive.last):
             wal = SnapshotEvidence(path=archive.path, host="", db=candidates.ONLY_WAL, found=True, wal_dir=archive.path)

@@ -109,14 +109,14 @@ class StoredBackups:
         """A cluster that has a leader outruns its archive, so only a stopped one is compared."""
         ids = disks.identity.cluster_ids if self.search.automatic and not disks.live else ()
         ours = [
-            span for span in self.spans if parse_id(span.timeline.cluster_id) in ids or self._lists_members(span, disks)
+            span for span in self.spans if parse_id(span.series.cluster_id) in ids or self._lists_members(span, disks)
         ]
-        current = max(reversed(ours), key=lambda span: span.until).timeline if ours else None
-        return [span for span in ours if span.timeline == current and span.last > disks.last_index]
+        current = max(reversed(ours), key=lambda span: span.until).series if ours else None
+        return [span for span in ours if span.series == current and span.last > disks.last_index]
 
     def _lists_members(self, span: Span, disks: Disks) -> bool:
         """Without a WAL, only the member IDs in a db show which cluster ID the disks have."""
-        same = [backup for backup in self.backups if backup.manifest.cluster_id == span.timeline.cluster_id]
+        same = [backup for backup in self.backups if backup.manifest.cluster_id == span.series.cluster_id]
         is_needed = self.search.automatic and not disks.live and not disks.wals
         return is_needed and any(disks.shares_ids(_header(backup)) for backup in same)
 
@@ -125,8 +125,8 @@ class StoredBackups:
         if not (spans := self._spans_beyond(disks)):
             return []
         end = spans[-1]
-        same = [backup for backup in self.backups if backup.manifest.cluster_id == end.timeline.cluster_id]
-        bases = [backup for backup in same if end.timeline in layout.timelines_of(backup.manifest, self.spans)]
+        same = [backup for backup in self.backups if backup.manifest.cluster_id == end.series.cluster_id]
+        bases = [backup for backup in same if end.series in layout.timelines_of(backup.manifest, self.spans)]
         items = (_compare(_at_end_of(end, backup), disks) for backup in bases or same[:1])
         return [replace(item, archived=True) for item in items if item and item.higher and not item.wiped]
 
@@ -156,7 +156,7 @@ class StoredBackups:
             (backup.manifest.revision for backup in related if backup.manifest.revision < _MAX_REVISION), default=0
         )
         ids = {backup.manifest.cluster_id for backup in related}
-        highest = max([highest, *(span.revision for span in self.spans if span.timeline.cluster_id in ids)])
+        highest = max([highest, *(span.revision for span in self.spans if span.series.cluster_id in ids)])
         if not self.search.automatic:
             return StoreEvidence(searched=True, highest_revision=highest, failures=self.failures)
         newest = next((backup for backup in owned if backup.usable), None)

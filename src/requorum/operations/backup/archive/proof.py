@@ -73,12 +73,12 @@ def _check(
     )
     try:
         if not at.identities:
-            reader = archived.Reader([store], period.span.timeline)
+            reader = archived.Reader([store], period.span.series)
             for _ in reader.shipments(first, last, first):
                 pass
             return replace(report, result="bad" if reader.problem else "digest-only", problem=reader.problem)
         with spool.open_spool(spool_dir) as directory, contextlib.closing(Workspace(directory)) as work:
-            found = archived.unpack([store], period.span.timeline, base.manifest, last, at.identities, work)
+            found = archived.unpack([store], period.span.series, base.manifest, last, at.identities, work)
             if found.problem or not following:
                 return replace(report, result="bad" if found.problem else "decrypted", problem=found.problem)
             snapshot = directory / "snapshot"

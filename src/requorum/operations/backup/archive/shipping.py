@@ -3,8 +3,8 @@
 The store is the only state, so a killed archiver loses nothing, and any machine can go on where another stopped.
 
 Invariants:
-- A shipment continues the shipment before it, or begins a new timeline at a backup.
-- It is written only after the member's WAL was found to have the timeline's last request.
+- A shipment continues the shipment before it, or begins a new series at a backup.
+- It is written only after the member's WAL was found to have the series' last request.
 """
 
 import contextlib
@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 
 from requorum.backups import catalog, empty_stores, selection
 from requorum.backups.archive import layout, resuming, shipments, upkeep
-from requorum.backups.archive.layout import Span, Timeline
+from requorum.backups.archive.layout import Series, Span
 from requorum.backups.archive.resuming import NeedsBase
 from requorum.backups.archive.shipments import Anchor, Header
 from requorum.backups.manifest import Manifest, format_time
@@ -46,9 +46,9 @@ TakeBase = Callable[[float], Manifest]
 
 @dataclass(frozen=True, slots=True)
 class _Position:
-    """The end of a timeline. ``unwritten`` is set while ``header`` only stands for its base."""
+    """The end of a series. ``unwritten`` is set while ``header`` only stands for its base."""
 
-    timeline: Timeline
+    series: Series
     header: Header
     unwritten: bool = False
 
@@ -105,7 +105,7 @@ class Archiver:
         return shipped, [*dict.fromkeys(self._warnings)]
 
     def _continue(self) -> None:
-        """Add to the newest timeline. Raises NeedsBase or _NoMember if that is impossible."""
+        """Add to the newest series. Raises NeedsBase or _NoMember if that is impossible."""
         known = bool(self._members)
         if not known:
             self._members = [*members.find(self._access).sources]
@@ -132,7 +132,7 @@ class Archiver:
         return versions.minor_of(min((member.version for member in self._members), key=versions.parse))
 
     def _resume(self) -> _Position:
-        """Return the end of the entries that follow the newest backup in the cluster's newest timeline."""
+        """Return the end of the entries that follow the newest backup in the cluster's newest series."""
         cluster_id = f"{self._members[0].cluster_id:x}"
         self._listed_at = time.monotonic()
         listed = self._store.objects(self._cluster)
@@ -146,12 +146,12 @@ class Archiver:
         span = resuming.span_to_continue(self._spans, self._backups, cluster_id)
         if hole := layout.hole_after(span, self._spans):
             self._warn(f"{hole}; they are shipped again if a member still has them")
-        return _Position(span.timeline, resuming.last_header(self._store, span, self._warn))
+        return _Position(span.series, resuming.last_header(self._store, span, self._warn))
 
     def _begin(self, cause: str) -> str:
-        """Begin a new timeline at the newest backup if the members' WALs continue it, or else at a new one."""
+        """Begin a new series at the newest backup if the members' WALs continue it, or else at a new one."""
         newest = None if self._rolled_back else next(iter(self._backups), None)
-        manifest = newest.manifest if newest and all(span.timeline.base != newest.id for span in self._spans) else None
+        manifest = newest.manifest if newest and all(span.series.base != newest.id for span in self._spans) else None
         if manifest and manifest.request_id and versions.minor_of(manifest.etcd_version) == self._minor():
             with contextlib.suppress(_NoMember):
                 return self._begin_at(manifest, cause)
@@ -171,7 +171,7 @@ class Archiver:
         self._on_any_member(source.require_readable)
 
     def _begin_at(self, base: Manifest, cause: str) -> str:
-        timeline = Timeline(base.id, base.cluster_id, self._cluster)
+        series = Series(base.id, base.cluster_id, self._cluster)
         anchor = Anchor(index=base.index, term=base.term, request_id=base.request_id)
         header = Header(
             timeline=base.id,
@@ -183,13 +183,13 @@ class Archiver:
             read_at=0,
             anchor=anchor,
         )
-        self._position = _Position(timeline, header, unwritten=True)
+        self._position = _Position(series, header, unwritten=True)
         try:
             self._ship_from_any()
         except BaseException:
             self._position = None
             raise
-        put_retrying(self._store, timeline.key(layout.STARTED), lambda: [f"{cause}\n".encode()])
+        put_retrying(self._store, series.key(layout.STARTED), lambda: [f"{cause}\n".encode()])
         if self._spans and cause not in resuming.EXPECTED_CAUSES:
             until = format_time(max(span.until for span in self._spans))
             self._warn(f"times between {until} and the backup {base.id} cannot be restored, because {cause}")
@@ -281,7 +281,7 @@ class Archiver:
 
     def _write(self, member: Member, batch: Sequence[Committed], state: Sample) -> None:
         assert self._position
-        timeline, header, now = self._position.timeline, self._position.header, time.time()
+        series, header, now = self._position.series, self._position.header, time.time()
         if state.ahead or now < header.complete_at - source.CLOCK_TOLERANCE:
             self._warn_clock(member, state, header.complete_at - now)
         # If the clocks differ, either may be right, so each time is the one that claims less.
@@ -300,8 +300,8 @@ class Archiver:
         elif not batch:
             return
         stored = shipments.pack(header, [entry.raw for entry in batch], self._recipients).encode()
-        put_retrying(self._store, shipments.piece_of(timeline, header).key, lambda: [stored])
-        self._position = _Position(timeline, header)
+        put_retrying(self._store, shipments.piece_of(series, header).key, lambda: [stored])
+        self._position = _Position(series, header)
         self._count += len(batch)
 
     def merge(self, seconds: float) -> list[Reason]:
@@ -319,7 +319,7 @@ class Archiver:
             advice = "; `requorum backup prune` combines them" if isinstance(err, Denied) else ""
             text = f"could not combine the WAL archive's small files into larger ones: {err.message}{advice}"
             warnings.append(Reason(code="wal-archive-not-merged", subject=self._store.url, text=text))
-        needed = [it for it in damaged if it.piece.timeline == spans[-1].timeline and it.piece.last > newest_base]
+        needed = [it for it in damaged if it.piece.series == spans[-1].series and it.piece.last > newest_base]
         if needed:
             try:
                 outcome = f"the new backup {self._take_base(time.monotonic()).id} does not need it"
