@@ -6,7 +6,7 @@ store can edit them.
 
 import datetime
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Literal, TypeVar
 
 from requorum.backups.identity import ClusterIdentity, parse_id
@@ -71,6 +71,8 @@ class Manifest:
     - ``source``: the name of the member that supplied the snapshot.
     - ``request_id``: the hexadecimal ID of the request in WAL entry ``index``, if known. It identifies the WAL that
       continues the snapshot, because no other incarnation of the cluster has that request.
+    - ``earlier_request``: the index and ID of the last request before entry ``index``, if that entry has none.
+    - ``timeline``: the timeline that the writer found the cluster to be on. Empty if it did not compare them.
     - ``hash``: etcd's HashKV at ``revision``, which depends on ``compact_revision``. None if it is unknown.
     - ``keys``: the number of live keys at ``revision``. None if it is unknown.
     - ``encryption_keys``: the PROVIDER:NAME of each key that Kubernetes encrypted a value with. None if unknown.
@@ -100,6 +102,19 @@ class Manifest:
     recipients: tuple[str, ...] = ()
     files: tuple[BackupFile, ...] = ()
     hosts: tuple[BackupHost, ...] | None = None
+    earlier_request: tuple[int, str] | None = None
+    timeline: str = ""
+
+    @property
+    def last_request(self) -> tuple[int, str]:
+        """The index and ID of the snapshot's last request. The ID is empty if it is unknown."""
+        return self.earlier_request or (self.index, self.request_id)
+
+    def with_request(self, index: int, request_id: str) -> "Manifest":
+        """Return a copy with this :attr:`last_request`."""
+        if index == self.index:
+            return replace(self, request_id=request_id)
+        return replace(self, earlier_request=(index, request_id))
 
     @property
     def has_secrets(self) -> bool:
@@ -177,14 +192,15 @@ def format_time(moment: float) -> str:
 
 def parse_manifest(raw: bytes, backup_id: str | None = None) -> Manifest:
     """Parse a manifest, whose ID must be any ``backup_id``. Raises ValueError, whose message completes "the manifest"."""
-    manifest = _parse(raw, Manifest, SCHEMA)
+    manifest = parse_record(raw, Manifest, SCHEMA)
     files = manifest.files
     numbers = [manifest.revision, manifest.index, manifest.term, manifest.hash or 0, manifest.keys or 0]
     numbers += [abs(manifest.compact_revision), *(size for file in files for size in (file.size, file.plain_size))]
     _require(
         ID=backup_id in (manifest.id, None),
-        time=_is_time(manifest.time) and (not manifest.reset_time or _is_time(manifest.reset_time)),
+        time=is_time(manifest.time) and (not manifest.reset_time or is_time(manifest.reset_time)),
         number=all(0 <= number < 1 << 63 for number in numbers),
+        request=0 <= manifest.last_request[0] <= manifest.index,
         cluster_ID=not manifest.cluster_id or _ETCD_ID.fullmatch(manifest.cluster_id),
         member_ID=all(_ETCD_ID.fullmatch(member.id) for member in manifest.members),
         etcd_version=re.fullmatch(r"([0-9][0-9A-Za-z.+~_-]{0,63})?", manifest.etcd_version),
@@ -197,9 +213,9 @@ def parse_manifest(raw: bytes, backup_id: str | None = None) -> Manifest:
 
 def parse_verification(raw: bytes, manifest: Manifest) -> Verification:
     """Parse the record of a check of the snapshot in ``manifest``. Raises ValueError."""
-    check = _parse(raw, Verification, VERIFICATION_SCHEMA)
+    check = parse_record(raw, Verification, VERIFICATION_SCHEMA)
     _require(
-        time=_is_time(check.time),
+        time=is_time(check.time),
         duration=0 <= check.seconds < 1e9,
         digest=check.plain_sha256 == manifest.snapshot.plain_sha256,
         result=not (check.passed and check.problem),
@@ -207,7 +223,8 @@ def parse_verification(raw: bytes, manifest: Manifest) -> Verification:
     return check
 
 
-def _parse(raw: bytes, shape: type[T], schema: str) -> T:
+def parse_record(raw: bytes, shape: type[T], schema: str) -> T:
+    """Parse an untrusted record. Raises ValueError, whose message completes a sentence about it."""
     _require(size=len(raw) <= MAX_RECORD_BYTES)
     try:
         data = _sanitize(decoding.from_json(raw, dict))
@@ -230,7 +247,8 @@ def _sanitize(value: Any) -> Any:
     return value
 
 
-def _is_time(text: str) -> bool:
+def is_time(text: str) -> bool:
+    """Return whether a record's time is valid."""
     try:
         timestamp(text)
     except ValueError:
