@@ -25,6 +25,7 @@ from requorum.etcdfiles.replay import permissions
 from requorum.etcdfiles.wal import first_start, writing
 from requorum.etcdfiles.wal.chain import parse_entry_header
 from requorum.hosts import activity
+from requorum.messages.long_lists import abridged
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -164,6 +165,11 @@ def _entries(shipment: Shipment, decrypt: Callable[[bytes], bytes]) -> list[tupl
     header = shipment.header
     try:
         plain = zstd.ZstdDecompressor().decompress(decrypt(shipment.packed), header.plain_size)
+    except CannotUnpack as err:
+        if err.code == "wrong-identity" and header.recipients:
+            problem = f"entry {header.first} cannot be decrypted; it is encrypted to {abridged(header.recipients)}"
+            raise CannotUnpack("wrong-identity", problem, "add `--identity FILE` with that key") from err
+        raise
     except zstd.ZstdError as err:
         raise ValueError("it cannot be decompressed") from err
     entries = []

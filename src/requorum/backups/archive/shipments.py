@@ -24,6 +24,7 @@ MAX_BYTES = 1 << 28
 _MAX_HEADER = 4096
 _DIGEST_LINE = 65
 _MAX_TIME = 1e11
+_MAX_NAME, _MAX_NAMES = 80, 40
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +51,7 @@ class Header:
     - ``revision``: the revision that the cluster had reached just after that time.
     - ``read_at``: a Unix time by which every entry up to ``last`` had been written.
     - ``size``, ``plain_size``: the bytes of the entries as they are stored, and when unpacked.
+    - ``recipients``: :func:`recipient_names` of the keys that the archiver encrypts to. Earlier releases left it empty.
     """
 
     schema: str = SCHEMA
@@ -63,6 +65,7 @@ class Header:
     anchor: Anchor
     size: int = 0
     plain_size: int = 0
+    recipients: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +105,14 @@ def pack(header: Header, entries: Sequence[bytes], recipients: Sequence[str]) ->
     """Compress and encrypt encoded entries. Raises RequorumError."""
     plain = b"".join(struct.pack(">I", len(entry)) + entry for entry in entries)
     packed = packing.pack_bytes(plain, recipients) if entries else b""
-    return Shipment(replace(header, size=len(packed), plain_size=len(plain)), packed)
+    names = recipient_names(recipients)
+    return Shipment(replace(header, size=len(packed), plain_size=len(plain), recipients=names), packed)
+
+
+def recipient_names(recipients: Iterable[str]) -> tuple[str, ...]:
+    """Return public keys in order, without comments, and shortened so that they fit in a header."""
+    keys = sorted({" ".join(recipient.split()[:2]) for recipient in recipients})
+    return tuple(key if len(key) <= _MAX_NAME else f"{key[:16]}...{key[-32:]}" for key in keys[:_MAX_NAMES])
 
 
 def split_entries(plain: bytes) -> Iterator[bytes]:
@@ -124,9 +134,13 @@ def piece_of(series: Series, header: Header) -> Piece:
 
 def read(store: Store, piece: Piece) -> Iterator[Shipment]:
     """Yield an object's shipments, each after its digest was checked. Raises Altered, or another StoreError."""
+    yield from _checked(store.get(piece.key), store, piece)
+
+
+def _checked(chunks: Iterable[bytes], store: Store, piece: Piece) -> Iterator[Shipment]:
     reached = piece.first - 1
     try:
-        for shipment in parse(store.get(piece.key)):
+        for shipment in parse(chunks):
             header = shipment.header
             if header.timeline != piece.series.base or header.first > reached + 1 or header.last > piece.last:
                 raise ValueError("its contents do not match its name")
@@ -139,6 +153,20 @@ def read(store: Store, piece: Piece) -> Iterator[Shipment]:
             f"{store.url}: {piece.key} was altered: {err}",
             hint="run `requorum backup create`, so that a restore does not need this object",
         ) from None
+
+
+def checked_chunks(store: Store, piece: Piece) -> Iterator[bytes]:
+    """Yield an object's stored bytes, with any fields of a newer requorum. Raises like :func:`read`."""
+    passed: list[bytes] = []
+
+    def keeping() -> Iterator[bytes]:
+        for chunk in store.get(piece.key):
+            passed.append(chunk)
+            yield chunk
+
+    for _ in _checked(keeping(), store, piece):
+        yield from passed
+        passed.clear()
 
 
 def parse(chunks: Iterable[bytes]) -> Iterator[Shipment]:
@@ -179,7 +207,7 @@ def _parse_header(line: bytes) -> Header:
         and 0 < anchor.index <= header.last
         and 0 <= anchor.offset < 1 << 40
         and (not anchor.segment or SEGMENT_NAME.fullmatch(anchor.segment))
-        and header.etcd_minor.isprintable()
+        and all(text.isprintable() for text in (header.etcd_minor, *header.recipients))
     )
     if not valid:
         raise ValueError("a header is invalid")
