@@ -12,6 +12,8 @@ from requorum.backups import catalog
 from requorum.backups.manifest import BackupFile, BackupMember, Manifest, Verification, timestamp
 from requorum.backups.stores.base import StoredObject
 from requorum.backups.stores.directory import DirectoryStore
+from requorum.backups.timelines.history import read_history
+from requorum.backups.timelines.listing import Listing
 
 DAY = 86400
 NOW = time.time() // DAY * DAY - 600
@@ -90,3 +92,7 @@ def ids(store):
 
 def directory_store(path):
     return DirectoryStore(str(path), path)
+
+
+def history_of(copies, now=None):
+    return read_history([Listing(loaded=dict(enumerate(copies)))], now=now)

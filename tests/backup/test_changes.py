@@ -6,11 +6,10 @@ import time
 
 import pytest
 
-from requorum.backups import selection
 from requorum.backups.stores.opening import open_stores
 from requorum.inventory.backups import Retention
 from requorum.operations.backup.prune import prune_store
-from tests.backup.stored import DAY, NOW, SNAPSHOT, directory_store, ids, loaded, manifest, upload, write
+from tests.backup.stored import DAY, NOW, SNAPSHOT, directory_store, history_of, ids, loaded, manifest, upload, write
 from tests.cli.process import Requorum
 
 
@@ -116,7 +115,7 @@ def test_a_late_copy_of_a_wiped_clusters_old_backup_does_not_displace_the_new_on
     assert "would make it latest" in backup("copy", "--to", unaware.url, code=1).err
     backup("copy", "--to", other.url)
     assert loaded(other)[1].entry.arrival == loaded(store)[0].entry.arrival
-    assert [item.id for item in selection.newest_first(loaded(other))] == [new.name, old.name]
+    assert [item.id for item in history_of(loaded(other)).backups] == [new.name, old.name]
     assert prune_store(other, "demo", Retention(last=1)).removed == ()
     Requorum(tmp_path, in_process=True)("backup", "delete", old.name, "--store", other.url, code=0)
     assert not (new.parent / old.name).exists()

@@ -11,6 +11,8 @@ import pytest
 from lab import promtool
 from lab.programs import run
 from requorum.backups import catalog, freshness
+from requorum.backups.timelines.history import read_history
+from requorum.backups.timelines.listing import list_recent
 from requorum.etcdfiles.wal import waldir
 from requorum.inventory.backups import Retention
 from requorum.operations.backup.prune import prune_store
@@ -96,8 +98,9 @@ def test_invalid_settings_are_reported_by_both_checks(requorum, one, check):
 def test_few_manifests_are_read(store, is_ours, expected):
     for age in range(60):
         stored.write(store, age)
-    seen = []
-    freshness.scan(store, "demo", lambda manifest: seen.append(manifest) or is_ours, time.time())
+    seen, listing = set(), list_recent(store, "demo")
+    assert len(listing.loaded) == 5
+    freshness.scan(store, "demo", listing, read_history([listing]), lambda it: seen.add(it.id) or is_ours, time.time())
     assert len(seen) == expected
 
 

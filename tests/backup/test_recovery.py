@@ -135,7 +135,7 @@ def test_a_wiped_cluster_never_reads_as_no_write_lost(sites, writes):
     site.write(writes)
     report = site.json("survey")
     assert "backup-not-on-disks" in finding_codes(report)
-    assert report["verdict"]["kind"] == ("healthy" if writes > len(keys) else "undecided")
+    assert report["verdict"]["kind"] == "undecided"
     site.cut()
     for options in ((), ("--verify",)):
         verdict = site.json("survey", *options)["verdict"]
@@ -153,10 +153,11 @@ def test_a_plan_remembers_the_backup_that_a_wiped_cluster_lacks(sites, tmp_path)
     site.cluster.start()
     site.write(30)
     site.cut()
-    site.json("plan", "--save", saved)
+    site.fails("undecided", "plan")
+    site.json("plan", "--source", "m1", "--save", saved)
     shutil.rmtree(site.requorum.state / "backups")
     report = site.json("recover", "--plan", saved, *site.yes, code=3)
-    assert (report["verdict"], report["predicted_lost_max"]) == ("start as is", None)
+    assert (report["verdict"], report["predicted_lost_max"]) == ("rebuild", None)
 
 
 @slow

@@ -7,16 +7,16 @@ import random
 
 import pytest
 
-from requorum.backups import retention, selection
+from requorum.backups import retention
 from requorum.backups.manifest import timestamp
 from requorum.inventory.backups import Retention
-from tests.backup.stored import DAY, NOW, in_memory, manifest
+from tests.backup.stored import DAY, NOW, history_of, in_memory, manifest
 
 SEED = int(os.environ.get("REQUORUM_SEED", "0"))
 
 
 def kept(copies, keep, now=NOW):
-    return retention.decide(selection.newest_first(copies, now), keep, now).kept
+    return retention.decide(history_of(copies, now).backups, keep, now).kept
 
 
 def names(copies):
@@ -81,7 +81,7 @@ def test_wrong_writer_clocks_neither_reorder_nor_delete_the_newest(store_clock):
             stored = {"right": age, "the writer's": dated, "copied": rng.random() / 100}[store_clock]
             copies.append(in_memory(manifest(dated, manifest(age).revision), stored=stored))
         now = NOW - rng.choice([0, offset]) * DAY
-        assert [b.copies[0] for b in selection.newest_first(rng.sample(copies, len(copies)), now)] == copies
+        assert [b.copies[0] for b in history_of(rng.sample(copies, len(copies)), now).backups] == copies
         assert names(copies[: keep.last or 1]) <= {*kept(copies, keep, now)}
 
 
@@ -104,8 +104,8 @@ def test_a_wiped_cluster_never_pushes_out_the_real_backups():
     for day in range(30):
         copies.append(in_memory(manifest(30 - day, 1 + 10 * day)))
         if day == 0:
-            assert selection.resolve(copies, "latest") == (real[-1],)
-            assert selection.doubts(selection.newest_first(copies))
+            assert history_of(copies).resolve("latest") == (real[-1],)
+            assert history_of(copies).doubts(history_of(copies).backups)
         survivors = kept(copies, Retention(last=2))
         copies = [copy for copy in copies if copy.entry.id in survivors]
     assert copies[:3] == real
@@ -115,7 +115,7 @@ def test_a_wiped_cluster_never_pushes_out_the_real_backups():
 def test_latest_follows_an_accepted_reset_even_if_its_first_backup_was_not_read():
     since = manifest(5).time
     copies = [in_memory(manifest(1, 30)), in_memory(manifest(2, 20, reset_time=since)), in_memory(manifest(9, 900))]
-    assert [backup.copies[0] for backup in selection.newest_first(copies)] == copies
+    assert [backup.copies[0] for backup in history_of(copies).backups] == copies
 
 
 def test_the_last_backup_before_most_keys_vanished_is_kept():
@@ -138,4 +138,4 @@ def test_latest_is_from_after_a_rebuild(old, new):
         in_memory(manifest(age, revision, cluster_id=cluster_id), stored=stored)
         for (age, stored, revision), cluster_id in ((old, "c1"), (new, "c2"))
     ]
-    assert selection.resolve(copies, "latest") == (copies[1],)
+    assert history_of(copies).resolve("latest") == (copies[1],)

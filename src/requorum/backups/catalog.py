@@ -8,6 +8,7 @@ CLUSTER/ID/verified-ID.json          one for each check
 CLUSTER/ID/arrived-TIME              in a copy: when the original was stored
 CLUSTER/ID/pinned                    keeps the backup from being deleted
 CLUSTER/ID/manifest.json             written last, deleted first
+CLUSTER/timelines/                   see timelines.records
 CLUSTER/wal/                         see archive.layout
 """
 
@@ -180,12 +181,8 @@ def enclosing_store(store: Store) -> str:
 
 def list_stores(stores: Sequence[Store], cluster: str = "") -> tuple[list[Entry], list[StoreError]]:
     """List several stores at once. Return their entries, and the error of each store that failed."""
-    return _from_each(stores, lambda store: list_entries(store, cluster))
-
-
-def load_stores(stores: Sequence[Store], cluster: str) -> tuple[list[StoredBackup], list[StoreError]]:
-    """Load a cluster's backups from several stores at once. Also return the error of each store that failed."""
-    return _from_each(stores, lambda store: load_all(list_entries(store, cluster)))
+    listed, failures = from_each(stores, lambda store: list_entries(store, cluster))
+    return [entry for entries in listed.values() for entry in entries], failures
 
 
 def load_all(entries: Sequence[Entry]) -> list[StoredBackup]:
@@ -288,16 +285,18 @@ def _read_checks(entry: Entry, manifest: Manifest) -> tuple[tuple[Verification, 
     return tuple(sorted(checks, key=lambda check: check.subject == "store")), unreadable
 
 
-def _from_each(stores: Sequence[Store], read: Callable[[Store], list[T]]) -> tuple[list[T], list[StoreError]]:
-    def attempt(store: Store) -> list[T] | StoreError:
+def from_each(stores: Sequence[Store], read: Callable[[Store], T]) -> tuple[dict[Store, T], list[StoreError]]:
+    """Read several stores at once. Return their results, and the error of each store that failed."""
+
+    def attempt(store: Store) -> T | StoreError:
         try:
             return read(store)
         except StoreError as err:
             return err
 
-    results = parallel_map(attempt, stores)
-    found = [item for result in results if isinstance(result, list) for item in result]
-    return found, [result for result in results if isinstance(result, StoreError)]
+    results = dict(zip(stores, parallel_map(attempt, stores), strict=True))
+    found = {store: result for store, result in results.items() if not isinstance(result, StoreError)}
+    return found, [result for result in results.values() if isinstance(result, StoreError)]
 
 
 def _problem(entry: Entry, files: Sequence[BackupFile], checks: Sequence[Verification]) -> str:

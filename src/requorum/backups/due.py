@@ -7,6 +7,8 @@ from requorum.backups import catalog, selection
 from requorum.backups.manifest import Manifest
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Store
+from requorum.backups.timelines.history import read_history
+from requorum.backups.timelines.listing import list_recent
 from requorum.inventory.backups import TimeOfDay, time_zone
 
 _EPOCH = datetime.datetime(1970, 1, 1)  # noqa: DTZ001 - a wall-clock time
@@ -16,8 +18,9 @@ _MAX_READS = 50
 
 
 def recent(store: Store, cluster: str) -> list[Backup]:
-    """Load a cluster's last few backups, newest first. Raises StoreError."""
-    return selection.load_recent(catalog.list_entries(store, cluster))
+    """Load the last few backups of a cluster's timeline, newest first, or none after a wipe. Raises StoreError."""
+    history = read_history([list_recent(store, cluster)])
+    return [] if history.lineage.undecided else history.current(history.backups)
 
 
 def covering(

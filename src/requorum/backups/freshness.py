@@ -11,13 +11,15 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from requorum.backups import catalog, empty_stores, manifest
-from requorum.backups.archive import layout
+from requorum.backups import catalog, empty_stores, manifest, selection
+from requorum.backups.archive import resuming
 from requorum.backups.archive.layout import Span
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import Manifest, format_time, timestamp
-from requorum.backups.selection import SKEW
+from requorum.backups.selection import SKEW, Backup
 from requorum.backups.stores.base import Archived, Denied, Missing, Store, take
+from requorum.backups.timelines.history import History
+from requorum.backups.timelines.listing import Listing
 from requorum.serialization import decoding
 
 MAX_MANIFESTS = 25
@@ -49,8 +51,10 @@ class StoreFreshness:
     - ``foreign``, ``future``: how many backups were skipped for being of another cluster or dated in the future.
     - ``key_opened_at``: when a private key last opened a backup here that has the recipients of ``newest``, if ever.
     - ``gone``: a description of the backups that this machine saw here and that have disappeared, if any.
-    - ``archived_at``: the time before which ``newest`` and the WAL archive have every write, if the archive has any.
-      ``archive_lag_seconds`` counts from then.
+    - ``archived_at``: the time before which ``latest`` and the WAL archive have every write, if the archive has any.
+      ``archive_lag_seconds`` counts from then. ``archive_recipients`` are those of its last shipment, if it has any.
+    - ``latest``: the ID of the backup that ``latest`` names in this store.
+    - ``diverged``: why the serving cluster does not continue this store's history, if it does not.
     """
 
     store: str
@@ -65,6 +69,9 @@ class StoreFreshness:
     gone: str = ""
     archived_at: str = ""
     archive_lag_seconds: int | None = None
+    archive_recipients: tuple[str, ...] = ()
+    latest: str = ""
+    diverged: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,6 +81,7 @@ class BackupFreshness:
     - ``configured``: whether the inventory sets stores or a schedule. If not, nothing here causes a warning.
     - ``problem``: why the inventory's backup settings are invalid.
     - ``max_archive_lag_seconds``: the lag at which the WAL archive has stalled, or 0 if none is configured.
+    - ``recipients``: the inventory's public keys, as shipments name them.
     """
 
     configured: bool
@@ -82,6 +90,7 @@ class BackupFreshness:
     stores: tuple[StoreFreshness, ...] = ()
     problem: str = ""
     max_archive_lag_seconds: float = 0.0
+    recipients: tuple[str, ...] = ()
 
     @property
     def newest(self) -> DatedBackup | None:
@@ -100,26 +109,29 @@ class BackupFreshness:
         return backup is not None and backup.age_seconds <= self.max_age_seconds
 
 
-def scan(store: Store, cluster: str, is_ours: Callable[[Manifest], bool], now: float) -> StoreFreshness:
+def scan(
+    store: Store, cluster: str, listing: Listing, history: History, is_ours: Callable[[Manifest], bool], now: float
+) -> StoreFreshness:
     """Read backups, newest first, up to the first verified one. Raises StoreError."""
-    listed = store.objects(cluster)
-    complete = [entry for entry in catalog.entries_in(store, listed) if entry.complete]
-    spans, archived_at = layout.spans_of(layout.pieces_in(listed)), 0.0
+    complete = listing.complete
+    latest = next((backup for backup in history.backups if backup.usable and is_ours(backup.manifest)), None)
+    archived_at = _archived_at(history, latest) if latest else 0.0
     past = [entry for entry in complete if catalog.id_time(entry.id) <= now + SKEW]
+    recorded = latest.id if latest and latest.manifest.timeline else ""
     newest = verified = None
     failed, foreign, reads, key_opened_at = [], 0, 0, ""
-    for entry in sorted(past, key=lambda entry: (entry.date, entry.arrival), reverse=True):
+    for entry in sorted(past, key=lambda entry: (entry.id == recorded, entry.date, entry.arrival), reverse=True):
         if verified or reads == MAX_MANIFESTS:
             break
         if newest and not any(map(catalog.is_verification, entry.objects)):
             continue
-        backup, reads = catalog.load(entry), reads + 1
+        backup, reads = listing.loaded.get(entry.id) or catalog.load(entry), reads + 1
+        if any(map(history.is_given_up, selection.group([backup]))):
+            continue
         if backup.manifest and not is_ours(backup.manifest):
             foreign += 1
         elif not backup.problem:
             dated = _dated(backup, now)
-            if backup.manifest and not newest:
-                archived_at = _archived_at(backup.manifest, spans, entry.date)
             if dated.recipients and not newest:
                 key_opened_at = last_opened(backup)
             newest, verified = newest or dated, dated if backup.verified else None
@@ -136,15 +148,26 @@ def scan(store: Store, cluster: str, is_ours: Callable[[Manifest], bool], now: f
         key_opened_at=key_opened_at,
         archived_at=format_time(archived_at) if archived_at else "",
         archive_lag_seconds=max(int(now - archived_at), 0) if archived_at else None,
+        archive_recipients=_archive_recipients(store, history.span_after(latest) if latest else None),
+        latest=next((backup.id for backup in (latest, history.latest) if backup), ""),
         gone="".join(reason.text for reason in empty_stores.observe(store, cluster, [entry.id for entry in complete])),
     )
 
 
-def _archived_at(newest: Manifest, spans: Sequence[Span], date: float) -> float:
-    """Return the time that a restore of the newest backup and the archive would reach, or 0 if there is no archive."""
-    if span := layout.span_after(newest, spans):
-        return max(span.until, date)
-    return date if spans else 0.0  # the next shipment may pass the backup
+def _archived_at(history: History, latest: Backup) -> float:
+    """Return a time that a restore of ``latest`` reaches, or 0 if there is no archive.
+
+    It is never after the last shipment, so that a new backup cannot hide that the archive has stalled.
+    """
+    if span := history.span_after(latest):
+        return span.until
+    return min(latest.date, max((span.until for span in history.spans), default=0.0))
+
+
+def _archive_recipients(store: Store, span: Span | None) -> tuple[str, ...]:
+    with contextlib.suppress(resuming.NeedsBase, Denied):
+        return resuming.last_header(store, span).recipients if span else ()
+    return ()
 
 
 def _dated(backup: StoredBackup, now: float) -> DatedBackup:

@@ -5,12 +5,13 @@ from dataclasses import dataclass, field
 
 from requorum.backups import catalog, retention, selection, unfinished
 from requorum.backups.archive import upkeep
-from requorum.backups.archive.layout import Span
+from requorum.backups.archive.layout import Period, Series
 from requorum.backups.archive.upkeep import Expiry
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import Manifest
 from requorum.backups.retention import PruneReason
 from requorum.backups.selection import Backup
+from requorum.backups.timelines.history import History
 from requorum.errors import Refused
 from requorum.inventory.backups import Retention
 
@@ -48,18 +49,26 @@ class PrunePlan:
     archive: Expiry = field(default_factory=Expiry)
 
 
-def plan(copies: Sequence[StoredBackup], request: Request, now: float, spans: Sequence[Span] = ()) -> PrunePlan:
-    """Plan the pruning of one cluster's directory in one store. Raises Refused."""
-    readable = selection.newest_first(copies, now)
-    ours = _own_backups(readable, request)
+def plan(history: History, request: Request, now: float, diverged: Sequence[Series] = ()) -> PrunePlan:
+    """Plan the pruning of one cluster's directory in one store. Raises Refused.
+
+    ``diverged`` is described in :meth:`History.before_wipes`.
+    """
+    copies, readable, spans = history.copies, history.backups, history.spans
+    _require_readable_records(history)
+    ours = _own_backups(history, request)
     decision = retention.decide(ours, request.keep, now)
     reasons: dict[str, tuple[PruneReason, ...]] = {}
     for backup in readable:
         reasons[backup.id] = ("other-cluster",)
     for backup in ours:
         reasons[backup.id] = decision.kept.get(backup.id, ("expired",))
-    for name in upkeep.needed_bases(spans, ours, request.keep_archive, now) if request.keep_archive else ():
+    for name in upkeep.needed_bases(history.periods(ours), request.keep_archive, now) if request.keep_archive else ():
         reasons[name] = (*decision.kept.get(name, ()), "archive")
+    latest, before_wipes = [backup for backup in ours if backup.usable][:1], history.before_wipes(diverged)
+    # The policy goes by dates. After a rollback, or with a wrong clock, the latest backup does not have the last one.
+    _keep(reasons, latest, "last")
+    _keep(reasons, before_wipes, "before-reset")
     for copy in copies:
         if copy.entry.complete:
             reasons.setdefault(copy.entry.id, ("unreadable",))
@@ -77,19 +86,38 @@ def plan(copies: Sequence[StoredBackup], request: Request, now: float, spans: Se
     kept = [backup for backup in ours if reasons[backup.id][0] not in _DUE]
     if any(reason == ("unreadable",) for reason in reasons.values()):
         spans = ()  # that backup may be the base of any entries
-    archive = upkeep.plan_expiry(
-        spans, kept, [backup for backup in readable if backup not in ours], request.keep_archive, now
-    )
+    always = [Period(span, (backup,)) for backup in (*latest, *before_wipes) for span in history.spans_with(backup)]
+    others = [backup for backup in readable if backup not in ours]
+    archive = upkeep.plan_expiry(spans, history.periods(kept), always, others, request.keep_archive, now)
     return PrunePlan(reasons=reasons, due=due, anchor=decision.anchor, archive=archive)
 
 
-def _own_backups(backups: Sequence[Backup], request: Request) -> list[Backup]:
+def _keep(reasons: dict[str, tuple[PruneReason, ...]], backups: Sequence[Backup], reason: PruneReason) -> None:
+    reasons.update({backup.id: (reason,) for backup in backups if reasons[backup.id] == ("expired",)})
+
+
+def _require_readable_records(history: History) -> None:
+    if history.problems:
+        raise Refused(
+            f"a timeline record cannot be read, so any backup may be the last one before a wipe: {history.problems[0]}",
+            code="prune-unsafe",
+            hint="put back a copy of that file; or pin the backups that you need with `requorum backup pin ID`, and "
+            "move the file out of the store",
+        )
+
+
+def _own_backups(history: History, request: Request) -> list[Backup]:
+    backups = history.backups
     ours = [backup for backup in backups if request.is_ours(backup.manifest)]
     if backups and not ours:
         raise Refused(
             f"the backups named {request.cluster} are of another cluster", code="prune-unsafe", hint=CLUSTER_HINT
         )
-    ours = [b for b in ours if b.manifest.same_cluster(ours[0].manifest) or not ours[0].replaces(b)]
+    ours = [
+        b
+        for b in ours
+        if b.manifest.same_cluster(ours[0].manifest) or not (ours[0].replaces(b) or history.outranks(ours[0], b))
+    ]
     if other := next((backup for backup in ours if not backup.manifest.same_cluster(ours[0].manifest)), None):
         raise Refused(
             f"{ours[0].id} and {other.id} are of different clusters that are both named {request.cluster}",

@@ -11,6 +11,7 @@ from requorum.backups import catalog, failed_uploads, readme, spool
 from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.packing import Abandoned, PackedFile
 from requorum.backups.stores.base import Denied, Missing, Store, put_retrying
+from requorum.backups.timelines.recording import Admitted
 from requorum.errors import RequorumError
 from requorum.hosts import activity
 from requorum.hosts.parallel import Task
@@ -38,14 +39,14 @@ def publish(
     *,
     size: int = 0,
     archives: Mapping[str, Iterable[bytes]] | None = None,
-    admit: Callable[[Store], str] = lambda _: "",
+    admit: Callable[[Store], Admitted] = lambda _: Admitted(),
     finish: Callable[[Manifest], Records] = lambda manifest: (manifest, None),
 ) -> Published:
     """Upload a snapshot while it is read, encrypted to ``manifest.recipients``. ``directory`` is a spool.
 
     - ``size``: the snapshot's approximate size, for the progress bar.
     - ``archives``: the tar archives to include, by role.
-    - ``admit``: called before a store is written to. It returns the manifest's ``reset_time`` for that store, or raises
+    - ``admit``: called before a store is written to. It returns the backup's place in that store's history, or raises
       RequorumError to exclude the store.
     - ``finish``: receives the manifest with its files while the uploads continue, and returns the records to write.
 
@@ -75,9 +76,13 @@ def publish(
         for upload in uploads:
             upload.wait(ABORT_SECONDS)
     manifest, verification = backup.records or (manifest, None)
-    manifest = replace(manifest, reset_time=max(backup.reset_times, default=""))
+    manifest = _placed(manifest, max(backup.places, key=lambda it: (it.reset_time, it.timeline), default=Admitted()))
     failed_uploads.record(manifest.cluster, stores, errors)
     return Published(manifest=manifest, verification=verification, errors=errors)
+
+
+def _placed(manifest: Manifest, place: Admitted) -> Manifest:
+    return replace(manifest, timeline=place.timeline, reset_time=place.reset_time)
 
 
 def _while_needed(blocks: Iterable[bytes], uploads: Sequence[Task[RequorumError | None]]) -> Iterator[bytes]:
@@ -90,17 +95,17 @@ def _while_needed(blocks: Iterable[bytes], uploads: Sequence[Task[RequorumError 
 class _Backup:
     """The state that the uploads share. Once ``decided`` is set, ``records`` is None only if packing failed."""
 
-    def __init__(self, draft: Manifest, size: int, admit: Callable[[Store], str]) -> None:
+    def __init__(self, draft: Manifest, size: int, admit: Callable[[Store], Admitted]) -> None:
         self._draft, self._size, self._admit = draft, size, admit
         self.files: list[PackedFile] = []
         self.records: Records | None = None
-        self.reset_times: list[str] = []
+        self.places: list[Admitted] = []
         self.decided = threading.Event()
 
     def upload(self, store: Store) -> RequorumError | None:
         entry = catalog.Entry(store=store, cluster=self._draft.cluster, id=self._draft.id, objects={})
         try:
-            reset_time = self._admit(store)
+            place = self._admit(store)
             ensure_readme(store)
             with activity.transferring(f"upload to {store.url}", self._size) as advance:
                 for file in self.files:
@@ -112,8 +117,8 @@ class _Backup:
             catalog.write_sums(entry, manifest)
             if verification:
                 catalog.write_verification(entry, verification)
-            catalog.write_manifest(entry, replace(manifest, reset_time=reset_time))
-            self.reset_times.append(reset_time)
+            catalog.write_manifest(entry, _placed(manifest, place))
+            self.places.append(place)
         except RequorumError as err:
             return err
         return None

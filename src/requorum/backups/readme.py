@@ -31,6 +31,10 @@ series of shipments in the format `requorum/WalShipment/v1`: a line of JSON, the
 raft entries (zstd, then age), then a line with the SHA-256 of both. Only requorum replays them.
 The steps below restore a backup without them.
 
+`CLUSTER/timelines` records each restore, rebuild, rollback and wipe, in the format
+`requorum/Timeline/v1`. A manifest's `timeline` starts the names of its records. If one of those
+is a `rollback`, the cluster gave up that backup's data. Keep these files, and copy them too.
+
 ## Restore without requorum
 
 Copy the backup's directory out of the store, and work in the copy. Stop if a command fails.

@@ -1,25 +1,41 @@
-"""Decide which backups another store may receive, and copy their files.
+"""Decide which backups another store may receive, and copy their files, timelines and WAL archive.
 
 The sources are only read. A copy's manifest is written last, after its files were read back, so an interrupted copy is
 an incomplete backup that the next run finishes.
 """
 
+import contextlib
 import functools
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from requorum.backups import catalog, publish, selection
+from requorum.backups.archive import layout, shipments
+from requorum.backups.archive.layout import Piece, Series, Span
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.selection import Backup
-from requorum.backups.stores.base import Missing, Store, put_retrying
+from requorum.backups.stores.base import Missing, Store, StoreError, put_retrying
+from requorum.backups.timelines.history import History
+from requorum.backups.timelines.listing import Listing
 from requorum.errors import Refused
 
 UNCHANGED = "nothing was copied"
+_RELISTS = 3
 
 
-def of_same_cluster(ours: Sequence[Backup], theirs: Sequence[Backup], destination: Store) -> list[Backup]:
-    """Return the backups whose cluster the destination has, or all if it is empty. Raises Refused if there is none."""
-    same = [a for a in ours if not theirs or any(a.manifest.same_cluster(b.manifest) for b in theirs)]
+def of_same_cluster(
+    ours: Sequence[Backup], theirs: Sequence[Backup], both: History, destination: Store
+) -> list[Backup]:
+    """Return the backups whose cluster the destination has, or all if it is empty. Raises Refused if there is none.
+
+    A cluster that is recorded to have replaced the destination's counts as the same.
+    """
+    same = [
+        a
+        for a in ours
+        if not theirs
+        or any(a.manifest.same_cluster(b.manifest) or (both.outranks(a, b) and not both.is_given_up(b)) for b in theirs)
+    ]
     if not same:
         raise Refused(
             f"{destination.url}: the backups named {theirs[0].manifest.cluster} are of another cluster",
@@ -30,11 +46,75 @@ def of_same_cluster(ours: Sequence[Backup], theirs: Sequence[Backup], destinatio
     return same
 
 
-def would_displace(backup: Backup, latest: Backup) -> bool:
-    """Return whether ``backup`` is older than a store's ``latest``, but would be ordered before it."""
-    if backup.taken >= latest.taken or selection.taken_together(backup, latest):
+def would_displace(backup: Backup, latest: Backup, both: History) -> bool:
+    """Return whether ``backup`` is older than a store's ``latest``, and only its revision puts it before that."""
+    if backup.taken >= latest.taken or selection.taken_together(backup, latest) or both.outranks(backup, latest):
         return False
-    return selection.newest_first([*latest.copies, backup.copies[0]])[0].id != latest.id
+    if backup.manifest.timeline and backup.stored >= latest.stored:
+        return False  # its writer's clock was behind
+    ids = [other.id for other in both.backups]
+    return ids.index(backup.id) < ids.index(latest.id)
+
+
+def copy_records(sources: Mapping[Store, Listing], present: Listing, destination: Store) -> None:
+    """Copy the timeline records, before any backup that they put in order. Raises StoreError."""
+    have = {stored.key for stored in present.records if not stored.problem}
+    wanted = {it.key: it.raw for listing in sources.values() for it in listing.records if not it.problem}
+    for key in sorted(wanted.keys() - have):
+        put_retrying(destination, key, functools.partial(list, [wanted[key]]))
+
+
+def copy_archive(
+    sources: Sequence[Store], history: History, backups: Sequence[Backup], destination: Store
+) -> tuple[int, list[StoreError]]:
+    """Copy the shipments that continue some backups. Return how many objects were copied, and the damage found.
+
+    Raises StoreError if a store fails.
+    """
+    starts: dict[Series, int] = {}
+    for backup in backups:
+        for span in history.spans_with(backup):
+            starts[span.series] = min(starts.get(span.series, backup.manifest.index), backup.manifest.index)
+    count, damage = 0, []
+    for series in dict.fromkeys(span.series for span in history.spans if span.series in starts):
+        for _ in range(_RELISTS):  # an archiver may merge objects after they were listed
+            copied, errors = _copy_series(sources, series, starts[series] - layout.OVERLAP, destination)
+            count += copied
+            if not any(isinstance(err, Missing) for err in errors):
+                break
+        damage += errors
+    return count, damage
+
+
+def _copy_series(
+    sources: Sequence[Store], series: Series, first: int, destination: Store
+) -> tuple[int, list[StoreError]]:
+    directory = series.key("").rstrip("/")
+    present = layout.spans_of(layout.pieces_in(destination.objects(directory)))
+    listed = [(piece, store) for store in sources for piece in layout.pieces_in(store.objects(directory))]
+    copied: set[str] = set()
+    errors: dict[str, StoreError] = {}
+    for piece, store in sorted(listed, key=lambda pair: layout.order(pair[0])):
+        if piece.last < first or piece.key in copied or any(_covers(span, piece) for span in present):
+            continue
+        try:
+            put_retrying(destination, piece.key, functools.partial(shipments.checked_chunks, store, piece))
+        except (Missing, catalog.Altered) as err:
+            errors[piece.key] = err
+            continue
+        for _ in shipments.read(destination, piece):
+            pass
+        if not copied and not present:
+            with contextlib.suppress(Missing):
+                destination.put(series.key(layout.STARTED), [f"{layout.read_cause(store, series)}\n".encode()])
+        copied.add(piece.key)
+    return len(copied), [err for key, err in errors.items() if key not in copied]
+
+
+def _covers(span: Span, piece: Piece) -> bool:
+    """Each store merges its own objects, so entries are compared instead of names."""
+    is_later = piece.last == span.last and piece.until > max(other.until for other in span.pieces)
+    return span.first <= piece.first and piece.last <= span.last and not is_later
 
 
 def copy_files(source: StoredBackup, destination: Store, *, pinned: bool) -> None:

@@ -8,18 +8,21 @@ import contextlib
 import io
 import os
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, TypeVar
 
 from requorum.backups import catalog
 from requorum.backups.archive import layout
-from requorum.backups.archive.layout import Piece, Span
+from requorum.backups.archive.layout import Piece
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import BackupFile, timestamp
 from requorum.backups.stores.base import Missing, Store, StoredObject, StoreError
 from requorum.backups.stores.opening import open_stores
+from requorum.backups.timelines import records
+from requorum.backups.timelines.history import History, read_history
+from requorum.backups.timelines.listing import Listing
 from requorum.datafiles.failures import CannotUnpack
 from requorum.datafiles.unpacking import age
 from requorum.datafiles.workspace import Workspace
@@ -44,16 +47,9 @@ WAIT_SECONDS = 4
 LAST_COPY_PATIENCE = 4
 """How many times longer a download may stall if no other store has the backup."""
 NEWEST, SAMPLES = 32, 8
-"""The number of manifests to read by ID, and the numbers to add by the store's own clock and from all ages."""
+"""The number of manifests to read by ID, and the number to add from all ages."""
 MAX_WITH_SECRETS = 500
 _SLOW_SECONDS = 0.5
-
-
-@dataclass(slots=True)
-class _Listing:
-    entries: list[Entry] = field(default_factory=list)
-    loaded: dict[str, StoredBackup] = field(default_factory=dict)
-    pieces: list[Piece] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -65,7 +61,7 @@ class Client:
 
     settings: StoreSettings
     connections: Connections | None = None
-    listings: dict[str, _Listing] = field(default_factory=dict)
+    listings: dict[str, Listing] = field(default_factory=dict)
     problem: str = ""
     abandoned: bool = False
     stalled: bool = False
@@ -96,15 +92,15 @@ class Client:
         advice = f" (if it is only slow, set {WAIT_VARIABLE}=60)" if slow else ""
         self.problem, self.abandoned = text.removeprefix(f"{self.settings.url}: ") + advice, slow
 
-    def listing(self, name: str) -> _Listing:
+    def listing(self, name: str) -> Listing:
         """List a cluster's backups once, and read the likely manifests. After a failure, the result is partial."""
         if name not in self.listings:
-            partial = _Listing()
+            partial = Listing()
             self.ask(lambda store: self._list(store, name, partial))
-            self.listings[name] = _Listing(partial.entries, partial.loaded.copy(), partial.pieces)
+            self.listings[name] = replace(partial, loaded=partial.loaded.copy())
         return self.listings[name]
 
-    def _list(self, store: Store, name: str, listing: _Listing) -> None:
+    def _list(self, store: Store, name: str, listing: Listing) -> None:
         def load(entry: Entry) -> None:
             if not self.abandoned:
                 listing.loaded[entry.id] = catalog.load(entry)
@@ -112,12 +108,10 @@ class Client:
         objects = _list_objects(store, name)
         listed, listing.pieces = catalog.entries_in(store, objects), layout.pieces_in(objects)
         listing.entries = [entry for entry in listed if entry.complete or entry.snapshot_name]
-        entries = [entry for entry in listed if entry.complete]
+        listing.records = records.read_all(store, objects)
         listing.loaded |= {entry.id: catalog.load(entry) for entry in listing.entries if not entry.complete}
-        by_time = sorted(entries, key=lambda entry: -entry.objects[catalog.MANIFEST].modified)
-        likely = (*entries[:NEWEST], *by_time[:SAMPLES], *entries[:: -(len(entries) // SAMPLES + 1)])
-        starts = {piece.series.base for piece in listing.pieces}
-        likely += tuple(entry for entry in entries if entry.id in starts)[:NEWEST]
+        entries = listing.complete
+        likely = (*listing.likely_latest(NEWEST // 2), *entries[:NEWEST], *entries[:: -(len(entries) // SAMPLES + 1)])
         parallel_map(load, {entry.id: entry for entry in likely}.values(), limit=catalog.PARALLEL_READS)
 
     def copy_of(self, path: str) -> StoredBackup | None:
@@ -173,23 +167,30 @@ class Stores:
         from requorum.datafiles.unpacking.backup import Content
 
         name, _, backup_id = backup.partition("/")
-        copies = [] if after else parallel_map(lambda client: client.copy_of(backup), self._clients)
-        manifest, spans = next((copy.manifest for copy in copies if copy and copy.manifest), None), self.spans(name)
-        begun = next((span.series for span in spans if after and span.series.base == backup_id), None)
-        continuing = layout.span_after(manifest, spans) if manifest else None
-        current = next(iter(layout.timelines_of(manifest, spans)), None) if manifest else begun
-        if not (series := continuing.series if continuing else current):
+        parallel_map(lambda client: client.copy_of(backup), self._clients)
+        history = self.history(name)
+        base = None if after else history.backup(backup_id)
+        if base:
+            spans = [*filter(None, [history.span_after(base)]), *history.spans_with(base)]
+        else:
+            spans = [span for span in history.spans if after and span.series.base == backup_id]
+        if not spans:
             advice = "add `--store URL` or `-i INVENTORY` for a store that has it"
             raise CannotUnpack("store-failed", "no store that can be read has this WAL archive", advice)
         with self._opened() as opened:
-            found = archived.unpack(opened, series, manifest or after, last, identities, workspace)
+            start = base.manifest if base else after
+            found = archived.unpack(opened, spans[0].series, start, last, identities, workspace)
+        # An object that is listed in a store that has failed since is not missing.
+        failed = [it for it in self._clients if not it.listed and it.listing(name).pieces]
+        if found.problem and failed:
+            raise CannotUnpack("store-failed", f"{failed[0].settings.url}: {failed[0].problem}", "repair the store")
         paths = datadir.layout_of(str(workspace.root), inner="")
         packing = Packing(layers=("age", "zstd"))
         return Content(layout=paths, has_db=False, has_wal=found.last > found.after, packing=packing, archived=found)
 
-    def spans(self, name: str) -> list[Span]:
-        """Return the consecutive entries of a cluster's WAL archive, in all stores together."""
-        return layout.spans_of(piece for listing in self._listings(name) for piece in listing.pieces)
+    def history(self, name: str, rolled_back: Iterable[int] = ()) -> History:
+        """Return a cluster's history in all stores together. See :func:`read_history`."""
+        return read_history(self._listings(name), rolled_back)
 
     def headers(self, piece: Piece) -> "list[Header]":
         """Return the headers of an archived object, from any store that has it intact. Raises StoreError."""
@@ -241,10 +242,6 @@ class Stores:
             paths = [*map(path_of, entries[:MAX_WITH_SECRETS])]
             parallel_map(client.copy_of, paths, limit=catalog.PARALLEL_READS)
 
-    def copies(self, name: str) -> list[StoredBackup]:
-        """Return the copies of a cluster's backups whose manifests were read."""
-        return [copy for listing in self._listings(name) for copy in listing.loaded.values()]
-
     def paths(self, name: str) -> set[str]:
         """Return the paths of all of a cluster's backups."""
         return {path_of(entry) for listing in self._listings(name) for entry in listing.entries}
@@ -254,7 +251,7 @@ class Stores:
         listed = parallel_map(lambda client: client.ask(_list_entries) or [], self._clients)
         return {path_of(entry) for entries in listed for entry in entries if entry.complete}
 
-    def _listings(self, name: str) -> list[_Listing]:
+    def _listings(self, name: str) -> list[Listing]:
         return parallel_map(lambda client: client.listing(name), self._clients)
 
     @property

@@ -71,6 +71,7 @@ class MissedBackup:
     - ``wiped``: whether the disks were bootstrapped empty after it was taken.
     - ``higher``: whether its revision is higher than that of the disks.
     - ``archived``: whether it is the WAL archive after the backup that has the writes, and reaches ``revision``.
+    - ``undecided``: whether it is the latest stored state, and nobody has accepted the disks that diverged from it.
     """
 
     path: str
@@ -78,11 +79,17 @@ class MissedBackup:
     wiped: bool
     higher: bool
     archived: bool = False
+    undecided: bool = False
+
+    @property
+    def is_danger(self) -> bool:
+        """Whether the operator must choose between it and the disks."""
+        return self.higher or self.undecided
 
     @property
     def archive_is_ahead(self) -> bool:
         """Whether the WAL archive has later entries of the disks' own timeline."""
-        return self.archived and not self.wiped
+        return self.archived and not self.wiped and not self.undecided
 
     @property
     def restore_name(self) -> str:

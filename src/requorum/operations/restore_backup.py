@@ -148,7 +148,7 @@ def _one_cluster(listed: StoredBackups, disks: Disks) -> list[Backup]:
     if not (pool := owned or listed.backups):
         return []
     ours = [backup for backup in listed.backups if backup in owned or backup.manifest.same_cluster(pool[0].manifest)]
-    rivals = [*stored.rivals(ours), *(backup for backup in pool if backup not in ours)]
+    rivals = [*stored.rivals(listed.history.current(ours)), *(backup for backup in pool if backup not in ours)]
     if ours[0].manifest.revision <= 1:  # a timer backed up a new, empty cluster
         rivals += [backup for backup in listed.backups if backup.manifest.revision > 1]
     if rivals:

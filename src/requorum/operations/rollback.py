@@ -79,9 +79,10 @@ def roll_back(
         if expected.writes:
             _record_write_count(journal, expected, here_only=True)
         report = _execute(context, operator, first_revision)
-    plan = journal.plan
+        plan = journal.plan
+        inventory = after_run.inventory_for(plan, at) if plan.source else None
+        after_run.record_rollback(journal, inventory, at)
     if plan.restore and plan.restore.serving and report.running and not report.left:
-        inventory = after_run.inventory_for(plan, at)
         if inventory is None:
             after_run.suggest(plan, at)
         elif after_run.is_due(plan, inventory):

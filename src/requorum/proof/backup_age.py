@@ -3,10 +3,12 @@
 from collections.abc import Iterator
 
 from requorum.backups.freshness import BackupFreshness, DatedBackup, StoreFreshness
+from requorum.messages.long_lists import abridged
 from requorum.messages.phrases import format_count, format_duration
 from requorum.shell import shellwords
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding
+from requorum.verdict.recovery.stores import ACCEPT
 
 DEFAULT_MAX_AGE = 7 * 86400.0
 MIN_GRACE_SECONDS = 600.0
@@ -29,6 +31,12 @@ def findings(backups: BackupFreshness | None) -> Iterator[Finding]:
     if backups.problem:
         yield _warning("backup-settings-invalid", "backup-settings", f"no backup can be taken: {backups.problem}")
         return
+    for store in [store for store in backups.stores if store.diverged][:1]:
+        text = (
+            f"the cluster does not continue backup {store.latest} in {store.store}: {store.diverged}; if it lost its "
+            f"data, run `requorum restore latest`; {ACCEPT}"
+        )
+        yield Finding(code="cluster-diverged", level="danger", subject="cluster", text=text)
     text, recent = _describe(backups.verified), backups.is_recent(backups.verified)
     if any(store.error for store in backups.stores):
         text += " (not every store could be read)"
@@ -49,6 +57,13 @@ def findings(backups: BackupFreshness | None) -> Iterator[Finding]:
     for store in backups.stores if backups.max_archive_lag_seconds else ():
         if not store.error:
             yield _archive_finding(store, backups.max_archive_lag_seconds)
+        if store.archive_recipients and backups.recipients and store.archive_recipients != backups.recipients:
+            text = (
+                f"the WAL archive in {store.store} is encrypted to {abridged(store.archive_recipients)}, not to the "
+                "inventory's recipients; keep that key, and run `requorum backup schedule --show` to find the archiver "
+                "with the old settings"
+            )
+            yield _warning("wal-archive-other-key", "wal-archive", text)
 
 
 def _archive_finding(store: StoreFreshness, limit: float) -> Finding:

@@ -44,9 +44,11 @@ _VERDICT_REFUSALS: tuple[ErrorCode, ...] = (
 """The refusals that follow from the verdict. Any other names its own remedy."""
 _REMEDIES: dict[tuple[str, ...], tuple[FindingCode, ...]] = {
     ("status",): ("run-unfinished", "fence-left", "lock-left"),
+    ("restore", "latest", "--dry-run"): ("cluster-diverged",),
     ("maintain",): ("alarm-active", "quota-exceeded", "quota-nearly-full"),
     ("backup", "create"): ("last-backup", "backup-overdue", "backup-store-behind", "backup-unusable"),
     ("backup", "archive"): ("wal-archive-stalled",),
+    ("backup", "schedule", "--show"): ("wal-archive-other-key",),
     ("harden",): ("initial-cluster-state-new",),
 }
 """The command for each kind of finding that a command can clear, most urgent first."""
@@ -153,7 +155,7 @@ def _while_serving(survey: Survey, verdict: Verdict, choices: Choices) -> Sugges
         return starts[0]
     if stores.unread(survey) and verdict.rule_code in ("healthy", "snapshot-ahead-of-live"):
         return _survey(choices, "store")  # only the newest backup shows what a cluster that came back empty lacks
-    if verdict.rule_code == "snapshot-ahead-of-live" and survey.stores.missed:
+    if survey.stores.missed and (verdict.rule_code == "snapshot-ahead-of-live" or survey.stores.missed.undecided):
         purpose = "preview going back to the backup that the cluster lacks"
         return suggest(
             "restore", survey.stores.missed.restore_name, "--dry-run", *_powered_off(choices), purpose=purpose

@@ -24,7 +24,7 @@ class ChangedCopy:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupChange:
-    """The changes to one cluster's backups."""
+    """The changes to one cluster's backups. ``archive_objects`` counts the objects of the WAL archive that were copied."""
 
     schema: Literal["requorum/BackupChange/v1"] = "requorum/BackupChange/v1"
     cluster: str
@@ -32,6 +32,7 @@ class BackupChange:
     warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
+    archive_objects: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,10 +15,12 @@ __all__ = [
     "ListedArchive",
     "ListedBackup",
     "ListedStore",
+    "ListedTimeline",
     "State",
 ]
 
 State = Literal["verified", "unverified", "damaged", "unreadable", "incomplete"]
+TimelineState = Literal["current", "replaced", "rolled-back", "undecided"]
 Relation = Literal["", "other-cluster", "abandoned"]
 
 
@@ -94,6 +96,19 @@ class ListedArchive:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ListedTimeline:
+    """A timeline that was recorded at ``time``. It left ``parent`` at ``fork_revision``, if those are known."""
+
+    id: str
+    state: TimelineState
+    cause: str
+    time: str
+    parent: str
+    fork_revision: int
+    run: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class BackupList:
     """A cluster's backups, newest first, followed by those without a manifest. ``latest`` is an ID, or empty."""
 
@@ -106,6 +121,7 @@ class BackupList:
     warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
     archive: ListedArchive | None = None
+    timelines: tuple[ListedTimeline, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

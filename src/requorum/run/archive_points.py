@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from requorum.backups.archive import layout, points
+from requorum.backups.archive import points
 from requorum.backups.selection import Backup
 from requorum.survey.snapshots import stored
 from requorum.survey.snapshots.stored import StoredBackups
@@ -30,14 +30,14 @@ def end_after(listed: StoredBackups, path: str) -> Chosen | None:
 
 def at_time(listed: StoredBackups, backups: Sequence[Backup], time: float) -> Chosen | None:
     """Return the last point before a Unix time that one of ``backups`` leads to. Raises RequorumError."""
-    point = points.at_time(layout.periods_of(listed.spans, backups), time, listed.stores.headers)
+    point = points.at_time(listed.history.periods(backups), time, listed.stores.headers)
     return Chosen(stored.path_of(point.base), point.index, note=point.note) if point else None
 
 
 def around_revision(listed: StoredBackups, backups: Sequence[Backup], revision: int) -> Chosen | None:
     """Return the last backup before a revision, and enough entries to get past it."""
     is_newest = all(backup.manifest.revision < revision for backup in backups)
-    for period in reversed(layout.periods_of(listed.spans, backups)):
+    for period in reversed(listed.history.periods(backups)):
         bases = [base for base in period.bases if base.manifest.revision <= revision]
         if bases and (revision <= period.span.revision or is_newest):  # the last entries may be past the last sample
             return Chosen(stored.path_of(bases[-1]), points.past_revision(period.span, revision))
@@ -47,5 +47,5 @@ def around_revision(listed: StoredBackups, backups: Sequence[Backup], revision: 
 
 def coverage(listed: StoredBackups) -> str:
     """Say which times the archive can restore, or return "" if there is none."""
-    periods = layout.periods_of(listed.spans, listed.backups)
+    periods = listed.history.periods(listed.backups)
     return points.describe(periods) if periods else ""

@@ -43,7 +43,8 @@ def resolve(files: DataFiles, search: StoreSearch, text: str) -> Named:
     name, _, wanted = text.rpartition("/")
     stores = files.stores(search.stores)
     names = [name or search.name] if name or search.name else sorted({*map(cluster_in, stores.all_paths())})
-    lists = [StoredBackups(replace(search, name=item), files) for item in names]
+    undone = tuple(own_restores.rolled_back_clusters(journals.every_run()))
+    lists = [StoredBackups(replace(search, name=item, rolled_back=undone), files) for item in names]
     if wanted == LATEST:
         results = [latest(files, listed, listed.backups) for listed in lists]
     else:
@@ -77,11 +78,11 @@ def latest(files: DataFiles, listed: StoredBackups, ours: Sequence[Backup]) -> N
     """Return the newest of ``ours`` that is not damaged, or a newer snapshot of that cluster without a manifest.
 
     A backup that only needs a key or a working store is never skipped. This machine's run records show which backups
-    were rolled back, and which only repeat the data that a run restored.
+    only repeat the data that a run restored.
     """
     reader, runs = BackupReader(files=files, in_full=True), journals.every_run()
     newest = stored.path_of(ours[0]) if ours else ""
-    ours, warnings = _without_rolled_back(ours, runs)
+    warnings = _given_up(listed, ours, runs)
     for path in listed.bare_snapshots(newest):
         snapshot = reader.read_one(Location("", path))
         if _is_damaged(snapshot):
@@ -97,7 +98,9 @@ def latest(files: DataFiles, listed: StoredBackups, ours: Sequence[Backup]) -> N
         snapshot = reader.read_one(Location("", stored.path_of(backup)))
         if not _is_damaged(snapshot):
             chosen = snapshot.path
-            doubts = selection.doubts(ours[position:]) or _passed_over(ours[position:], runs)
+            doubts = listed.history.doubts(ours[position:]) or _passed_over(
+                [it for it in ours[position:] if not listed.history.is_given_up(it)], runs
+            )
             if not listed.backups[0].manifest.same_cluster(backup.manifest):
                 doubts.append(f"{stored.path_of(listed.backups[0])} is newer, but is of another cluster")
             break
@@ -111,17 +114,20 @@ def latest(files: DataFiles, listed: StoredBackups, ours: Sequence[Backup]) -> N
     return Named(chosen, (*warnings, *(Reason(code="latest-uncertain", text=text) for text in doubts)))
 
 
-def _without_rolled_back(backups: Sequence[Backup], runs: Sequence[Journal]) -> tuple[Sequence[Backup], list[Reason]]:
-    """Skip the newest backups if a rollback has given up their cluster, unless there is no other. Warn if so."""
-    undone = own_restores.rolled_back_clusters(runs)
-    for position, backup in enumerate(backups):
-        if parse_id(backup.manifest.cluster_id) not in undone:
-            if not position:
-                break
-            path, run = stored.path_of(backups[0]), undone[parse_id(backups[0].manifest.cluster_id)]
-            text = f"{path} was skipped: the rollback of run {run} set aside the cluster that it was taken from"
-            return backups[position:], [Reason(code="backup-skipped", subject=path, text=text)]
-    return backups, []
+def _given_up(listed: StoredBackups, ours: Sequence[Backup], runs: Sequence[Journal]) -> list[Reason]:
+    """Warn if the backup with the last date is passed over, because of a rollback or a wipe."""
+    history, newest = listed.history, max(ours, key=lambda backup: backup.date, default=None)
+    if newest is None or not history.is_given_up(newest) or history.is_given_up(ours[0]):
+        return []
+    event = history.lineage.rolled_back.get(history.lineage.timeline_of(newest))
+    run = own_restores.rolled_back_clusters(runs).get(parse_id(newest.manifest.cluster_id), event and event.record.run)
+    cause = f"the rollback of run {run} set aside" if run else "a wipe had emptied"
+    path = stored.path_of(newest)
+    return [
+        Reason(
+            code="backup-skipped", subject=path, text=f"{path} was skipped: {cause} the cluster that it was taken from"
+        )
+    ]
 
 
 def _passed_over(backups: Sequence[Backup], runs: Sequence[Journal]) -> list[str]:

@@ -196,6 +196,8 @@ FINDINGS: Mapping[str, str] = {
     "backup-settings-invalid": "The inventory's backup settings are invalid.",
     "backup-store-unreadable": "A backup store failed, or did not respond to the check in time.",
     "wal-archive-lag": "The time before which the WAL archive has every write.",
+    "cluster-diverged": "The serving cluster does not continue its stored backups. It was wiped, reverted or restored.",
+    "wal-archive-other-key": "The last shipment of the WAL archive is encrypted to other keys than the inventory has.",
     "wal-archive-stalled": "A WAL archive is configured, but a store has received no shipment for two intervals.",
     "backup-key-untried": "No private key has opened a stored backup that has the newest one's recipients.",
     "backups-gone": "The backups that this machine saw in a store have disappeared.",

@@ -6,9 +6,8 @@ from dataclasses import dataclass
 
 from requorum.backups.archive import layout
 from requorum.backups.archive.layout import Period, Piece, Span
-from requorum.backups.stores.base import Store, StoreError, take
+from requorum.backups.stores.base import Store, StoreError
 
-_MAX_CAUSE = 1000
 _MAX_INTERVAL = 3700.0
 
 
@@ -60,6 +59,5 @@ def _cause(earlier: Period, later: Period, spans: Sequence[Span], pieces: Mappin
         return f"the backup {series.base} is gone or damaged"
     for store in pieces:
         with contextlib.suppress(StoreError):
-            text = take(store.get(series.key(layout.STARTED)), _MAX_CAUSE)[:_MAX_CAUSE].decode(errors="replace")
-            return "".join(filter(str.isprintable, text))
+            return layout.read_cause(store, series)
     return "the archive began again"

@@ -1,4 +1,4 @@
-"""Name the objects of the WAL archive, and work out from a listing alone what they can restore.
+"""Name the objects of the WAL archive, and find the consecutive entries in a listing.
 
 CLUSTER/wal/BASE-CLUSTERID/FIRST-LAST-rREVISION-SINCE-UNTIL.wal
 CLUSTER/wal/BASE-CLUSTERID/started.txt
@@ -7,6 +7,7 @@ Each directory is one series, which begins with the backup BASE. An archiver add
 series' last request in the member's WAL, so all its objects have the same entry at each index, and may overlap.
 """
 
+import contextlib
 import datetime
 import re
 from collections.abc import Iterable, Sequence
@@ -14,19 +15,18 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from requorum.backups import catalog
-from requorum.backups.manifest import Manifest, timestamp
-from requorum.backups.selection import SKEW, Backup
-from requorum.backups.stores.base import StoredObject
+from requorum.backups.selection import Backup
+from requorum.backups.stores.base import Archived, Missing, Store, StoredObject, take
 
 DIRECTORY = "wal"
 STARTED = "started.txt"
 OVERLAP = 64
 """How many entries before a backup are kept with it. Their writes prove that the entries after it belong to it."""
 _TIME = "[0-9]{8}T[0-9]{6}Z"
-_KEY = re.compile(
-    rf"([\w.-]+)/{DIRECTORY}/({_TIME}-[0-9a-f]{{6}})-([0-9a-f]{{1,16}})/"
-    rf"([0-9]{{1,18}})-([0-9]{{1,18}})-r([0-9]{{1,15}})-({_TIME})-({_TIME})\.wal"
-)
+_MAX_CAUSE = 1000
+_SERIES = rf"([\w.-]+)/{DIRECTORY}/({_TIME}-[0-9a-f]{{6}})-([0-9a-f]{{1,16}})/"
+_STARTED_KEY = re.compile(_SERIES + re.escape(STARTED))
+_KEY = re.compile(rf"{_SERIES}([0-9]{{1,18}})-([0-9]{{1,18}})-r([0-9]{{1,15}})-({_TIME})-({_TIME})\.wal")
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -172,56 +172,32 @@ def _beginnings(spans: Sequence[Span]) -> dict[Series, float]:
     return began
 
 
-def timelines_of(manifest: Manifest, spans: Sequence[Span]) -> list[Series]:
-    """Return the timelines of a backup's cluster that were current when it was taken, newest first.
-
-    That is the last one to begin, and any that went on beside it, as in another store.
-    """
-    ours = [span for span in spans if span.series.cluster_id == manifest.cluster_id]
-    began = _beginnings(ours)
-    earlier = [it for it in began if it.base == manifest.id or began[it] <= timestamp(manifest.time)]
-    if not earlier:
-        return []
-    last = next((series for series in earlier if series.base == manifest.id), earlier[-1])
-    first_time = min(piece.since or piece.modified for span in ours if span.series == last for piece in span.pieces)
-    beside = [span.series for span in ours if span.series in earlier[: earlier.index(last)] and span.until > first_time]
-    return [*dict.fromkeys([last, *reversed(beside)])]
-
-
-def span_after(manifest: Manifest, spans: Sequence[Span]) -> Span | None:
-    """Return the span that continues a backup furthest, as far as names and times show. Only its entries can prove that."""
-    timelines, index, found = timelines_of(manifest, spans), manifest.index, []
-    for span in spans:
-        if span.series in timelines and span.first <= index + 1 and index <= span.last:
-            # A cluster that was wiped keeps its ID. Entries that were stored before a backup began cannot follow it.
-            later = [max(piece.modified, piece.until) for piece in span.pieces if piece.last > index]
-            if span.series.base == manifest.id or not later or min(later) + SKEW >= timestamp(manifest.time):
-                found.append(span)
-    return max(found, key=lambda span: (span.until, span.last), default=None)
-
-
-def hole_after_backup(manifest: Manifest, spans: Sequence[Span]) -> str:
-    """Describe the missing entries that keep a backup and its span from reaching later entries, or return ""."""
-    if span := span_after(manifest, spans):
-        return hole_after(span, spans)
-    return _hole(timelines_of(manifest, spans), manifest.index, spans)
-
-
-def periods_of(spans: Sequence[Span], backups: Iterable[Backup]) -> list[Period]:
-    """Return the spans that continue a usable backup, oldest first."""
-    bases: dict[int, list[Backup]] = {}
-    for backup in sorted(backups, key=lambda backup: (backup.manifest.index, backup.taken)):
-        if backup.usable and (span := span_after(backup.manifest, spans)):
-            bases.setdefault(id(span), []).append(backup)
-    periods = [Period(span, tuple(bases[id(span)])) for span in spans if id(span) in bases]
-    return sorted(periods, key=lambda period: (period.since, period.until))
-
-
 def hole_after(span: Span, spans: Sequence[Span]) -> str:
     """Describe the missing entries between a span and the rest of its series, or return "" if it is the last."""
-    return _hole([span.series], span.last, spans)
+    return hole_in([other for other in spans if other.series == span.series], span.last)
 
 
-def _hole(timelines: Sequence[Series], last: int, spans: Sequence[Span]) -> str:
-    following = [span.first for span in spans if span.series in timelines and span.first > last + 1]
+def hole_in(spans: Sequence[Span], last: int) -> str:
+    """Describe the missing entries between entry ``last`` and the next of some spans, or return ""."""
+    following = [span.first for span in spans if span.first > last + 1]
     return f"the objects with entries {last + 1} to {min(following) - 1} are missing" if following else ""
+
+
+def read_cause(store: Store, series: Series) -> str:
+    """Return why a series began. Raises StoreError."""
+    text = take(store.get(series.key(STARTED)), _MAX_CAUSE)[:_MAX_CAUSE].decode(errors="replace")
+    return "".join(filter(str.isprintable, text))
+
+
+def diverged_series(store: Store, objects: Iterable[StoredObject]) -> list[Series]:
+    """Return the series that an earlier release began for a cluster that had diverged. Raises StoreError.
+
+    That release stored the fact only in these words.
+    """
+    found = []
+    for match in filter(None, (_STARTED_KEY.fullmatch(stored.key) for stored in objects)):
+        series = Series(match[2], match[3], match[1])
+        with contextlib.suppress(Missing, Archived):
+            if re.search("another request than the archive|before the archive's entry", read_cause(store, series)):
+                found.append(series)
+    return found

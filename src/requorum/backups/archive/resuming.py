@@ -2,12 +2,11 @@
 
 from collections.abc import Callable, Sequence
 
-from requorum.backups.archive import layout, shipments
+from requorum.backups.archive import shipments
 from requorum.backups.archive.layout import Span
 from requorum.backups.archive.shipments import Header
 from requorum.backups.catalog import Altered
-from requorum.backups.selection import Backup
-from requorum.backups.stores.base import Missing, Store
+from requorum.backups.stores.base import Archived, Missing, Store
 
 _EMPTY = "the archive was empty"
 _REBUILT = "the cluster was restored or rebuilt"
@@ -20,26 +19,21 @@ class NeedsBase(Exception):
     """No series can be continued."""
 
 
-def span_to_continue(spans: Sequence[Span], backups: Sequence[Backup], cluster_id: str) -> Span:
-    """Return the entries that follow the newest of ``backups`` in a cluster's newest series. Raises NeedsBase."""
+def why_no_span(spans: Sequence[Span], cluster_id: str) -> NeedsBase:
+    """Return the reason why none of a store's spans continues a cluster's newest backup."""
     if not spans:
-        raise NeedsBase(_EMPTY)
-    if not (ours := [span for span in spans if span.series.cluster_id == cluster_id]):
-        raise NeedsBase(_REBUILT)
-    series = ours[-1].series
-    indexes = [it.manifest.index for it in backups if series in layout.timelines_of(it.manifest, spans)]
-    reachable = [span for span in ours if span.series == series and span.first <= max([-1, *indexes]) + 1]
-    if not indexes or not reachable:
-        raise NeedsBase("no usable backup precedes the archived entries")
-    return reachable[-1]
+        return NeedsBase(_EMPTY)
+    if all(span.series.cluster_id != cluster_id for span in spans):
+        return NeedsBase(_REBUILT)
+    return NeedsBase("no usable backup precedes the archived entries")
 
 
-def last_header(store: Store, span: Span, warn: Callable[[str], None]) -> Header:
+def last_header(store: Store, span: Span, warn: Callable[[str], object] = str) -> Header:
     """Return the header of the last shipment in a span that can be read. Raises NeedsBase or StoreError."""
     for piece in sorted(span.pieces, key=lambda piece: (-piece.last, -piece.modified, -piece.until))[:_MAX_READS]:
         try:
             headers = [shipment.header for shipment in shipments.read(store, piece)]
-        except Missing:
+        except (Missing, Archived):
             continue
         except Altered as err:
             warn(f"{err.message.removeprefix(f'{store.url}: ')}; its entries are shipped again")

@@ -98,9 +98,9 @@ class Expiry:
     remaining: tuple[Span, ...] = ()
 
 
-def needed_bases(spans: Sequence[Span], ours: Sequence[Backup], seconds: float, now: float) -> set[str]:
+def needed_bases(periods: Sequence[Period], seconds: float, now: float) -> set[str]:
     """Return the backups without which a time in the last ``seconds`` could no longer be restored."""
-    return {period.bases[0].id for period in _window(layout.periods_of(spans, ours), seconds, now)}
+    return {period.bases[0].id for period in _window(periods, seconds, now)}
 
 
 def _window(periods: Sequence[Period], seconds: float, now: float) -> list[Period]:
@@ -115,16 +115,20 @@ def _window(periods: Sequence[Period], seconds: float, now: float) -> list[Perio
 
 
 def plan_expiry(
-    spans: Sequence[Span], kept: Sequence[Backup], others: Sequence[Backup], seconds: float, now: float
+    spans: Sequence[Span],
+    periods: Sequence[Period],
+    always: Sequence[Period],
+    others: Sequence[Backup],
+    seconds: float,
+    now: float,
 ) -> Expiry:
-    """Decide what the ``kept`` backups no longer need. If ``seconds`` is 0, they need all their entries.
+    """Decide what the ``periods`` of the kept backups no longer need. If ``seconds`` is 0, they need all their entries.
 
     A series that is newer than every period is left alone, because its base may have been stored after the listing.
-    So are the timelines of the clusters of ``others``.
+    So are the series of the clusters of ``others``. The periods in ``always`` are kept at any age.
     """
-    periods = layout.periods_of(spans, kept)
     starts: dict[Series, int] = {}
-    for period in _window(periods, seconds, now) if seconds else periods:
+    for period in (*always, *(_window(periods, seconds, now) if seconds else periods)):
         first = period.bases[0].manifest.index - layout.OVERLAP
         starts[period.span.series] = min(starts.get(period.span.series, first), first)
     newest = max((number for number, span in enumerate(spans) if span.series in starts), default=0)
@@ -139,11 +143,12 @@ def plan_expiry(
     return Expiry(tuple(due), tuple(layout.spans_of(remaining)))
 
 
-def expire(store: Store, expiry: Expiry) -> None:
+def expire(store: Store, expiry: Expiry, diverged: Sequence[Series] = ()) -> None:
     """Delete the expired objects, oldest first, and merge the rest. Raises StoreError."""
     for start in range(0, len(expiry.due), _BATCH):
         parallel_map(store.delete, [piece.key for piece in expiry.due[start : start + _BATCH]])
     for series in {piece.series for piece in expiry.due} - {span.series for span in expiry.remaining}:
-        store.delete(series.key(layout.STARTED))
+        if series not in diverged:  # nothing else shows that wipe
+            store.delete(series.key(layout.STARTED))
     for group in groups_to_merge(expiry.remaining):
         merge_intact(store, group)  # the archiver and `backup verify` report damage

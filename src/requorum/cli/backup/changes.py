@@ -10,6 +10,7 @@ import click
 from requorum import errors
 from requorum.cli import options
 from requorum.cli.backup import options as backup_options
+from requorum.messages.phrases import format_count
 
 if TYPE_CHECKING:
     from requorum.operations.backup.targets import Target
@@ -75,12 +76,12 @@ def delete(backup: str, allow_last: bool, where: HostSelection, stores: tuple[st
 @click.option("--to", required=True, type=backup_options.STORE_URL, metavar="URL", help="The store to copy to.")
 @_shared
 def copy(backup: str | None, to: str, where: HostSelection, stores: tuple[str, ...], output: str) -> int:
-    """Copy verified backups, with their pins, to another store. Needs no private key.
+    """Copy verified backups, with their pins and WAL archive, to another store. Needs no private key.
 
     Without BACKUP, every verified backup that the store lacks is copied from the other stores, or from --store. Each
     file is checked against the manifest, and read back. Repeat the command to finish an interrupted copy.
 
-    Exits with 3 if some backups were not copied, 1 if none could be, and 6 if none is verified.
+    Exits with 3 if something was not copied, 1 if none could be, and 6 if none is verified.
     """
     from requorum.operations.backup import copying
 
@@ -114,6 +115,8 @@ def _run(
             elif not shown:
                 for result in report.copies:
                     _print_copy(result)
+            elif report.archive_objects:
+                console.print_lines(f"Copied {format_count(report.archive_objects, 'object')} of the WAL archive.")
     if not reports:
         raise misses[0]
     results = [result for report in reports for result in report.copies]

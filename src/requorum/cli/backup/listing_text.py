@@ -10,10 +10,11 @@ from requorum.cli.render.common import format_size, new_table
 from requorum.cli.terminal import console
 from requorum.messages.long_lists import abridged
 from requorum.messages.phrases import format_count, format_duration, join_names
-from requorum.reports.backup_list import BackupList, BackupShow, ListedArchive, ListedBackup
+from requorum.reports.backup_list import BackupList, BackupShow, ListedArchive, ListedBackup, ListedTimeline
 from requorum.shell import shellwords
 
 _STYLES = {"verified": "green", "damaged": "red", "unreadable": "red"}
+_TIMELINES = 5
 _SUBJECTS = {"spool": "before the upload", "store": "from the store"}
 
 
@@ -48,6 +49,7 @@ def print_list(report: BackupList, *, wide: bool) -> None:
             more += [manifest.etcd_version, manifest.cluster_id, "yes" if manifest.recipients else "no"]
         table.add_row(*cells, format_size(backup.copies[0].size), state, *more)
     screen.print(table)
+    _print_timelines(report.timelines if wide else report.timelines[-_TIMELINES:])
     latest = next((backup for backup in report.backups if backup.id == report.latest), None)
     if latest is None and any(backup.relation == "other-cluster" for backup in report.backups):
         screen.print(
@@ -61,6 +63,20 @@ def print_list(report: BackupList, *, wide: bool) -> None:
     screen.print(f"The latest backup{_proof(report, latest)}")
     if not latest.restored and (verified := next((backup for backup in report.backups if backup.restored), None)):
         screen.print(f"The newest verified backup{_proof(report, verified)}")
+
+
+def _print_timelines(timelines: Sequence[ListedTimeline]) -> None:
+    if len(timelines) < 2:
+        return
+    table = new_table("timeline since", "cause", ">from revision", "state")
+    for item in timelines:
+        state = (
+            console.styled((item.state.replace("-", " "), "red"))
+            if item.state == "undecided"
+            else item.state.replace("-", " ")
+        )
+        table.add_row(item.time, item.cause.replace("-", " "), str(item.fork_revision or "-"), state)
+    console.console().print(table)
 
 
 def print_archive(archive: ListedArchive) -> None:

@@ -1,111 +1,88 @@
-"""Decide from a store's newest backups whether a cluster may add one."""
+"""Compare a serving cluster with a store's history, and refuse to add to a history that it does not continue."""
 
-import contextlib
-from collections.abc import Iterator
+from collections.abc import Sequence
 from dataclasses import replace
-from pathlib import Path
-from typing import TYPE_CHECKING
 
-from requorum.backups import catalog, selection
-from requorum.backups.archive import layout
 from requorum.backups.manifest import Manifest
 from requorum.backups.stores.base import Store
+from requorum.backups.timelines import continuity, recording
+from requorum.backups.timelines.continuity import Live
+from requorum.backups.timelines.history import read_history
+from requorum.backups.timelines.listing import Listing, list_recent
+from requorum.backups.timelines.recording import Admitted, Diverged
 from requorum.errors import Refused, RequorumError
-from requorum.hosts.connection import Connection, LocalConnection
-from requorum.hosts.system import files
+from requorum.inventory.backups import StoreSettings
 from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
-from requorum.operations.backup import describe
+from requorum.operations.backup import describe, members, own_runs, wal_requests
 from requorum.operations.backup.members import Member
-from requorum.runtime.state import state_directory
+from requorum.operations.hosts import ClusterAccess
 
-if TYPE_CHECKING:
-    from requorum.procedures.model import Plan
+HINT = Hint(
+    "if two clusters share the store, give each its own `backups.name` in the inventory; if this "
+    "cluster lost its data, run ",
+    suggest("restore", "latest").when("if the cluster lost its data"),
+    "; if it replaces the old one, run ",
+    suggest("backup", "create", "--new-cluster").when("if the cluster replaces the old one"),
+    " once",
+)
+
+
+def observe(ours: Manifest, source: Member, *, running: bool = True) -> Live:
+    """Describe the cluster of ``source``. Without ``running``, etcd has stopped in the state ``ours``."""
+
+    def refresh() -> Manifest:
+        if not running:
+            return ours
+        revision, uid = describe.catch_up(source)
+        now = members.query(source.client)
+        if now.cluster_id != source.cluster_id:
+            raise RequorumError(f"{source.name} is now in another cluster", hint="repeat the command")
+        return replace(ours, revision=revision, kubernetes_uid=uid, index=now.applied, term=now.term)
+
+    def has_request(index: int, request_id: str) -> bool | None:
+        if running and ours.index < index and refresh().index < index:
+            return False
+        return wal_requests.has(source, index, request_id)
+
+    return Live(state=ours, refresh=refresh, has_request=has_request, runs=own_runs.known_to(source))
+
+
+def observe_now(cluster: str, source: Member) -> Live:
+    """Describe a serving cluster, for a command that takes no backup. Raises RequorumError."""
+    return observe(describe.draft(cluster, source, describe.list_peers(source), (), ()), source)
 
 
 def require_own(
-    store: Store, ours: Manifest, source: Member, *, running: bool = True, new_cluster: bool = False
-) -> str:
-    """Return the ``reset_time`` for a new backup in this store. Raises StoreError.
+    store: Store,
+    live: Live,
+    access: ClusterAccess,
+    *,
+    new_cluster: bool = False,
+    listing: Listing | None = None,
+) -> Admitted:
+    """Return the cluster's place in a store's history, and record it there. Raises RequorumError.
 
-    Unless ``new_cluster`` is set, raises Refused if the newest backup under this name is of another cluster.
+    Unless ``new_cluster`` is set, raises Refused if the cluster has diverged from that history.
     """
-    listed = store.objects(ours.cluster)
-    backups = selection.load_recent(catalog.entries_in(store, listed))
-    if not backups:
-        return ""
-    # The order by revision would put a wiped cluster's backups first, unless the reset was recorded.
-    newest, last_added = backups[0].manifest, max(backups, key=lambda backup: backup.stored)
-    if last_added.time_confirmed:
-        newest = last_added.manifest
-    span = layout.span_after(newest, layout.spans_of(layout.pieces_in(listed)))
-    if running and span and span.end.modified >= last_added.stored:  # a wiped cluster can pass an old backup quickly
-        newest = replace(newest, revision=max(newest.revision, span.revision))
-    if running and not _continues(ours, newest):  # another machine may have finished a backup since ours began
-        ours = replace(ours, revision=describe.catch_up(source)[0])
-    if _continues(ours, newest):
-        went_back = ours.revision < newest.revision and ours.cluster_id != newest.cluster_id
-        return ours.time if went_back and _was_restored(store, ours, newest, source) else newest.reset_time
-    if new_cluster or _was_restored(store, ours, newest, source):
-        return ours.time
-    if ours.kubernetes_uid != newest.kubernetes_uid:
-        reason = "its kube-system namespace differs"
-    elif ours.same_cluster(newest):
-        reason = f"that cluster reached revision {newest.revision}, but this one is only at {ours.revision}"
-    else:
-        reason = "its cluster ID and members differ"
-    raise Refused(
-        f"{store.url}: the newest backup of {ours.cluster}, {newest.id}, seems to be of another cluster: {reason}",
-        code="store-other-cluster",
-        hint=Hint(
-            "if two clusters share the store, give each its own `backups.name` in the inventory; if this "
-            "cluster lost its data, run ",
-            suggest("restore", "latest").when("if the cluster lost its data"),
-            "; if it replaces the old one, run ",
-            suggest("backup", "create", "--new-cluster").when("if the cluster replaces the old one"),
-            " once",
-        ),
-    )
+    listing, configured = listing or list_recent(store, live.state.cluster), access.inventory.backups.stores
+    others = [settings for settings in configured if settings.url != store.url]
+    try:
+        if not (new_cluster or listing.complete) and 0 < len(others) < len(configured):
+            _require_others_agree(others, live, access)
+        return recording.admit(store, listing, live, new_cluster=new_cluster)
+    except Diverged as err:
+        stored = f"the newest backup of {live.state.cluster}, {err.backup}," if err.backup else "the WAL archive"
+        text = f"{store.url}: {stored} seems to be of another cluster: {err}"
+        raise Refused(text, code="store-other-cluster", hint=HINT) from None
 
 
-def _continues(ours: Manifest, earlier: Manifest) -> bool:
-    """Compare identities. A wiped cluster gets the same IDs again, so without Kubernetes only its revision tells."""
-    return ours.same_cluster(earlier) and (bool(ours.kubernetes_uid) or ours.revision >= earlier.revision)
+def _require_others_agree(others: Sequence[StoreSettings], live: Live, access: ClusterAccess) -> None:
+    """A store that is new or unmounted must not adopt a wiped cluster, whose backup could then become the latest."""
+    from requorum.datafiles.stores import Client  # slow to import
 
-
-def _was_restored(store: Store, ours: Manifest, newest: Manifest, source: Member) -> bool:
-    """Return whether a run built the live cluster from the disks or a backup of the cluster in ``newest``.
-
-    The same holds in reverse if a rollback has brought back the cluster that a run replaced.
-    """
-    from requorum.run.state.own_restores import built_cluster_id  # slow to import, and rarely needed
-
-    for plan in _plans(source):
-        built = built_cluster_id(plan)
-        if plan.source and plan.cluster_id == source.cluster_id != built and f"{built:x}" == newest.cluster_id:
-            return True
-        if not plan.source or built != source.cluster_id or ours.cluster_id == newest.cluster_id:
-            continue
-        if f"{plan.cluster_id:x}" == newest.cluster_id:
-            return True
-        used = [entry for entry in catalog.list_entries(store, ours.cluster) if entry.id in plan.source.db]
-        if any(backup.manifest and backup.manifest.same_cluster(newest) for backup in catalog.load_all(used)):
-            return True
-    return False
-
-
-def _plans(source: Member) -> Iterator["Plan"]:
-    """Yield the plans that are stored on this machine and on the source's host."""
-    from requorum.evidence import codec  # these are slow to import, and rarely needed
-    from requorum.procedures.model import Plan
-
-    data_dir = source.client.config.data_dir.rstrip("/")
-    places: list[tuple[Connection, Path]] = [
-        (LocalConnection(), state_directory() / name) for name in ("runs", "records")
-    ]
-    places += [(source.client.host, Path(f"{data_dir}{separator}.requorum")) for separator in ("", "/")]
-    for host, directory in places:
-        with contextlib.suppress(RequorumError, OSError):
-            for run in host.call(files.list_dir, directory):
-                with contextlib.suppress(RequorumError, OSError):
-                    yield codec.decode(host.call(files.read_file, directory / run / "plan.json"), Plan)
+    for settings in others:
+        history = read_history([Client(settings, access.connections).listing(live.state.cluster)], live.rolled_back)
+        is_ours = history.backups and continuity.has_same_addresses(live.state, history.backups[0].manifest)
+        if is_ours and (reason := continuity.divergence(history, live, None)):
+            raise Diverged(f"{reason} (that backup is in {settings.url})", history.backups[0].id)

@@ -58,6 +58,27 @@ def back_up(plan: Plan, inventory: Inventory, at: HostSelection, failed: Collect
     return report
 
 
+def record_rollback(journal: journals.Journal, inventory: Inventory | None, at: HostSelection) -> None:
+    """Record a rollback in the stores that know the run's cluster. A store that is away gets it with the next backup."""
+    from requorum.backups.timelines import recording  # these are slow to import
+    from requorum.datafiles.stores import Client
+    from requorum.operations.backup import own_runs
+
+    plan = journal.plan
+    search = recovery_stores.search_for(inventory, at.stores) if inventory else plan.stores
+    if not (plan.source and search):
+        return
+    for settings in dict.fromkeys((*search.stores, *(plan.stores.stores if plan.stores else ()))):
+        client = Client(settings, journal.connections)
+        if client.listing(search.name).entries:
+            client.ask(lambda store: recording.record_runs(store, search.name, [own_runs.run_of(journal)]))
+        if client.problem:
+            at.tell(
+                f"note: the rollback is not recorded in {settings.url} yet: {client.problem}; the next backup or "
+                "shipment records it"
+            )
+
+
 def suggest(plan: Plan, at: HostSelection) -> None:
     """Suggest a backup to an operator who has no inventory at hand, if the run searched any configured store."""
     if plan.source and plan.stores and {*plan.stores.stores} - {recovery_stores.default_store()}:

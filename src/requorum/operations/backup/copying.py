@@ -1,4 +1,4 @@
-"""Copy verified backups to another store, without decrypting them."""
+"""Copy verified backups and their WAL archive to another store, without decrypting them."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -8,9 +8,11 @@ from requorum.backups.catalog import StoredBackup
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Store, StoreError
 from requorum.backups.stores.opening import open_stores
+from requorum.backups.timelines.history import History
+from requorum.backups.timelines.listing import list_whole
 from requorum.errors import NoSource, UsageError
 from requorum.messages.phrases import format_count, join_names
-from requorum.messages.reasons import with_warnings
+from requorum.messages.reasons import Reason, with_warnings
 from requorum.operations import recovery_stores
 from requorum.operations.backup import listing
 from requorum.operations.backup.targets import Target
@@ -34,8 +36,11 @@ def copy_backups(
         sources = tuple(store for store in target.stores if store.url != destination.url)
         if not sources:
             raise UsageError(f"{to} is the only store", hint="name the store to copy from with `--store URL`")
-        copies, warnings = listing.find_copies(replace(target, stores=sources), name)
-        backups = selection.newest_first(copies)
+        listings, _, warnings = listing.read_stores(replace(target, stores=sources), selection.LATEST)
+        history = listing.history_of(listings)
+        copies, warnings = listing.select(target, history, warnings, name)
+        ids = {copy.entry.id for copy in copies}
+        backups = [backup for backup in history.backups if backup.id in ids]
         verified = [backup for backup in backups if backup.copies[0].verified]
         if not verified:
             needs_key = backups and backups[0].manifest.recipients and not (access and access.where.identities)
@@ -47,10 +52,11 @@ def copy_backups(
                 changed=replication.UNCHANGED,
                 hint=f"run `{shellwords.requorum(*command)}` first",
             )
-        present = {copy.entry.id: copy for copy in catalog.load_all(catalog.list_entries(destination, target.cluster))}
-        theirs = selection.newest_first(present.values())
-        unverified = len({copy.entry.id for copy in copies}) - len(verified)
-        wanted = replication.of_same_cluster(verified, theirs, destination)
+        there = list_whole(destination, target.cluster)
+        present, both = there.loaded, listing.history_of({**listings, destination: there})
+        theirs = listing.history_of({destination: there}).backups
+        unverified = len(ids) - len(verified)
+        wanted = replication.of_same_cluster(verified, theirs, both, destination)
         earlier = [copy.entry.id for copy in present.values() if copy.entry.complete]
         empty_stores.observe(destination, target.cluster, earlier)
         notes = [] if earlier else [f"this starts a new store for {target.cluster} in {destination.url}"]
@@ -58,22 +64,48 @@ def copy_backups(
             nearby := empty_stores.suggest_other(destination, target.cluster, [s.url for s in sources])
         ):
             notes.append(nearby)
+        replication.copy_records(listings, there, destination)
         results = []
         for backup in reversed(wanted):
-            refusal = None if backup.id in earlier else _refuse_to_displace(backup, theirs, destination)
+            refusal = None if backup.id in earlier else _refuse_to_displace(backup, theirs, both, destination)
             results.append(refusal or _copy_backup(backup, destination, present.get(backup.id)))
             show(results[-1])
         if stored := [*earlier, *(result.id for result in results if result.result == "copied")]:
             warnings += empty_stores.observe(destination, target.cluster, stored)
+        failed = {result.id for result in results if result.result == "failed"}
+        bases = [backup for backup in wanted if backup.id not in failed]
+        objects, problems = _copy_archive([*listings], history, bases, backups, destination)
     for count, what in ((unverified, "not verified"), (len(verified) - len(wanted), "of another cluster")):
         if count:
             notes.append(f"left out {format_count(count, 'backup that is', 'backups that are')} {what}")
-    return with_warnings(BackupChange(cluster=target.cluster, copies=tuple(results), notes=tuple(notes)), warnings)
+    report = BackupChange(cluster=target.cluster, copies=tuple(results), notes=tuple(notes), archive_objects=objects)
+    return with_warnings(report, [*warnings, *problems])
 
 
-def _refuse_to_displace(backup: Backup, theirs: Sequence[Backup], destination: Store) -> ChangedCopy | None:
+def _copy_archive(
+    sources: Sequence[Store], history: History, bases: Sequence[Backup], selected: Sequence[Backup], destination: Store
+) -> tuple[int, list[Reason]]:
+    """Return the number of objects copied, and a warning for each reason why the copy restores less than it could."""
+    try:
+        count, errors = replication.copy_archive(sources, history, bases, destination)
+    except StoreError as err:
+        count, errors = 0, [err]
+    problems = ["; ".join(filter(None, [err.message, err.hint])) for err in errors[:3]]
+    latest = next(backup for backup in selected if backup.usable)
+    span = history.span_after(latest)
+    if span and not any(history.span_after(base) is span for base in bases):
+        command = shellwords.requorum("backup", "verify", latest.id, "--identity", "FILE")
+        problems.append(f"its base {latest.id} was not copied; if that is not verified, run `{command}` first")
+    problems += filter(None, [history.hole_after(latest)])
+    texts = [f"{destination.url} lacks a part of the WAL archive: {problem}" for problem in problems]
+    return count, [Reason(code="wal-archive-gap", subject=destination.url, text=text) for text in texts]
+
+
+def _refuse_to_displace(
+    backup: Backup, theirs: Sequence[Backup], both: History, destination: Store
+) -> ChangedCopy | None:
     """Return a failure if an older backup would become the destination's latest, which has no record of a reset."""
-    if not theirs or not replication.would_displace(backup, theirs[0]):
+    if not theirs or not replication.would_displace(backup, theirs[0], both):
         return None
     latest = theirs[0]
     problem = f"{backup.id} was not copied: its higher revision would make it latest instead of the newer {latest.id}"

@@ -13,6 +13,7 @@ from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.stores import base
 from requorum.backups.stores.base import Store
 from requorum.backups.stores.opening import open_stores
+from requorum.backups.timelines.recording import Admitted
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.hosts import activity
@@ -21,7 +22,7 @@ from requorum.inventory.backups import BackupSettings, Retention
 from requorum.messages.phrases import join_names
 from requorum.messages.reasons import Reason, add_warnings
 from requorum.operations import hosts
-from requorum.operations.backup import admission, agreement, describe, members, targets
+from requorum.operations.backup import admission, agreement, describe, members, targets, wal_requests
 from requorum.operations.backup.agreement import Agreement
 from requorum.operations.backup.capture import Capture, capture, clear_hosts
 from requorum.operations.backup.members import Member, Members
@@ -212,14 +213,15 @@ class _Attempt:
         backup = due.covering(backups, self._draft, settings.every, time.time(), verified=verified, at=settings.at)
         return replace(_stored(store, backup.manifest), skipped=True) if backup else None
 
-    def _admit(self, store: Store) -> str:
+    def _admit(self, store: Store) -> Admitted:
+        live = admission.observe(self._draft, self._source)
         try:
-            return admission.require_own(store, self._draft, self._source, new_cluster=self._options.new_cluster)
+            return admission.require_own(store, live, self._access, new_cluster=self._options.new_cluster)
         except base.Denied:
             if self._options.new_cluster:
-                return self._draft.time
+                return Admitted(reset_time=self._draft.time)
             self._unread.append(store)
-            return ""
+            return Admitted()
 
     def _collect(self) -> "HostFiles":
         from requorum.operations.backup import host_files  # imported while the snapshot is being saved
@@ -244,7 +246,7 @@ class _Attempt:
 
     def _finish(self, manifest: Manifest, snapshot: Capture[Agreement]) -> publish.Records:
         facts, agreed = snapshot.result()
-        request_id = Task(lambda: describe.read_request_id(self._source, facts.consistent_index), daemon=True)
+        request = Task(lambda: wal_requests.last_up_to(self._source, facts.consistent_index), daemon=True)
         manifest = replace(
             manifest,
             revision=facts.revision,
@@ -258,7 +260,8 @@ class _Attempt:
             text = f"etcd compacted its history, so a test restore cannot compare the backup's {join_names(unknown)}"
             self._notes.append(Reason(code="backup-hash-unknown", text=text))
         manifest, verification = self._verify(manifest, snapshot) if self._options.verify else (manifest, None)
-        return replace(manifest, request_id=request_id.result() if request_id.wait(_WAL_SECONDS) else ""), verification
+        index, request_id = request.result() if request.wait(_WAL_SECONDS) else (manifest.index, "")
+        return manifest.with_request(index, request_id), verification
 
     def _verify(self, manifest: Manifest, snapshot: Capture[Agreement]) -> publish.Records:
         from requorum.operations.backup import encryption_keys, trial_restore  # slow to import

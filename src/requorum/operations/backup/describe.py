@@ -7,8 +7,6 @@ from collections.abc import Sequence
 
 from requorum.backups import catalog
 from requorum.backups.manifest import BackupMember, Manifest, format_time
-from requorum.errors import RequorumError
-from requorum.etcdfiles.faults import EtcdFileError
 from requorum.evidence.model import Peer
 from requorum.kubernetes.storage import cluster_uid
 from requorum.operations.backup.members import Member, asking
@@ -19,19 +17,6 @@ def list_peers(source: Member) -> tuple[Peer, ...]:
     """Return the cluster's member list."""
     with asking(source.client, "list the members"):
         return status.peers_of(source.client.json(["member", "list"]))
-
-
-def read_request_id(source: Member, index: int) -> str:
-    """Return the ID of the request in a member's WAL entry, or an empty string if it cannot be read."""
-    from requorum.etcdfiles.wal import first_start  # these are slow to import
-    from requorum.survey.readers import wal
-
-    host = source.client.host
-    try:
-        entries = host.call(wal.read_entries, source.client.config.wal_dir, index, index, 0) if host.has_python else ()
-    except (RequorumError, EtcdFileError, OSError):
-        return ""  # a backup needs only etcd's API, so the login may have no access to the data dir
-    return first_start.request_id_of(entries[0]) if entries else ""
 
 
 def catch_up(member: Member) -> tuple[int, str]:

@@ -7,10 +7,11 @@ from pathlib import Path
 
 import msgspec
 
-from requorum.backups import catalog, freshness, host_archive, selection, spool
+from requorum.backups import catalog, freshness, host_archive, spool
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import Manifest
 from requorum.backups.stores.base import StoreError
+from requorum.backups.timelines.listing import list_each
 from requorum.datafiles.failures import BadCopy
 from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError, UsageError
@@ -72,7 +73,7 @@ def _backups_with(target: Target, manifest: Manifest) -> dict[str, str]:
     """Return the ID of the newest backup with the keys of each member or host that ``manifest`` lacks."""
     if not (manifest.has_secrets and manifest.hosts is not None and manifest.lacking):
         return {}
-    oldest_first = reversed(selection.newest_first(catalog.load_stores(target.stores, target.cluster)[0]))
+    oldest_first = reversed(listing.history_of(list_each(target.stores, target.cluster)[0]).backups)
     return {
         name: backup.id
         for backup in oldest_first

@@ -3,25 +3,34 @@
 import os
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from requorum.backups import catalog, empty_stores, selection, unfinished
-from requorum.backups.archive import layout
-from requorum.backups.archive.layout import Piece
 from requorum.backups.catalog import StoredBackup
-from requorum.backups.manifest import timestamp
+from requorum.backups.manifest import format_time, timestamp
 from requorum.backups.selection import LATEST
 from requorum.backups.stores.base import Denied, Store, StoreError
 from requorum.backups.stores.opening import open_stores
+from requorum.backups.timelines.history import History, read_history
+from requorum.backups.timelines.listing import Listing, list_each
 from requorum.errors import NoSource, RequorumError, UsageError
 from requorum.hosts.parallel import parallel_map
 from requorum.messages.phrases import format_count
 from requorum.messages.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.operations import recovery_stores
-from requorum.operations.backup import ownership
+from requorum.operations.backup import own_runs, ownership
 from requorum.operations.backup.archive import coverage
 from requorum.operations.backup.targets import Target
-from requorum.reports.backup_list import BackupCopy, BackupList, BackupShow, ListedBackup, ListedStore, State
+from requorum.reports.backup_list import (
+    BackupCopy,
+    BackupList,
+    BackupShow,
+    ListedBackup,
+    ListedStore,
+    ListedTimeline,
+    State,
+    TimelineState,
+)
 from requorum.shell.shellwords import quote
 
 __all__ = ["list_backups", "show_backup", "show_in_any"]
@@ -30,23 +39,24 @@ __all__ = ["list_backups", "show_backup", "show_in_any"]
 @dataclass(frozen=True, slots=True)
 class _Reading:
     store: ListedStore
-    copies: Sequence[StoredBackup] = ()
+    listing: Listing = field(default_factory=Listing)
     error: StoreError | None = None
     gone: Sequence[Reason] = ()
 
 
 def list_backups(target: Target) -> BackupList:
     """List a cluster's backups. Raises StoreError if no store can be read."""
-    copies, stores, warnings = _read_stores(target, LATEST)
-    ordered = selection.newest_first(copies)
-    marked = ownership.relations([backup.manifest for backup in ordered], _owner(target, ordered))
+    listings, stores, warnings = read_stores(target, LATEST)
+    history = history_of(listings)
+    copies, ordered = history.copies, history.backups
+    marked = ownership.relations(history, _owner(target, ordered))
     ours = [backup for backup in ordered if marked.get(backup.id) != "other-cluster"]
     backups = [replace(_describe(backup.copies), relation=marked.get(backup.id, "")) for backup in ordered]
     bare: dict[str, list[StoredBackup]] = {}
     for copy in (copy for copy in copies if copy.manifest is None):
         bare.setdefault(copy.entry.id, []).append(copy)
     backups += [_describe(sorted(group, key=lambda copy: not copy.entry.complete)) for group in bare.values()]
-    warnings += [*_doubts(ours), *_backup_warnings(backups)]
+    warnings += [*_doubts(history, ours), *_backup_warnings(backups)]
     if ordered and ordered[0] not in ours:
         text = f"the newest backup named {target.cluster}, {ordered[0].id}, is of another cluster than the one on these hosts"
         warnings.append(Reason(code="backup-other-cluster", subject=ordered[0].id, text=text))
@@ -55,7 +65,7 @@ def list_backups(target: Target) -> BackupList:
     for store, listed in zip(target.stores, stores, strict=True):
         if not (listed.problem or listed.parent or any(copy.entry.store is store for copy in copies)):
             notes.append(empty_stores.suggest_other(store, target.cluster, [other.store for other in stores]))
-    archive = coverage.describe(_archived(target, stores), ordered)
+    archive = coverage.describe({store: listing.pieces for store, listing in listings.items()}, history)
     for gap in archive.gaps if archive else ():
         if gap.ongoing:
             text = f"the WAL archive cannot restore times after {gap.since}: {gap.cause}; run `requorum backup create`"
@@ -67,22 +77,40 @@ def list_backups(target: Target) -> BackupList:
         stores=stores,
         notes=tuple(filter(None, notes)),
         archive=archive,
+        timelines=_timelines(history),
     )
     return with_warnings(report, warnings)
 
 
-def _archived(target: Target, listed: Sequence[ListedStore]) -> dict[Store, list[Piece]]:
-    readable = [store for store, read in zip(target.stores, listed, strict=True) if target.cluster and not read.problem]
-    directory = f"{target.cluster}/{layout.DIRECTORY}"
-    return dict(
-        zip(readable, parallel_map(lambda store: layout.pieces_in(store.objects(directory)), readable), strict=True)
-    )
+def _timelines(history: History) -> tuple[ListedTimeline, ...]:
+    lineage, listed = history.lineage, []
+    for name, event in sorted(lineage.began.items(), key=lambda item: item[1].date):
+        record = event.record
+        state: TimelineState = "replaced"
+        if name in lineage.rolled_back:
+            state = "rolled-back"
+        elif record in lineage.undecided:
+            state = "undecided"
+        elif record.cause != "wipe" and not lineage.successors(name) and (event.follows or history.on_timeline(name)):
+            state = "current"
+        listed.append(
+            ListedTimeline(
+                id=name,
+                state=state,
+                cause=record.cause,
+                time=format_time(event.date),
+                parent=record.parent,
+                fork_revision=record.fork.revision,
+                run=record.run,
+            )
+        )
+    return tuple(listed)
 
 
 def show_backup(target: Target, name: str = LATEST) -> BackupShow:
     """Describe the backup that ``name`` selects. Raises UsageError or NoSource if there is none, or StoreError."""
-    copies, stores, warnings = _read_stores(target, name)
-    copies, warnings = _select(target, copies, warnings, name)
+    listings, stores, warnings = read_stores(target, name)
+    copies, warnings = select(target, history_of(listings), warnings, name)
     backup = _describe(copies)
     warnings += _backup_warnings([backup])
     if backup.state == "incomplete":
@@ -112,22 +140,24 @@ def find_copies(target: Target, name: str | None) -> tuple[list[StoredBackup], l
 
     Also return warnings about the stores and the choice. Raises UsageError or NoSource if there is none, or StoreError.
     """
-    copies, _, warnings = _read_stores(target, name or LATEST)
-    return _select(target, copies, warnings, name)
+    listings, _, warnings = read_stores(target, name or LATEST)
+    return select(target, history_of(listings), warnings, name)
 
 
-def _select(
-    target: Target, copies: list[StoredBackup], warnings: list[Reason], name: str | None
+def select(
+    target: Target, history: History, warnings: list[Reason], name: str | None
 ) -> tuple[list[StoredBackup], list[Reason]]:
-    if name in (LATEST, None) and (owner := _owner(target, copies)):
-        copies = [copy for copy in copies if not (copy.manifest and owner.rejects(copy.manifest))]
+    """Like :func:`find_copies`, for stores that were already read."""
+    own = ownership.own_backups(history, _owner(target, history.copies) if name in (LATEST, None) else None)
+    ids = {backup.id for backup in own}
+    copies = [copy for copy in history.copies if not copy.manifest or copy.entry.id in ids]
     try:
-        selected = selection.resolve(copies, LATEST if name is None else name)
+        selected = history.resolve(LATEST if name is None else name, own)
     except (NoSource, UsageError) as err:
         message = "; ".join(filter(None, [f"{target.cluster}: {err.message}".removeprefix(": "), *texts(warnings)]))
         raise (StoreError if warnings else type(err))(message, hint=err.hint) from err
     if name == LATEST:
-        warnings += _doubts(selection.newest_first(copies))
+        warnings += _doubts(history, own)
     return (copies if name is None else [*selected]), warnings
 
 
@@ -135,31 +165,39 @@ def _owner(target: Target, backups: Sequence[object]) -> ownership.Owner | None:
     return ownership.find_owner(target.access) if backups else None
 
 
-def _read_stores(target: Target, name: str) -> tuple[list[StoredBackup], tuple[ListedStore, ...], list[Reason]]:
-    """Return the copies that ``name`` may select, the stores, and the warnings about those."""
+def history_of(listings: dict[Store, Listing]) -> History:
+    """Return the history that some stores show, with what this machine knows of rollbacks."""
+    return read_history(listings.values(), own_runs.rolled_back())
+
+
+def read_stores(target: Target, name: str) -> tuple[dict[Store, Listing], tuple[ListedStore, ...], list[Reason]]:
+    """Return the listings with the backups that ``name`` may select, the stores, and the warnings about those."""
     readings = parallel_map(lambda store: _read_store(store, target.cluster, name), target.stores)
     errors = [reading.error for reading in readings if reading.error]
     if len(errors) == len(readings):
         raise StoreError("; ".join(err.message for err in errors), hint=errors[0].hint)
     stores = tuple(reading.store for reading in readings)
     warnings = [*_store_warnings(stores), *(warning for reading in readings for warning in reading.gone)]
-    return [copy for reading in readings for copy in reading.copies], stores, warnings
+    pairs = zip(target.stores, readings, strict=True)
+    return {store: reading.listing for store, reading in pairs if not reading.error}, stores, warnings
 
 
 def _read_store(store: Store, cluster: str, name: str) -> _Reading:
     try:
         try:
-            entries = catalog.list_entries(store)
-            parent = "" if entries else catalog.enclosing_store(store)
+            objects = store.objects()
+            parent = "" if catalog.entries_in(store, objects) else catalog.enclosing_store(store)
         except Denied:  # the credentials may be limited to this cluster
-            entries, parent = catalog.list_entries(store, cluster), ""
-        ours = [entry for entry in entries if entry.cluster == cluster and unfinished.own_files(entry)]
-        copies = catalog.load_all([entry for entry in ours if name == LATEST or selection.matches(entry.id, name)])
+            objects, parent = store.objects(cluster), ""
+        entries = catalog.entries_in(store, objects)
+        listing = Listing.of(store, [stored for stored in objects if stored.key.startswith(f"{cluster}/")])
+        ours = [entry for entry in listing.entries if unfinished.own_files(entry)]
+        listing.load([entry for entry in ours if name == LATEST or selection.matches(entry.id, name)])
     except StoreError as err:
         return _Reading(ListedStore(store=store.url, problem=err.message), error=err)
     others = sorted({entry.cluster for entry in entries if entry.complete} - {cluster})
     gone = empty_stores.observe(store, cluster, [entry.id for entry in ours if entry.complete])
-    return _Reading(ListedStore(store=store.url, other_clusters=tuple(others), parent=parent), copies, gone=gone)
+    return _Reading(ListedStore(store=store.url, other_clusters=tuple(others), parent=parent), listing, gone=gone)
 
 
 def _describe(copies: Sequence[StoredBackup]) -> ListedBackup:
@@ -189,10 +227,10 @@ def _state(copy: StoredBackup) -> State:
     return "damaged" if copy.problem else "verified" if copy.verified else "unverified"
 
 
-def _doubts(ordered: Sequence[selection.Backup]) -> list[Reason]:
+def _doubts(history: History, ordered: Sequence[selection.Backup]) -> list[Reason]:
     latest = next((backup for backup in ordered if backup.usable), None)
     current = [backup for backup in ordered if latest and not latest.replaces(backup)]
-    return [Reason(code="latest-uncertain", text=text) for text in selection.doubts(current)]
+    return [Reason(code="latest-uncertain", text=text) for text in history.doubts(current)]
 
 
 def _store_warnings(stores: Sequence[ListedStore]) -> list[Reason]:
@@ -215,7 +253,7 @@ def _left_in_default(target: Target) -> tuple[str, ...]:
     if not configured or os.path.realpath(default.url) in map(os.path.realpath, urls):
         return ()
     with open_stores([default]) as stores:
-        manifests = [copy.manifest for copy in catalog.load_stores(stores, target.cluster)[0] if copy.manifest]
+        manifests = [backup.manifest for backup in read_history(list_each(stores, target.cluster)[0].values()).backups]
     if not manifests:
         return ()
     plain = sum(not manifest.recipients for manifest in manifests)

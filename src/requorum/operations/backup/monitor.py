@@ -1,21 +1,25 @@
 """Read the stores for ``requorum check``, within a time limit."""
 
+import contextlib
 import os
 import time
-from collections.abc import Callable
 from dataclasses import replace
 
 from requorum.backups import freshness
+from requorum.backups.archive import shipments
 from requorum.backups.freshness import BackupFreshness, StoreFreshness
-from requorum.backups.manifest import Manifest
 from requorum.backups.stores.opening import open_stores
+from requorum.backups.timelines import continuity
+from requorum.backups.timelines.history import read_history
+from requorum.backups.timelines.listing import Listing, list_recent
 from requorum.datafiles.stores import WAIT_VARIABLE, wait_seconds
 from requorum.errors import RequorumError, UsageError
 from requorum.evidence.model import Survey
 from requorum.hosts import activity
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.inventory.backups import BackupSettings, StoreSettings
-from requorum.operations.backup import ownership, targets
+from requorum.operations.backup import admission, own_runs, ownership, targets
+from requorum.operations.backup.members import Member
 from requorum.operations.hosts import ClusterAccess
 from requorum.proof import backup_age
 
@@ -29,6 +33,7 @@ def read_stores(access: ClusterAccess, survey: Survey) -> BackupFreshness | None
         configured=bool(settings.stores or settings.every or settings.archive or settings.problem),
         max_archive_lag_seconds=backup_age.max_lag(settings.archive.every) if settings.archive else 0.0,
         max_age_seconds=backup_age.max_age(settings.every),
+        recipients=shipments.recipient_names(settings.recipients),
         problem=settings.problem or _encryption_problem(settings),
     )
     if report.problem:
@@ -36,8 +41,8 @@ def read_stores(access: ClusterAccess, survey: Survey) -> BackupFreshness | None
     wanted = targets.store_settings(inventory)
     if not report.configured and not os.path.isdir(os.path.join(wanted[0].url, inventory.backup_name)):
         return None
-    is_ours = ownership.owner_in(access, survey).continues
-    stores = parallel_map(lambda store: _read_store(access, store, is_ours), wanted, abandon=True)
+    owner = ownership.owner_in(access, survey)
+    stores = parallel_map(lambda store: _read_store(access, store, owner), wanted, abandon=True)
     verified = [store.verified for store in stores if store.verified]
     return replace(report, stores=tuple(stores), verified=max(verified, key=lambda backup: backup.time, default=None))
 
@@ -53,16 +58,22 @@ def _encryption_problem(settings: BackupSettings) -> str:
     return ""
 
 
-def _read_store(access: ClusterAccess, settings: StoreSettings, is_ours: Callable[[Manifest], bool]) -> StoreFreshness:
-    seconds = max(STORE_SECONDS, wait_seconds())
+def _read_store(access: ClusterAccess, settings: StoreSettings, owner: ownership.Owner) -> StoreFreshness:
+    seconds, name = max(STORE_SECONDS, wait_seconds()), access.inventory.backup_name
+    serving, rolled_back = owner.serving, own_runs.rolled_back()
 
-    def scan() -> StoreFreshness:
+    def scan() -> tuple[StoreFreshness, Listing, tuple[int, str] | None]:
         with open_stores([settings], access.connections, quick=seconds == STORE_SECONDS) as (store,):
-            return freshness.scan(store, access.inventory.backup_name, is_ours, time.time())
+            listing = list_recent(store, name)
+            history = read_history([listing], rolled_back)
+            archived = continuity.last_request(store, history, f"{serving.cluster_id:x}") if serving else None
+            return freshness.scan(store, name, listing, history, owner.continues, time.time()), listing, archived
 
     try:
         with activity.waiting(settings.url, lambda: "list the backups"):
-            found = call_with_timeout(scan, seconds)  # a hung mount has no timeout of its own
+            found, listing, archived = call_with_timeout(scan, seconds)  # a hung mount has no timeout of its own
+        if serving and listing.loaded:
+            found = replace(found, diverged=_divergence(name, serving, listing, archived))
     except TimeoutError:
         found = StoreFreshness(
             store=settings.url, error=f"timed out after {seconds:.0f} s (if it is only slow, set {WAIT_VARIABLE}=60)"
@@ -71,3 +82,13 @@ def _read_store(access: ClusterAccess, settings: StoreSettings, is_ours: Callabl
         found = StoreFreshness(store=settings.url, error=err.message.removeprefix(f"{settings.url}: "))
     shared_url = sum(other.url == settings.url for other in access.inventory.backups.stores) > 1
     return replace(found, store=f"{settings.url} at {settings.endpoint}") if shared_url and settings.endpoint else found
+
+
+def _divergence(name: str, serving: Member, listing: Listing, archived: tuple[int, str] | None) -> str:
+    """Judge the cluster as a backup would, without recording anything. Another cluster's backups do not count."""
+    with contextlib.suppress(RequorumError, OSError):  # the check reports a member that stops responding
+        live = admission.observe_now(name, serving)
+        history = read_history([listing], live.rolled_back)
+        if history.latest and continuity.has_same_addresses(live.state, history.latest.manifest):
+            return continuity.divergence(history, live, archived)
+    return ""

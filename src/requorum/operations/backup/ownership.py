@@ -5,7 +5,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from requorum.backups.identity import ClusterIdentity, parse_id
-from requorum.backups.manifest import Manifest, timestamp
+from requorum.backups.manifest import Manifest
+from requorum.backups.selection import Backup
+from requorum.backups.timelines.history import History
 from requorum.errors import RequorumError
 from requorum.evidence import identity
 from requorum.evidence.model import Survey
@@ -16,7 +18,6 @@ from requorum.operations.survey import survey_hosts
 from requorum.procedures.replace import is_serving_voter
 from requorum.reports.backup_list import Relation
 from requorum.run.state import journal as journals
-from requorum.run.state.own_restores import rolled_back_clusters
 from requorum.survey.member.endpoint import Endpoint
 
 SURVEY_SECONDS = 8.0
@@ -25,7 +26,7 @@ SURVEY_SECONDS = 8.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Owner:
-    """The cluster on the hosts. ``revision`` is None unless it serves, and ``has_data`` is false on new hosts.
+    """The cluster on the hosts. ``revision`` and ``serving`` are None unless it serves. ``has_data`` is false on new hosts.
 
     ``restored`` is set if a WAL begins with a restore.
     """
@@ -34,6 +35,7 @@ class Owner:
     revision: int | None
     has_data: bool
     restored: bool = False
+    serving: members.Member | None = None
 
     def continues(self, manifest: Manifest) -> bool:
         """Return whether a backup is an earlier state of this cluster, as far as its manifest shows.
@@ -71,8 +73,10 @@ def owner_in(access: ClusterAccess, survey: Survey) -> Owner:
                 host=access.connections[member.host], binaries=member.binaries, config=member.known_config
             )
             with contextlib.suppress(RequorumError, OSError):
-                revision, uid = describe.catch_up(members.query(client))
-                return replace(owner, identity=replace(owner.identity, kubernetes_uid=uid), revision=revision)
+                serving = members.query(client)
+                revision, uid = describe.catch_up(serving)
+                with_uid = replace(owner.identity, kubernetes_uid=uid)
+                return replace(owner, identity=with_uid, revision=revision, serving=serving)
     return owner
 
 
@@ -87,32 +91,31 @@ def find_owner(access: ClusterAccess | None) -> Owner | None:
         return None
 
 
-def relations(manifests: Sequence[Manifest], owner: Owner | None) -> dict[str, Relation]:
+def relations(history: History, owner: Owner | None) -> dict[str, Relation]:
     """Return, by ID, the backups that are of another cluster or that have writes which the cluster gave up."""
-    runs = journals.every_run() if manifests else []
+    runs = journals.every_run() if history.backups else []
+    own = {backup.id for backup in own_backups(history, owner)}
     marked: dict[str, Relation] = {}
-    for manifest in manifests:
-        if owner and owner.rejects(manifest):
-            marked[manifest.id] = "other-cluster"
-        elif (owner and owner.went_back_past(manifest)) or _was_given_up(manifest, manifests, runs):
-            marked[manifest.id] = "abandoned"
+    for backup in history.backups:
+        went_back = (owner and owner.went_back_past(backup.manifest)) or _run_went_back(backup.manifest, runs)
+        if backup.id not in own:
+            marked[backup.id] = "other-cluster"
+        elif went_back or history.is_abandoned(backup):
+            marked[backup.id] = "abandoned"
     return marked
 
 
-def _was_given_up(manifest: Manifest, others: Sequence[Manifest], runs: Sequence[journals.Journal]) -> bool:
-    """Return whether a run on this machine, or a later backup, shows that the cluster went back past a backup."""
-    cluster_id = parse_id(manifest.cluster_id)
-    if cluster_id in rolled_back_clusters(runs):
-        return True
-    for run in runs:
-        plan = run.plan
-        replaced = run.state == journals.FINISHED and plan.cluster_id == cluster_id
-        if plan.source and replaced and manifest.revision > plan.source.revision:
-            return True
-    return any(
-        other.reset_time
-        and timestamp(manifest.time) < timestamp(other.reset_time)
-        and other.revision < manifest.revision
-        and other.same_cluster(manifest)
-        for other in others
-    )
+def own_backups(history: History, owner: Owner | None) -> list[Backup]:
+    """Return the backups that are not of another cluster. A cluster that came back empty still owns its old ones."""
+    own = [backup for backup in history.backups if not (owner and owner.rejects(backup.manifest))]
+    if owner is None or not all(map(history.is_given_up, own)):
+        return own
+    by_address = replace(owner, identity=replace(owner.identity, kubernetes_uid=None))
+    return [backup for backup in history.backups if not by_address.rejects(backup.manifest)]
+
+
+def _run_went_back(manifest: Manifest, runs: Sequence[journals.Journal]) -> bool:
+    """Return whether a run on this machine went back past a backup. The store may have no record of it yet."""
+    plans = [run.plan for run in runs if run.state == journals.FINISHED]
+    replacing = [plan for plan in plans if plan.cluster_id == parse_id(manifest.cluster_id)]
+    return any(plan.source and manifest.revision > plan.source.revision for plan in replacing)

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
-from requorum.backups import catalog, failed_uploads, prune_checks, prune_plan, selection, unfinished
+from requorum.backups import failed_uploads, prune_checks, prune_plan, unfinished
 from requorum.backups.archive import layout, upkeep
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import Manifest
@@ -16,6 +16,8 @@ from requorum.backups.prune_plan import PrunePlan, Request
 from requorum.backups.retention import KEY_LOSS_FACTOR, PruneReason
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Denied, Store, StoreError
+from requorum.backups.timelines.history import read_history
+from requorum.backups.timelines.listing import list_each, list_whole
 from requorum.errors import Refused, StoppedMidway, Unreachable, UsageError
 from requorum.evidence.model import known
 from requorum.hosts.parallel import parallel_map
@@ -23,7 +25,7 @@ from requorum.inventory.backups import Retention, scheme_of
 from requorum.messages.phrases import format_count
 from requorum.messages.reasons import Reason, with_warnings
 from requorum.messages.warning_codes import WarningCode
-from requorum.operations.backup import hidden_data
+from requorum.operations.backup import hidden_data, own_runs
 from requorum.operations.backup.targets import Target, require_valid_settings
 from requorum.operations.hosts import ClusterAccess
 from requorum.reports.backup_prune import BackupPrune, PrunedBackup, PrunedStore
@@ -35,7 +37,7 @@ _REMARKS: dict[PruneReason, str] = {
     "future": "dated in the future; check the clocks of this machine and of the machine that takes backups",
     "unreadable": "with a manifest or a check that cannot be read",
     "other-cluster": "of another cluster with the same name",
-    "before-reset": "from before the revision fell: the cluster was wiped or restored, or a clock was wrong",
+    "before-reset": "from before the cluster was wiped or restored, or a clock was wrong",
     "before-gap": "from before a gap that is longer than the time to keep backups, in case a clock jumped",
     "more-keys": f"with over {KEY_LOSS_FACTOR} times the keys of a newer one",
     "host-files": "with the last copy of a host's configuration or keys",
@@ -136,10 +138,11 @@ def _policies(target: Target, keep: Retention | None) -> list[Retention | None]:
 def _identify(target: Target, cluster_of: str) -> Callable[[Manifest], bool]:
     """Return a test for whether a backup may be of the cluster to prune."""
     if cluster_of:
-        copies, failures = catalog.load_stores(target.stores, target.cluster)
-        if failures and not copies:
+        listings, failures = list_each(target.stores, target.cluster)
+        history = read_history(listings.values(), own_runs.rolled_back())
+        if failures and not history.copies:
             raise failures[0]
-        named = selection.resolve(copies, cluster_of)[0]
+        named = history.resolve(cluster_of)[0]
         if named.manifest is None:
             raise UsageError(f"{named.entry.id}: {named.problem}", hint=prune_plan.CLUSTER_HINT)
         return named.manifest.same_cluster
@@ -176,23 +179,24 @@ def _read_identity(access: ClusterAccess) -> tuple[set[int], set[str]]:
 
 def _prune(store: Store, request: Request, dry_run: bool) -> PrunedStore:
     try:
-        listed = store.objects(request.cluster) if request.cluster else []
-        copies = catalog.load_all(catalog.entries_in(store, listed))
-        plan = prune_plan.plan(copies, request, time.time(), layout.spans_of(layout.pieces_in(listed)))
+        listing = list_whole(store, request.cluster)
+        history = read_history([listing], own_runs.rolled_back())
+        diverged = layout.diverged_series(store, listing.objects)
+        plan = prune_plan.plan(history, request, time.time(), diverged)
         if (plan.due or plan.archive.due) and plan.anchor:
             prune_checks.require_intact(plan.anchor, record=not dry_run)
     except Refused as err:
         return PrunedStore(store=store.url, state="refused", problem=f"{store.url}: {err.message}", hint=err.hint)
     except StoreError as err:
         return PrunedStore(store=store.url, state="failed", problem=err.message, hint=err.hint)
-    result = _describe(store, copies, plan)
+    result = _describe(store, history.copies, plan)
     if dry_run or not plan.anchor:
         return result
     result = _delete_due(plan.due, plan.anchor, result)
     if result.state != "done" or any(backup.reasons == ("changed",) for backup in result.backups):
         return replace(result, archive_objects=0, archive_size=0)
     try:
-        upkeep.expire(store, plan.archive)
+        upkeep.expire(store, plan.archive, diverged)
     except StoreError as err:
         return replace(result, state="failed", problem=err.message, hint=err.hint, archive_objects=0, archive_size=0)
     return result

@@ -12,6 +12,7 @@ from requorum.backups import catalog, empty_stores, packing, publish, spool
 from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.stores.base import CHUNK_BYTES, Denied, Store, StoreError
 from requorum.backups.stores.opening import open_stores
+from requorum.backups.timelines.recording import Admitted
 from requorum.errors import RequorumError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.evidence.shutdown_record import ShutdownRecord
@@ -21,7 +22,15 @@ from requorum.hosts.parallel import Task, call_with_timeout, parallel_map
 from requorum.inventory.backups import StoreSettings
 from requorum.messages.phrases import format_duration
 from requorum.messages.reasons import Reason, add_warnings
-from requorum.operations.backup import admission, describe, encryption_keys, host_files, members, trial_restore
+from requorum.operations.backup import (
+    admission,
+    describe,
+    encryption_keys,
+    host_files,
+    members,
+    trial_restore,
+    wal_requests,
+)
 from requorum.operations.backup.members import Member
 from requorum.operations.hosts import ClusterAccess
 from requorum.procedures.model import Plan
@@ -43,7 +52,7 @@ class ShutdownUpload:
         self._stopped = threading.Event()
         self._stores: dict[StoreSettings, _WatchedStore] = {}
         self._errors: dict[StoreSettings, str] = {}
-        self._reset_times: dict[str, str] = {}
+        self._places: dict[str, Admitted] = {}
         self._warnings: list[Reason] = []
         self._verification: Verification | None = None
         self._identity = Task(self._identify, daemon=True)
@@ -104,6 +113,7 @@ class ShutdownUpload:
         self._download(source, remote, path)
         collected = self._archives.result()
         manifest = replace(_with_snapshot(draft, record, dbfile.read_facts(str(path))), hosts=collected.hosts)
+        manifest = manifest.with_request(*wal_requests.last_up_to(source, manifest.index))
         archives = {"config": [collected.config]} | ({"secrets": [collected.secrets]} if collected.secrets else {})
         with open_stores(admitted, self._access.connections) as stores:
             self._stores = {
@@ -116,7 +126,7 @@ class ShutdownUpload:
                 path.parent,
                 size=source.size,
                 archives=archives,
-                admit=lambda store: self._reset_times.get(store.url, ""),
+                admit=lambda store: self._places.get(store.url, Admitted()),
                 finish=lambda packed: self._verify(packed, path, (host, Path(remote))) if verify else (packed, None),
             )
             self._errors |= {key: err.message for key, err in zip(admitted, published.errors, strict=True) if err}
@@ -126,7 +136,8 @@ class ShutdownUpload:
 
         def check() -> None:
             with open_stores([settings], self._access.connections, quick=True) as (store,):
-                self._reset_times[store.url] = admission.require_own(store, manifest, source, running=False)
+                live = admission.observe(manifest, source, running=False)
+                self._places[store.url] = admission.require_own(store, live, self._access)
                 ids = [entry.id for entry in catalog.list_entries(store, manifest.cluster) if entry.complete]
                 self._warnings += empty_stores.observe(store, manifest.cluster, ids)
 

@@ -6,13 +6,16 @@ from pathlib import Path
 
 from requorum.backups import catalog, freshness, selection, verification
 from requorum.backups.catalog import StoredBackup
-from requorum.backups.stores.base import StoreError
+from requorum.backups.stores.base import Store, StoreError
+from requorum.backups.timelines.history import History
+from requorum.backups.timelines.listing import Listing, list_each
 from requorum.errors import NoSource, RequorumError, UsageError
 from requorum.messages.phrases import join_names
 from requorum.messages.reasons import Reason, with_warnings
 from requorum.messages.warning_codes import WarningCode
 from requorum.operations.backup import encryption_keys, ownership
 from requorum.operations.backup.archive import proof
+from requorum.operations.backup.listing import history_of
 from requorum.operations.backup.targets import Target
 from requorum.operations.backup.verify_copy import check_copy
 from requorum.operations.hosts import HostSelection
@@ -36,9 +39,9 @@ def verify(
 
     Raises StoreError, NoSource or UsageError if no backup is found.
     """
-    stored, failures = catalog.load_stores(target.stores, target.cluster)
+    listings, failures = list_each(target.stores, target.cluster)
     try:
-        selected = _select(stored, name, target)
+        selected = _select(history_of(listings), name, target)
     except (NoSource, UsageError):
         if failures:
             raise failures[0] from None
@@ -58,7 +61,7 @@ def verify(
     passed = bool(good) and all(
         copy.result == "removed" or (copy.result != "bad" and copy.id in good) for copy in copies
     )
-    archive = checker.check_archive(stored, [copy for copy in selected if copy.entry.id in good])
+    archive = checker.check_archive(listings, [copy for copy in selected if copy.entry.id in good])
     passed = passed and all(part.result != "bad" for part in archive)
     report = BackupVerify(cluster=target.cluster, passed=passed, copies=tuple(copies), archive=archive)
     return with_warnings(report, checker.warnings)
@@ -84,28 +87,31 @@ def failure_of(report: BackupVerify) -> RequorumError:
     )
 
 
-def _select(stored: Sequence[StoredBackup], name: str | None, target: Target) -> list[StoredBackup]:
+def _select(history: History, name: str | None, target: Target) -> list[StoredBackup]:
     """Return the copies to check. ``latest`` does not skip a damaged backup, because an older one would then pass."""
     if name is not None and name != selection.LATEST:
-        return list(selection.resolve(stored, name))
-    complete = sorted((copy for copy in stored if copy.entry.complete), key=lambda copy: copy.entry.id, reverse=True)
+        return list(history.resolve(name))
+    complete = sorted(
+        (copy for copy in history.copies if copy.entry.complete), key=lambda copy: copy.entry.id, reverse=True
+    )
     if not complete:
         raise NoSource(
             f"no backup of {target.cluster or 'any cluster'} was found in "
             + join_names(store.url for store in target.stores),
             hint="run `requorum backup create` to take one, or name another store with `--store URL`",
         )
-    complete = _without_other_clusters(complete, target)
+    complete = _without_other_clusters(complete, history, target)
     if name is None:
         return complete
-    newest = next((backup.copies[0].entry.id for backup in selection.newest_first(complete)), "")
+    ids = {copy.entry.id for copy in complete}
+    newest = next((backup.id for backup in history.backups if backup.id in ids), "")
     return [copy for copy in complete if copy.entry.id == newest or (not copy.manifest and copy.entry.id > newest)]
 
 
-def _without_other_clusters(copies: Sequence[StoredBackup], target: Target) -> list[StoredBackup]:
+def _without_other_clusters(copies: Sequence[StoredBackup], history: History, target: Target) -> list[StoredBackup]:
     """Drop the backups of other clusters with the same name. Raises NoSource if none is left."""
-    owner = ownership.find_owner(target.access)
-    ours = [copy for copy in copies if not (owner and copy.manifest and owner.rejects(copy.manifest))]
+    own = {backup.id for backup in ownership.own_backups(history, ownership.find_owner(target.access))}
+    ours = [copy for copy in copies if not copy.manifest or copy.entry.id in own]
     if not ours:
         raise NoSource(
             f"every backup named {target.cluster} is of another cluster than the one on these hosts",
@@ -162,12 +168,13 @@ class _Checker:
         return replace(report, result="digest-only")
 
     def check_archive(
-        self, stored: Sequence[StoredBackup], selected: Sequence[StoredBackup]
+        self, listings: dict[Store, Listing], selected: Sequence[StoredBackup]
     ) -> tuple[CheckedArchive, ...]:
         parts: list[CheckedArchive] = []
         for store in dict.fromkeys(copy.entry.store for copy in selected):
             try:
-                parts += proof.check_store(store, stored, selected, self.target, self.at, self.spool_dir)
+                history = history_of({store: listings[store]})
+                parts += proof.check_store(store, history, selected, self.target, self.at, self.spool_dir)
             except StoreError as err:
                 self.warn("wal-archive-not-checked", f"the WAL archive was not checked: {err.message}")
         for part in parts:

@@ -408,6 +408,14 @@ def load_for_plan(
     return journal
 
 
+def load_copy(host: Connection, directory: Path) -> Journal:
+    """Read what one host's copy of a run says. Raises RequorumError or OSError."""
+    journal = Journal(directory=directory, plan=codec.decode(host.call(files.read_file, directory / "plan.json"), Plan))
+    for line in _parse_lines(host.call(files.read_file, journal.path), f"{host.name}:{journal.path}"):
+        journal._apply(line)
+    return journal
+
+
 def _read_error(path: Path | str, reason: str) -> UsageError:
     return UsageError(
         f"{path} cannot be read: {reason}",

@@ -109,7 +109,7 @@ class Selection:
         """Return whether a usable backup of a span's timeline already has its entries up to ``last``."""
         usable = {snapshot.path for snapshot in self._read.values() if snapshot.sound_db}
         return span is not None and any(
-            backup.manifest.index >= last and span.series in layout.timelines_of(backup.manifest, stored.spans)
+            backup.manifest.index >= last and any(it is span for it in stored.history.spans_with(backup))
             for backup in stored.backups
             if f"{span.series.cluster}/{backup.id}" in usable
         )
@@ -137,7 +137,12 @@ class Selection:
 
     def add_fallbacks(self) -> None:
         """Add the found backups that may replace what the disks cannot supply, and the searches that failed."""
-        fallbacks = found.read_fallbacks(self._found, self.snapshots, self._disks, self._reader)
+        outdated = self._stored.outdated(self._disks) if self._stored else set()
+        current = [candidate for candidate in self._found if candidate.location.path not in outdated]
+        fallbacks = found.read_fallbacks(current, self.snapshots, self._disks, self._reader)
+        # An earlier timeline is of use only if the recorded one has no backup that can be opened.
+        if outdated and not any(item.sound_db and item.data_origin == "stored-backup" for item in fallbacks):
+            fallbacks = found.read_fallbacks(self._found, self.snapshots, self._disks, self._reader)
         self._add(self._stored.without_needless(fallbacks, self._disks) if self._stored else fallbacks)
         self._add(self._problems)
         self._add_archives()

@@ -1,22 +1,26 @@
 """Turn the manifests in the stores into candidates, and compare them with the disks without any download."""
 
+import contextlib
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from requorum.backups import catalog, selection
-from requorum.backups.archive import layout
+from requorum.backups import catalog
 from requorum.backups.archive.layout import Span
 from requorum.backups.identity import parse_id
 from requorum.backups.selection import Backup
 from requorum.datafiles import stores
 from requorum.datafiles.files import DataFiles
+from requorum.errors import RequorumError
+from requorum.etcdfiles.faults import EtcdFileError
+from requorum.etcdfiles.wal import first_start
 from requorum.evidence import backup_order
 from requorum.evidence.leftovers import LeftoverRun
 from requorum.evidence.model import DbEvidence, Peer, SnapshotEvidence, Unknown
 from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import BackupSummary, MissedBackup, StoreEvidence, StoreProblem, cluster_in, id_in
 from requorum.survey.readers.backups import ListedFile
+from requorum.survey.readers.wal import read_entries
 from requorum.survey.snapshots import candidates
 from requorum.survey.snapshots.candidates import Candidate
 from requorum.survey.snapshots.disks import Disks
@@ -29,27 +33,26 @@ class StoredBackups:
     """The backups under one name in the stores, newest first. Creating this lists the stores."""
 
     def __init__(self, search: StoreSearch, files: DataFiles, *, refresh: bool = False) -> None:
-        self.search = search
+        self.search, self._files = search, files
         self._began = time.time()
         self.stores = files.stores(search.stores, refresh=refresh)
-        self._copies = self.stores.copies(search.name)
-        self.backups = selection.newest_first(self._copies)
+        self.history = self.stores.history(search.name, search.rolled_back)
+        self.backups, self.spans, self._copies = self.history.backups, self.history.spans, self.history.copies
         self.paths = self.stores.paths(search.name)
-        self.spans = self.stores.spans(search.name)
 
     def span_after(self, path: str) -> Span | None:
         """Return the entries of the WAL archive that continue a backup, if any."""
-        return next((layout.span_after(it.manifest, self.spans) for it in self.backups if path_of(it) == path), None)
+        return next((self.history.span_after(it) for it in self.backups if path_of(it) == path), None)
 
     def archive_end(self, path: str) -> tuple[int, str] | None:
         """Return the last archived entry that a backup leads to, and the hole that follows it, if any.
 
         Return None if the WAL archive has nothing from that backup on.
         """
-        for manifest in (backup.manifest for backup in self.backups if path_of(backup) == path):
-            span, hole = layout.span_after(manifest, self.spans), layout.hole_after_backup(manifest, self.spans)
+        for backup in (backup for backup in self.backups if path_of(backup) == path):
+            span, hole = self.history.span_after(backup), self.history.hole_after(backup)
             if span or hole:
-                return span.last if span else manifest.index, hole
+                return span.last if span else backup.manifest.index, hole
         return None
 
     def owned(self, disks: Disks) -> list[Backup]:
@@ -62,14 +65,25 @@ class StoredBackups:
             return []
         owned = self.owned(disks)
         newest = max((path_of(backup) for backup in owned if backup.usable), default="")
-        undone = {*self.search.rolled_back, *(run.rebuilt_cluster_id for run in _rolled_back_runs(disks))} - {0}
-        listed = [
-            replace(
-                candidate_of(backup), role="rolled back" if parse_id(backup.manifest.cluster_id) in undone else "backup"
-            )
-            for backup in owned
-        ]
+        undone = {run.rebuilt_cluster_id for run in _rolled_back_runs(disks)} - {0}
+        listed = []
+        for backup in owned:
+            is_undone = parse_id(backup.manifest.cluster_id) in undone
+            is_undone |= self.history.lineage.timeline_of(backup) in self.history.lineage.rolled_back
+            listed.append(replace(candidate_of(backup), role="rolled back" if is_undone else "backup"))
         return [*listed, *map(_candidate_without_header, self.bare_snapshots(newest))]
+
+    def outdated(self, disks: Disks) -> set[str]:
+        """Return the backups of the timelines that the latest one outranks, unless the disks may be on one of those."""
+        owned = self.owned(disks)
+        current = {backup.id for backup in self.history.current(owned)}
+        if any(
+            run.rebuilt_cluster_id == parse_id(it.manifest.cluster_id)
+            for it in owned[:1]
+            for run in _rolled_back_runs(disks)
+        ):
+            return set()  # the store has not learned of that rollback yet
+        return {path_of(it) for it in owned if it.id not in current and not disks.shares_ids(_header(it))}
 
     def bare_snapshots(self, after: str) -> list[str]:
         """Return the backups after the path ``after`` that have a snapshot but no readable manifest, newest first."""
@@ -78,28 +92,53 @@ class StoredBackups:
 
     def ahead(self, disks: Disks) -> list[Candidate]:
         """Return the backups to read even if the stopped disks look complete."""
-        missed = {item.path for item in self._missed(disks) if item.higher and not disks.live}
+        missed = {item.path for item in self._missed(disks) if item.is_danger and not disks.live}
         return [candidate for candidate in self.candidates(disks) if candidate.location.path in missed]
 
     def _missed(self, disks: Disks) -> list[MissedBackup]:
-        owned = self.owned(disks) if self.search.automatic else []
+        owned = self.history.current(self.owned(disks)) if self.search.automatic else []
         missed = []
         for backup in owned:
             # A live cluster may have been backed up after its disks were read, but not before it was bootstrapped.
             recent = disks.live and self._began - 1 < backup.taken <= time.time()
             if (item := _compare(backup, disks)) and (item.wiped or not recent):
                 missed.append(item)
-        return [*self._missed_archive(disks), *self._archived_before_wipe(owned, disks), *missed]
+        return [*self._undecided(owned, disks), *self._missed_archive(disks), *missed]
 
-    def _archived_before_wipe(self, owned: Sequence[Backup], disks: Disks) -> list[MissedBackup]:
-        """Return an item for the newest backup, if the disks were wiped after the archived writes that follow it."""
-        newest = next((backup for backup in owned if backup.usable), None)
-        span = newest and layout.span_after(newest.manifest, self.spans)
-        if not (newest and span and span.last > newest.manifest.index):
+    def _undecided(self, owned: Sequence[Backup], disks: Disks) -> list[MissedBackup]:
+        """Return an item for the latest stored state, if the disks were wiped or have diverged since."""
+        latest = next((backup for backup in owned if backup.usable), None)
+        if latest is None:
             return []
+        span = self.history.span_after(latest)
+        archived = span is not None and span.last > latest.manifest.index
         # The last shipment's time can be within a second of the bootstrap, so the backup's own date decides.
-        item = _compare(replace(_at_end_of(span, newest), taken=newest.taken, stored=newest.stored), disks)
-        return [replace(item, archived=True)] if item and item.wiped else []
+        end = replace(_at_end_of(span, latest), taken=latest.taken, stored=latest.stored) if span else latest
+        if (item := _compare(end, disks)) and item.wiped:
+            return [replace(item, archived=archived, undecided=True)]
+        recorded = {parse_id(wipe.cluster_id) for wipe in self.history.lineage.undecided}
+        if not recorded & disks.identity.cluster_ids or self._is_back(latest, span, disks):
+            return []
+        revision = end.manifest.revision
+        item = MissedBackup(path=path_of(latest), revision=revision, wiped=False, higher=revision > disks.revision)
+        return [replace(item, archived=archived, undecided=True)]
+
+    def _is_back(self, latest: Backup, span: Span | None, disks: Disks) -> bool:
+        """Return whether a WAL has the last stored request, as it does once a missing disk is mounted again."""
+        index, request_id = latest.manifest.last_request
+        try:
+            anchors = [header.anchor for header in self.stores.headers(span.end)] if span else []
+        except RequorumError:
+            return False
+        index, request_id = max([(index, request_id), *((anchor.index, anchor.request_id) for anchor in anchors)])
+        for member in disks.members if request_id else ():
+            with contextlib.suppress(RequorumError, EtcdFileError, OSError):
+                if member.wal:
+                    reader = self._files.open(member.host, member.wal.wal_dir)
+                    entries = reader.call(read_entries, member.wal.wal_dir, index, index, 0)
+                    if request_id in map(first_start.request_id_of, entries):
+                        return True
+        return False
 
     def spans_ahead(self, disks: Disks) -> list[Span]:
         """Return the spans of the stopped cluster's timeline that reach beyond its disks."""
@@ -111,8 +150,10 @@ class StoredBackups:
         ours = [
             span for span in self.spans if parse_id(span.series.cluster_id) in ids or self._lists_members(span, disks)
         ]
-        current = max(reversed(ours), key=lambda span: span.until).series if ours else None
-        return [span for span in ours if span.series == current and span.last > disks.last_index]
+        if not ours:
+            return []
+        cluster_id = max(reversed(ours), key=lambda span: span.until).series.cluster_id
+        return [span for span in self.history.last_spans(cluster_id) if span.last > disks.last_index]
 
     def _lists_members(self, span: Span, disks: Disks) -> bool:
         """Without a WAL, only the member IDs in a db show which cluster ID the disks have."""
@@ -126,7 +167,7 @@ class StoredBackups:
             return []
         end = spans[-1]
         same = [backup for backup in self.backups if backup.manifest.cluster_id == end.series.cluster_id]
-        bases = [backup for backup in same if end.series in layout.timelines_of(backup.manifest, self.spans)]
+        bases = [backup for backup in same if any(span is end for span in self.history.spans_with(backup))]
         items = (_compare(_at_end_of(end, backup), disks) for backup in bases or same[:1])
         return [replace(item, archived=True) for item in items if item and item.higher and not item.wiped]
 
@@ -167,11 +208,11 @@ class StoredBackups:
             searched=True,
             newest=BackupSummary(path=path_of(newest), revision=newest.manifest.revision) if newest else None,
             highest_revision=highest,
-            missed=max(self._missed(disks), key=lambda missed: missed.higher, default=None),
+            missed=max(self._missed(disks), key=lambda missed: missed.is_danger, default=None),
             failures=self.failures,
             damaged=self.without_manifest(path_of(newest) if newest else ""),
             others=others,
-            rivals=tuple(map(path_of, rivals(owned))),
+            rivals=tuple(map(path_of, rivals(self.history.current(owned)))),
         )
 
     def without_needless(self, snapshots: Iterable[SnapshotEvidence], disks: Disks) -> list[SnapshotEvidence]:

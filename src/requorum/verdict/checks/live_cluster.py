@@ -318,10 +318,10 @@ def _check_missing_writes(
                 f"revision {served} (if you restored older data on purpose, move this newer snapshot elsewhere)"
             )
             return replace(live, conflict="snapshot ahead", text=text)
-    if (missed := survey.stores.missed) and missed.revision > served and live.alive != "led":
+    if (missed := survey.stores.missed) and (missed.revision > served or missed.undecided) and live.alive != "led":
         advice = (
             f"run `requorum restore {operand(missed.restore_name)}` to go back to it; if this is a new cluster on purpose, "
-            "give it another `backups.name` in the inventory"
+            "run `requorum backup create --new-cluster`"
         )
         return replace(
             live,

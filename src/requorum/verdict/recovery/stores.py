@@ -12,6 +12,7 @@ from requorum.verdict.codes import Reason
 from requorum.verdict.model import Finding, Source, Verdict
 from requorum.verdict.recovery.candidates import Candidate
 
+ACCEPT = "if this is a new cluster on purpose, run `requorum backup create --new-cluster` while it serves"
 _GapCode = Literal[
     "store-not-read", "backup-skipped", "backup-other-cluster", "wal-archive-gap", "wal-archive-not-read"
 ]
@@ -23,11 +24,12 @@ def findings(survey: Survey, known: Sequence[Finding]) -> Iterator[Finding]:
         yield Finding(code=code, level="warning", subject=subject, text=text)
     if backup := missed(survey, known):
         command = shellwords.requorum("restore", backup.restore_name)
+        accept = f"; {ACCEPT}" if backup.undecided else ""
         yield Finding(
             code="backup-not-on-disks",
-            level="danger" if backup.higher else "warning",
+            level="danger" if backup.is_danger else "warning",
             subject="cluster",
-            text=f"{describe(backup)}; to go back to it, run `{command}`",
+            text=f"{describe(backup)}; to go back to it, run `{command}`{accept}",
         )
 
 
@@ -105,7 +107,7 @@ def missed(survey: Survey, known: Sequence[Finding]) -> MissedBackup | None:
     """Return the backup with writes that the disks lack, unless its records turned out to be in a member's WAL."""
     if (backup := survey.stores.missed) is None:
         return None
-    if backup.archive_is_ahead:
+    if backup.archived and not backup.wiped:
         return backup
     members = {member.name for member in survey.members}  # a fit with the archive or a copy says nothing of the disks
     fits = [fit for fit in survey.fits if fit.base == source_ids.of_snapshot(backup.path) and fit.follows in members]
@@ -120,6 +122,8 @@ def _continues_disks(backup: MissedBackup, known: Sequence[Finding]) -> bool:
 def describe(backup: MissedBackup) -> str:
     """Say why the disks lack a backup's writes."""
     name = f"{'the WAL archive of ' if backup.archived else ''}backup {backup.path} (revision {backup.revision})"
+    if backup.undecided and not backup.wiped:
+        return f"the cluster was found to have diverged from {name}"
     return f"the cluster was bootstrapped empty after {name}" if backup.wiped else f"{name} is ahead of every disk"
 
 
@@ -130,13 +134,14 @@ def doubt(backup: MissedBackup) -> Reason[Literal["snapshot-ahead"]]:
 
 def question(survey: Survey, known: Sequence[Finding], sources: Sequence[Source]) -> str:
     """Return why the operator must choose between a stored backup and other data, or an empty string."""
-    if sources and (backup := missed(survey, known)) and backup.higher:
+    if sources and (backup := missed(survey, known)) and backup.is_danger:
         db = next((snapshot.db for snapshot in survey.snapshots if snapshot.path == backup.path), None)
         if backup.archive_is_ahead:
             if not sources[0].loss.kept_until:
                 return "; ".join([describe(backup), *([db.unknown] if isinstance(db, Unknown) else unread(survey))])
         elif not isinstance(db, Unknown):
-            new_writes = backup.wiped and any(member.wal and not member.wal.blank for member in survey.members)
+            has_writes = any(member.wal and not member.wal.blank for member in survey.members)
+            new_writes = (backup.wiped or backup.undecided) and has_writes
             if new_writes or not _continues_disks(backup, known):
                 return describe(backup)
         elif db.code != "archive-damaged" or not sources[0].from_snapshot:

@@ -2,22 +2,20 @@
 
 from collections.abc import Mapping, Sequence
 
-from requorum.backups.archive import layout
 from requorum.backups.archive.gaps import find_gaps
 from requorum.backups.archive.layout import Piece
 from requorum.backups.manifest import format_time
-from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Store
+from requorum.backups.timelines.history import History
 from requorum.reports.backup_list import ArchiveGap, ArchivePeriod, ListedArchive
 
 
-def describe(pieces: Mapping[Store, Sequence[Piece]], backups: Sequence[Backup]) -> ListedArchive | None:
+def describe(pieces: Mapping[Store, Sequence[Piece]], history: History) -> ListedArchive | None:
     """Describe what the objects in all stores restore together, or return None if there are none."""
     everything = [piece for listed in pieces.values() for piece in listed]
     if not everything:
         return None
-    spans = layout.spans_of(everything)
-    periods = layout.periods_of(spans, backups)
+    spans, periods = history.spans, history.periods()
     gaps = [
         ArchiveGap(since=format_time(gap.since), until=format_time(gap.until), cause=gap.cause, ongoing=gap.ongoing)
         for gap in find_gaps(periods, spans, pieces)

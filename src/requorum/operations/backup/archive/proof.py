@@ -6,12 +6,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.backups import selection, spool
-from requorum.backups.archive import layout
+from requorum.backups import spool
 from requorum.backups.archive.layout import Period
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Store
+from requorum.backups.timelines.history import History
 from requorum.datafiles import archived
 from requorum.datafiles.failures import BadCopy, CannotUnpack
 from requorum.datafiles.files import DataFiles
@@ -28,33 +28,29 @@ from requorum.survey.compare import merge
 
 def check_store(
     store: Store,
-    stored: Sequence[StoredBackup],
+    history: History,
     selected: Sequence[StoredBackup],
     target: Target,
     at: HostSelection,
     spool_dir: Path | None,
 ) -> Iterator[CheckedArchive]:
     """Check the entries that lead to each selected backup in a store, and those after the last backup of a period."""
-    spans = layout.spans_of(layout.pieces_in(store.objects(f"{target.cluster}/{layout.DIRECTORY}")))
     wanted = {copy.entry.id for copy in selected if copy.entry.store is store}
-    backups = selection.newest_first(copy for copy in stored if copy.entry.store is store)
-    for newest in (backup.manifest for backup in backups[:1] if backup.id in wanted):
-        if not layout.span_after(newest, spans) and (hole := layout.hole_after_backup(newest, spans)):
+    for newest in (backup for backup in history.backups[:1] if backup.id in wanted):
+        if not history.span_after(newest) and (hole := history.hole_after(newest)):
+            index = newest.manifest.index
             yield CheckedArchive(
-                store=store.url,
-                base=newest.id,
-                until="",
-                first=newest.index + 1,
-                last=newest.index,
-                result="bad",
-                problem=hole,
+                store=store.url, base=newest.id, until="", first=index + 1, last=index, result="bad", problem=hole
             )
-    for period in layout.periods_of(spans, backups):
-        for base, following in zip(period.bases, (*period.bases[1:], None), strict=True):
-            if (following or base).id in wanted:
-                result = _check(store, period, base, following, target, at, spool_dir)
-                hole = "" if following else layout.hole_after(period.span, spans)
-                yield replace(result, result="bad", problem=result.problem or hole) if hole else result
+    for period in history.periods():
+        for backup in (backup for backup in period.bases if backup.id in wanted):
+            # A replay of no entries would prove nothing.
+            for base in [it for it in period.bases if it.manifest.index < backup.manifest.index][-1:]:
+                yield _check(store, period, base, backup, target, at, spool_dir)
+        last = [it for it in period.bases if it.manifest.index == period.bases[-1].manifest.index]
+        for base in [backup for backup in last if backup.id in wanted][-1:]:
+            result, hole = _check(store, period, base, None, target, at, spool_dir), history.hole_after(base)
+            yield replace(result, result="bad", problem=result.problem or hole) if hole else result
 
 
 def _check(

@@ -1,5 +1,6 @@
 """The workflow of ``requorum backup archive``. Each store has its own archiver, so one that is down delays no other."""
 
+import contextlib
 import itertools
 import queue
 import threading
@@ -17,7 +18,8 @@ from requorum.backups.stores.opening import open_stores
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts.parallel import Task, parallel_map
 from requorum.inventory.backups import ARCHIVE_EXAMPLE, StoreSettings
-from requorum.messages.reasons import Reason, with_warnings
+from requorum.inventory.inventory import Inventory
+from requorum.messages.reasons import Reason, add_warnings, with_warnings
 from requorum.operations import hosts
 from requorum.operations.backup import create, targets
 from requorum.operations.backup.archive.shipping import Archiver
@@ -30,18 +32,19 @@ __all__ = ["archive", "follow"]
 
 _MERGE_SECONDS = 30.0
 _GATHER_SECONDS = 3.0
-_SHARED_SECONDS = 30.0
-"""From this interval on, each round lists the store, so that several archivers do not ship the same entries."""
+_SLOW_SETTINGS_SECONDS = 1.0
+"""Settings that take longer to read, such as a dynamic Ansible inventory, are read a tenth of the time at most."""
 
 
 @dataclass(slots=True)
 class _Job:
     """One cluster's settings. ``lock`` is held while a base is taken. ``base`` is the last one, and when it ended.
 
-    ``in_need`` has the URLs of the stores that wait for one.
+    ``in_need`` has the URLs of the stores that wait for one, and ``old_keys`` of those whose base has earlier recipients.
     """
 
     where: HostSelection
+    inventory: Inventory
     cluster: str
     stores: tuple[StoreSettings, ...]
     recipients: tuple[str, ...]
@@ -49,6 +52,11 @@ class _Job:
     lock: threading.Lock = field(default_factory=threading.Lock)
     base: tuple[float, BackupCreate] | None = None
     in_need: set[str] = field(default_factory=set)
+    old_keys: set[str] = field(default_factory=set)
+
+    @property
+    def settings(self) -> tuple[object, ...]:
+        return self.cluster, self.stores, self.recipients, self.every, self.inventory.backups, self.inventory.hosts
 
 
 @dataclass(slots=True)
@@ -84,6 +92,7 @@ class _Bases:
         finally:
             job.in_need.discard(self.url)
         self.pause = 0.0
+        job.old_keys.discard(self.url)
         assert report.manifest
         return report.manifest
 
@@ -116,28 +125,74 @@ def follow(
 ) -> Generator[BackupArchive, None, None]:
     """Ship every ``every`` seconds, or at the inventory's interval, until the iterator is closed. Raises UsageError.
 
-    Yield the report of each round of each store. After a failure, the next round tries again.
+    Yield the report of each round of each store. After a failure, the next round tries again. The settings are read
+    again at every interval.
     """
-    jobs = _jobs(at, stores, recipients, every)
-    if not all(job.every for job in jobs):
-        raise UsageError("--follow needs an interval", hint=f"add `--every 5s`, or {ARCHIVE_EXAMPLE}")
+
+    def read_jobs(known: Inventory | None) -> list[_Job]:
+        jobs = _jobs(at, stores, recipients, every, known)
+        if not all(job.every for job in jobs):
+            raise UsageError("--follow needs an interval", hint=f"add `--every 5s`, or {ARCHIVE_EXAMPLE}")
+        return jobs
+
+    jobs = read_jobs(None)
+    discovered = jobs[0].inventory if at.workload.given else None  # it comes from no file
+    while True:
+        changed = yield from _follow_until_changed(jobs, partial(read_jobs, discovered))
+        for old, new in itertools.product(jobs, changed):
+            if old.cluster == new.cluster:
+                same_keys = {*old.recipients} == {*new.recipients}
+                new.old_keys = {*old.old_keys} if same_keys else {store.url for store in new.stores}
+        jobs = changed
+
+
+def _follow_until_changed(
+    jobs: Sequence[_Job], read_jobs: Callable[[], list[_Job]]
+) -> Generator[BackupArchive, None, list[_Job]]:
+    """Yield each round's report, and return the new jobs once the settings have changed."""
     results: queue.SimpleQueue[BackupArchive | BaseException] = queue.SimpleQueue()
     stop = threading.Event()
     tasks = [Task(partial(_follow, job, store, results.put, stop), daemon=True) for job in jobs for store in job.stores]
+    every = min(job.every for job in jobs)
+    due = time.monotonic() + every / 2  # between two rounds
+    warnings: list[Reason] = []
     try:
-        while not isinstance(result := results.get(), BaseException):
-            yield result
-        raise result
+        while True:
+            for report in _reports_until(results, due):
+                yield add_warnings(report, *warnings)
+            began, warnings = time.monotonic(), []
+            try:
+                current = read_jobs()
+                if [job.settings for job in current] != [job.settings for job in jobs]:
+                    return current
+            except RequorumError as err:  # a half-edited file must not stop the archive
+                text = f"the archiver goes on with its earlier settings: {err.message}"
+                warnings = [Reason(code="wal-archive-old-settings", text=text)]
+            seconds = time.monotonic() - began
+            due = began + max(every, 10 * seconds if seconds > _SLOW_SETTINGS_SECONDS else 0)
     finally:
         stop.set()
         for task in tasks:
             task.wait(5)  # so that it can close its connections
 
 
-def _jobs(at: HostSelection, urls: Sequence[str], recipients: Sequence[str], every: float = 0.0) -> list[_Job]:
+def _reports_until(results: "queue.SimpleQueue[BackupArchive | BaseException]", due: float) -> Iterator[BackupArchive]:
+    with contextlib.suppress(queue.Empty):
+        while not isinstance(result := results.get(timeout=max(due - time.monotonic(), 0)), BaseException):
+            yield result
+        raise result
+
+
+def _jobs(
+    at: HostSelection,
+    urls: Sequence[str],
+    recipients: Sequence[str],
+    every: float = 0.0,
+    known: Inventory | None = None,
+) -> list[_Job]:
     jobs = []
     for selection in hosts.select_clusters(at):
-        inventory = selection.inventory()
+        inventory = known or selection.inventory()
         settings = inventory.backups
         targets.require_valid_settings(settings)
         keys = packing.expand_recipients(recipients or settings.recipients)
@@ -149,12 +204,13 @@ def _jobs(at: HostSelection, urls: Sequence[str], recipients: Sequence[str], eve
             )
         packing.require_encryptable(keys, secrets=False)
         interval = every or (settings.archive.every if settings.archive else 0.0)
-        jobs.append(_Job(selection, inventory.backup_name, targets.store_settings(inventory, urls), keys, interval))
+        stores = targets.store_settings(inventory, urls)
+        jobs.append(_Job(selection, inventory, inventory.backup_name, stores, keys, interval))
     return jobs
 
 
-def _archiver(bases: _Bases, access: ClusterAccess, store: Store) -> Archiver:
-    return Archiver(access, store, bases.job.recipients, partial(bases.take, access, store))
+def _archiver(bases: _Bases, access: ClusterAccess, store: Store, *, following: bool = False) -> Archiver:
+    return Archiver(access, store, bases.job.recipients, partial(bases.take, access, store), following=following)
 
 
 def _ship_once(job: _Job, access: ClusterAccess, store: Store) -> tuple[Shipped, list[Reason]]:
@@ -177,7 +233,7 @@ def _follow(
         for _ in rounds:
             try:
                 with hosts.open_cluster(job.where) as access, open_stores([settings], access.connections) as (store,):
-                    _ship_each_round(_archiver(bases, access, store), store, job.every, rounds, tell)
+                    _ship_each_round(bases, access, store, rounds, tell)
             except RequorumError as err:  # the connections are made again, because a host may have restarted
                 tell(Shipped(store=settings.url, error=create.failure_of(err)))
     except BaseException as err:
@@ -185,15 +241,15 @@ def _follow(
 
 
 def _ship_each_round(
-    archiver: Archiver, store: Store, every: float, rounds: Iterator[None], tell: Callable[..., None]
+    bases: _Bases, access: ClusterAccess, store: Store, rounds: Iterator[None], tell: Callable[..., None]
 ) -> None:
     """Ship now and at each round. Merging runs beside the shipments, so that it does not delay them."""
     merge: Task[list[Reason]] | None = None
-    merged_period = -1.0
+    archiver, every, merged_period = _archiver(bases, access, store, following=True), bases.job.every, -1.0
     for _ in itertools.chain([None], rounds):
         period = (time.time() - every - 1) // upkeep.MERGE_SECONDS  # a shipment has begun the period by then
-        if every >= _SHARED_SECONDS or period != merged_period:
-            archiver.reconsider(members_too=period != merged_period)
+        if period != merged_period:
+            archiver.reconsider()
         try:
             shipped, warnings = archiver.ship()
         except StoreError as err:
@@ -204,7 +260,17 @@ def _ship_each_round(
             if period != merged_period and not merge:
                 merge = Task(lambda: archiver.merge(upkeep.MERGE_SECONDS), daemon=True)
             merged_period = period
-            tell(shipped, warnings)
+            tell(shipped, [*warnings, *_renew_base(bases, access, store)])
+
+
+def _renew_base(bases: _Bases, access: ClusterAccess, store: Store) -> list[Reason]:
+    """Take a base after the recipients have changed. Until then, the latest state needs the old key and the new one."""
+    try:
+        if bases.url in bases.job.old_keys:
+            bases.take(access, store, 0.0)
+    except RequorumError as err:
+        return [Reason(code="backup-not-stored", subject=store.url, text=f"{err.message}; keep the old key")]
+    return []
 
 
 def _rounds(every: float, stop: threading.Event) -> Iterator[None]:

@@ -5,6 +5,7 @@ The store is the only state, so a killed archiver loses nothing, and any machine
 Invariants:
 - A shipment continues the shipment before it, or begins a new series at a backup.
 - It is written only after the member's WAL was found to have the series' last request.
+- A cluster that has diverged from the store gets no shipment and no base until the operator has decided.
 """
 
 import contextlib
@@ -13,22 +14,24 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from requorum.backups import catalog, empty_stores, selection
 from requorum.backups.archive import layout, resuming, shipments, upkeep
-from requorum.backups.archive.layout import Series, Span
+from requorum.backups.archive.layout import Series
 from requorum.backups.archive.resuming import NeedsBase
 from requorum.backups.archive.shipments import Anchor, Header
-from requorum.backups.manifest import Manifest, format_time
+from requorum.backups.manifest import Manifest, format_time, is_time, timestamp
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Denied, Store, StoreError, put_retrying
+from requorum.backups.timelines import recording
+from requorum.backups.timelines.continuity import Live
 from requorum.errors import RequorumError
 from requorum.etcd import versions
 from requorum.etcdfiles.wal import first_start
 from requorum.etcdfiles.wal.following import Committed, Lacking
 from requorum.messages.reasons import Reason
-from requorum.operations.backup import members
+from requorum.operations.backup import admission, members, own_runs
 from requorum.operations.backup.archive import source
 from requorum.operations.backup.archive.source import Diverged, Sample
+from requorum.operations.backup.archive.store_view import StoreView
 from requorum.operations.backup.members import Member
 from requorum.operations.hosts import ClusterAccess
 from requorum.reports.backup_archive import Shipped
@@ -39,6 +42,9 @@ _ATTEMPTS = 3
 _PAUSE = 0.05
 _GRACE_SECONDS = 300.0
 """How long to wait for a member that may have the next entry, and before replacing a backup that failed its test."""
+
+_RUN_BACKUP_SECONDS, _RUN_SECONDS = 20.0, 60.0
+"""How long to wait for the backup that ends a run: after the run has finished, and in all."""
 
 TakeBase = Callable[[float], Manifest]
 """Return a backup that was finished after a monotonic time, and that the store has."""
@@ -62,26 +68,27 @@ class _NoMember(Exception):
 
 
 class Archiver:
-    """The shipments to one store. The methods raise RequorumError."""
+    """The shipments to one store. The methods raise RequorumError.
 
-    def __init__(self, access: ClusterAccess, store: Store, recipients: Sequence[str], take_base: TakeBase) -> None:
+    If it is ``following``, it may wait for another machine's backup.
+    """
+
+    def __init__(
+        self, access: ClusterAccess, store: Store, recipients: Sequence[str], take_base: TakeBase, *, following: bool
+    ) -> None:
         self._access, self._store, self._recipients, self._take_base = access, store, recipients, take_base
         self._cluster = access.inventory.backup_name
         self._members: list[Member] = []
         self._position: _Position | None = None
-        self._spans: list[Span] = []
-        self._backups: list[Backup] = []
-        self._recent: list[Backup] = []
-        self._rolled_back = False
-        self._listed_at = 0.0
+        self._following = following
+        self._view = StoreView(store, self._cluster)
+        self._base: Backup | None = None
         self._warnings: list[Reason] = []
         self._count = 0
 
-    def reconsider(self, *, members_too: bool = False) -> None:
-        """Read the store again at the next shipment, to see what other archivers and backups have added."""
-        self._position = None
-        if members_too:
-            self._members = []
+    def reconsider(self) -> None:
+        """Find the members and read the store again at the next shipment."""
+        self._members, self._position = [], None
 
     def ship(self) -> tuple[Shipped, list[Reason]]:
         """Ship every entry that is committed now."""
@@ -90,6 +97,8 @@ class Archiver:
             self._continue()
         except (_NoMember, NeedsBase) as err:
             new_base = self._begin(str(err))
+            if not self._view.listing.records and self._read_store().needs_admission:
+                self._admit()  # to record the first timeline
         assert self._position
         self._access.connections.release_helpers(keep=self._members[0].client.host.name)
         header = self._position.header
@@ -111,60 +120,94 @@ class Archiver:
             self._members = [*members.find(self._access).sources]
         try:
             self._add()
-        except (RequorumError, _NoMember) as err:
+        except (RequorumError, _NoMember, NeedsBase) as err:
             if not known or isinstance(err, StoreError):
                 raise
             self._members, self._position = [], None  # a run may have replaced them
             self._continue()
 
     def _add(self) -> None:
-        self._position = self._position or self._resume()
+        if not (self._position and self._view.still_holds(self._base)):
+            self._position = None  # in case the store fails
+            self._position = self._resume()
         self._ship_from_any()
         before, minor = self._position.header.etcd_minor, self._minor()
         if versions.parse(before) < versions.parse(minor):  # a node's archiver sees only its own member's version
             raise NeedsBase(f"etcd was upgraded from {before} to {minor}")
-        if self._rolled_back:  # `latest` would otherwise be a backup of the cluster that was given up
-            self._take_base(self._listed_at)
-            self._rolled_back = False
 
     def _minor(self) -> str:
         """Return the cluster's version, which is that of its oldest member."""
         return versions.minor_of(min((member.version for member in self._members), key=versions.parse))
 
     def _resume(self) -> _Position:
-        """Return the end of the entries that follow the newest backup in the cluster's newest series."""
-        cluster_id = f"{self._members[0].cluster_id:x}"
-        self._listed_at = time.monotonic()
-        listed = self._store.objects(self._cluster)
-        entries = catalog.entries_in(self._store, listed)
-        self._warnings += empty_stores.observe(self._store, self._cluster, [it.id for it in entries if it.complete])
-        self._spans = layout.spans_of(layout.pieces_in(listed))
-        self._recent = selection.load_recent(entries)
-        self._backups = [it for it in self._recent if it.usable and it.manifest.cluster_id == cluster_id]
-        last_stored = max(self._recent, key=lambda backup: backup.stored, default=None)
-        self._rolled_back = last_stored is not None and last_stored.manifest.cluster_id != cluster_id
-        span = resuming.span_to_continue(self._spans, self._backups, cluster_id)
-        if hole := layout.hole_after(span, self._spans):
+        """Return the end of the entries that follow the newest backup on the cluster's timeline."""
+        found = self._read_store()
+        if not (found.base and found.span):
+            raise resuming.why_no_span(self._view.history.spans, self._cluster_id)
+        if found.needs_admission:
+            self._admit()
+        if hole := layout.hole_after(found.span, self._view.history.spans):
             self._warn(f"{hole}; they are shipped again if a member still has them")
-        return _Position(span.series, resuming.last_header(self._store, span, self._warn))
+        return _Position(found.span.series, resuming.last_header(self._store, found.span, self._warn))
+
+    @property
+    def _cluster_id(self) -> str:
+        return f"{self._members[0].cluster_id:x}"
+
+    def _read_store(self) -> recording.Position:
+        self._warnings += self._view.read()
+        found = recording.position_in(self._view.history, self._cluster_id)
+        self._base = found.base
+        return found
+
+    def _admit(self) -> None:
+        admission.require_own(self._store, self._observe(), self._access, listing=self._view.listing)
+
+    def _observe(self) -> Live:
+        member = members.query(self._members[0].client)
+        if member.cluster_id != self._members[0].cluster_id:
+            raise RequorumError(f"{member.name} is now in another cluster", hint="repeat the command")
+        return admission.observe_now(self._cluster, member)
 
     def _begin(self, cause: str) -> str:
         """Begin a new series at the newest backup if the members' WALs continue it, or else at a new one."""
-        newest = None if self._rolled_back else next(iter(self._backups), None)
-        manifest = newest.manifest if newest and all(span.series.base != newest.id for span in self._spans) else None
-        if manifest and manifest.request_id and versions.minor_of(manifest.etcd_version) == self._minor():
+        self._position = None
+        if self._view.listing.complete or self._view.history.spans:
+            self._admit()
+        if self._following and not self._base:
+            self._wait_for_backup_of_run()
+        # Archivers that find the same backup begin the same series.
+        manifest = self._base.manifest if self._base else None
+        is_spent = cause not in resuming.EXPECTED_CAUSES and any(
+            manifest and span.series.base == manifest.id and span.first <= manifest.index + 1
+            for span in self._view.history.spans
+        )
+        if manifest and manifest.last_request[1] and not is_spent:
             with contextlib.suppress(_NoMember):
-                return self._begin_at(manifest, cause)
+                if versions.minor_of(manifest.etcd_version) == self._minor():
+                    return self._begin_at(manifest, cause)
         try:
             self._require_base_useful()
-            base, self._rolled_back = self._take_base(self._listed_at), False
-            return self._begin_at(base, cause)
+            self._base = None  # so that the next round reads the store
+            return self._begin_at(self._take_base(self._view.read_at), cause)
         except _NoMember as err:
             raise RequorumError(f"no member's WAL can be archived: {err}", hint=members.SURVEY_HINT) from err
 
+    def _wait_for_backup_of_run(self) -> None:
+        """A run that builds a cluster ends with a backup. Each archiver would otherwise take one more."""
+        deadline = time.monotonic() + _RUN_SECONDS
+        while not self._base and time.monotonic() < deadline:
+            runs = [run for run in own_runs.known_to(self._members[0]) if run.record.timeline == self._cluster_id]
+            if not (runs and is_time(runs[0].record.time)) or runs[0].rolled_back:
+                return
+            if runs[0].finished and abs(time.time() - timestamp(runs[0].record.time)) > _RUN_BACKUP_SECONDS:
+                return
+            time.sleep(1)
+            self._read_store()
+
     def _require_base_useful(self) -> None:
         """Raise unless a new backup can help, because every round would otherwise take another."""
-        for backup in self._recent[:1]:
+        for backup in self._view.history.backups[:1]:
             if not backup.usable and 0 <= time.time() - backup.stored < _GRACE_SECONDS:
                 text = f"the archive needs a base, but the backup {backup.id} is unusable: {backup.copies[0].problem}"
                 raise RequorumError(text, code="backup-damaged", hint="run `requorum backup create`")
@@ -172,7 +215,7 @@ class Archiver:
 
     def _begin_at(self, base: Manifest, cause: str) -> str:
         series = Series(base.id, base.cluster_id, self._cluster)
-        anchor = Anchor(index=base.index, term=base.term, request_id=base.request_id)
+        anchor = Anchor(index=base.last_request[0], term=base.term, request_id=base.last_request[1])
         header = Header(
             timeline=base.id,
             etcd_minor=self._minor(),
@@ -190,8 +233,8 @@ class Archiver:
             self._position = None
             raise
         put_retrying(self._store, series.key(layout.STARTED), lambda: [f"{cause}\n".encode()])
-        if self._spans and cause not in resuming.EXPECTED_CAUSES:
-            until = format_time(max(span.until for span in self._spans))
+        if (spans := self._view.history.spans) and cause not in resuming.EXPECTED_CAUSES:
+            until = format_time(max(span.until for span in spans))
             self._warn(f"times between {until} and the backup {base.id} cannot be restored, because {cause}")
         return cause
 
@@ -247,11 +290,11 @@ class Archiver:
     def _ship_entries(self, member: Member, state: Sample) -> bool:
         """Ship what can be proven to be committed. Return whether that reaches the sample."""
         assert self._position
-        anchor, size = self._position.header.anchor, 0
+        reached, size = self._position.header.last, 0
         batch: list[Committed] = []
         try:
             for entry in self._new_entries(member, state):
-                if size >= BATCH_BYTES and batch[-1].number >= anchor.index:
+                if size >= BATCH_BYTES and batch[-1].number >= reached:
                     self._write(member, batch, state)
                     batch, size = [], 0
                 batch.append(entry)
@@ -276,7 +319,7 @@ class Archiver:
         try:
             yield next(entries)
         except Lacking:  # the WAL begins just before the base
-            entries = source.entries(member, state, header.anchor, header.last)
+            entries = source.entries(member, state, header.anchor, header.anchor.index)
         yield from entries
 
     def _write(self, member: Member, batch: Sequence[Committed], state: Sample) -> None:
@@ -300,7 +343,7 @@ class Archiver:
         elif not batch:
             return
         stored = shipments.pack(header, [entry.raw for entry in batch], self._recipients).encode()
-        put_retrying(self._store, shipments.piece_of(series, header).key, lambda: [stored])
+        self._view.put(shipments.piece_of(series, header).key, stored)
         self._position = _Position(series, header)
         self._count += len(batch)
 
@@ -309,8 +352,8 @@ class Archiver:
 
         A damaged object after the newest backup would end every replay, so a new backup is taken.
         """
-        deadline, spans, damaged = time.monotonic() + seconds, self._spans, []
-        newest_base = max((backup.manifest.index for backup in self._backups), default=0)
+        deadline, spans, damaged = time.monotonic() + seconds, self._view.history.spans, []
+        base, position = self._base, self._position
         warnings = []
         try:
             for group in itertools.takewhile(lambda _: time.monotonic() < deadline, upkeep.groups_to_merge(spans)):
@@ -319,7 +362,8 @@ class Archiver:
             advice = "; `requorum backup prune` combines them" if isinstance(err, Denied) else ""
             text = f"could not combine the WAL archive's small files into larger ones: {err.message}{advice}"
             warnings.append(Reason(code="wal-archive-not-merged", subject=self._store.url, text=text))
-        needed = [it for it in damaged if it.piece.series == spans[-1].series and it.piece.last > newest_base]
+        ours = [it for it in damaged if position and it.piece.series == position.series]
+        needed = [it for it in ours if base and it.piece.last > base.manifest.index]
         if needed:
             try:
                 outcome = f"the new backup {self._take_base(time.monotonic()).id} does not need it"

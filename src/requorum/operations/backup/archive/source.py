@@ -3,17 +3,15 @@
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
-from pathlib import Path
 
 from requorum.backups.archive.shipments import Anchor
 from requorum.errors import RequorumError
 from requorum.etcd import versions
 from requorum.etcdfiles.wal import first_start, following
 from requorum.etcdfiles.wal.following import Committed, Lacking, Place, Report
-from requorum.etcdfiles.wal.waldir import SEGMENT_NAME
 from requorum.evidence.model import Unknown
-from requorum.hosts.system import commands, files, net
-from requorum.operations.backup import members
+from requorum.hosts.system import commands, net
+from requorum.operations.backup import members, wal_files
 from requorum.operations.backup.members import Member
 from requorum.survey.member import health
 
@@ -71,23 +69,13 @@ def _clock_lead(member: Member) -> float:
     return lead if abs(lead) > CLOCK_TOLERANCE else 0.0
 
 
-def segments(member: Member) -> list[str]:
-    """List a member's WAL. Raises RequorumError if it cannot be read."""
-    directory = Path(member.client.config.wal_dir)
-    hint = "the archiver must be able to read the member's data dir"
-    try:
-        names = [*filter(SEGMENT_NAME.match, member.client.host.call(files.list_dir, directory))]
-    except (commands.ProgramError, OSError) as err:
-        raise RequorumError(f"{member.name}: cannot list {directory}: {err}", hint=hint) from err
-    if not names:
-        raise RequorumError(f"{member.name}: {directory} has no WAL files", hint=hint)
-    return names
-
-
 def require_readable(member: Member) -> None:
     """Read a member's last committed entry. Raises Lacking or RequorumError."""
     state = sample(member)
-    next(following.committed_entries(segments(member), _reader(member), state.index, state.report), None)
+    next(
+        following.committed_entries(wal_files.segments(member), wal_files.reader(member), state.index, state.report),
+        None,
+    )
 
 
 def entries(member: Member, state: Sample, anchor: Anchor, first: int) -> Iterator[Committed]:
@@ -101,7 +89,9 @@ def entries(member: Member, state: Sample, anchor: Anchor, first: int) -> Iterat
     if first == anchor.index and anchor.member == f"{member.id:x}" and anchor.segment:
         places.insert(0, Place(anchor.segment, anchor.offset))
     for place in places:
-        rest = following.committed_entries(segments(member), _reader(member), first, state.report, place)
+        rest = following.committed_entries(
+            wal_files.segments(member), wal_files.reader(member), first, state.report, place
+        )
         try:
             found = _up_to_anchor(rest, anchor)
         except Lacking:
@@ -123,16 +113,3 @@ def _up_to_anchor(rest: Iterator[Committed], anchor: Anchor) -> list[Committed]:
                 raise Diverged(f"has another request than the archive in entry {anchor.index}")
             return found
     raise Lacking(f"does not show that entry {anchor.index} is committed")
-
-
-def _reader(member: Member) -> following.ReadRange:
-    def read(name: str, offset: int, size: int) -> bytes:
-        path = Path(member.client.config.wal_dir, name)
-        try:
-            return member.client.host.call(files.read_range, path, offset, size)
-        except FileNotFoundError:
-            raise Lacking(f"no longer has {name}") from None
-        except OSError as err:
-            raise RequorumError(f"{member.name}: cannot read {path}: {err.strerror or err}") from err
-
-    return read

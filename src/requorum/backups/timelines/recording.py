@@ -1,0 +1,245 @@
+"""Admit a serving cluster to a store, and record there what has happened to it.
+
+Invariants:
+- A cluster that has diverged from the store gets a timeline only through a run, or because the operator accepts it.
+- A record says that a timeline follows others only if its cluster serves when the record is written.
+"""
+
+import contextlib
+import hashlib
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from requorum.backups import catalog
+from requorum.backups.archive.layout import Span
+from requorum.backups.manifest import Manifest, format_time, timestamp
+from requorum.backups.selection import Backup
+from requorum.backups.stores.base import Store, StoreError
+from requorum.backups.timelines import records
+from requorum.backups.timelines.continuity import (
+    Live,
+    Run,
+    divergence,
+    has_same_addresses,
+    last_request,
+    last_span,
+    recorded_wipe,
+)
+from requorum.backups.timelines.history import History, read_history
+from requorum.backups.timelines.lineage import Lineage
+from requorum.backups.timelines.listing import Listing, list_recent
+from requorum.backups.timelines.records import Fork, Record
+
+_MAX_RETURNS = 3
+"""How many wipes of one timeline are recorded. Two clusters with one name and the same addresses would take turns."""
+
+
+@dataclass(frozen=True, slots=True)
+class Admitted:
+    """The fields that place a new backup in one store's history."""
+
+    timeline: str = ""
+    reset_time: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Position:
+    """A cluster's newest usable backup in a store, and the span to extend for it.
+
+    Shipping proves that the cluster continues ``span``. ``needs_admission`` is set unless that is all there is to prove.
+    """
+
+    base: Backup | None
+    span: Span | None
+    needs_admission: bool
+
+
+class Diverged(Exception):
+    """The cluster does not continue the store's history, whose latest backup is ``backup``, if it has one."""
+
+    def __init__(self, reason: str, backup: str) -> None:
+        super().__init__(reason)
+        self.backup = backup
+
+
+def admit(store: Store, listing: Listing, live: Live, *, new_cluster: bool = False) -> Admitted:
+    """Bring a store's records up to date, so that the cluster may add to it. Raises Diverged or RequorumError."""
+    history = read_history([listing], live.rolled_back)
+    reason = divergence(history, live, last_request(store, history, live.state.cluster_id))
+    recorder = _Recorder(store, listing, history, live.state)
+    if reason and not new_cluster:
+        with contextlib.suppress(StoreError):  # the refusal matters more
+            recorder.add_runs(live.runs)
+            recorder.add_wipe()
+        raise Diverged(reason, history.backups[0].id if history.backups else "")
+    recorder.add_runs(live.runs)
+    # If this store is new, another may have the cluster that the operator has just given up.
+    if reason or (new_cluster and not history.backups):
+        return recorder.add_new_cluster()
+    return recorder.add_current(live.built_by)
+
+
+def _is_settled(history: History, cluster_id: str) -> bool:
+    """Return whether the records already show a cluster ID's timeline as the current one."""
+    lineage, timeline = history.lineage, history.lineage.accepted(cluster_id)
+    if timeline not in lineage.began or lineage.is_given_up(timeline) or lineage.successors(timeline):
+        return False
+    return not lineage.undecided and not _unordered(history, timeline, history.on_timeline(timeline)[0].manifest)
+
+
+def _unordered(history: History, timeline: str, ours: Manifest) -> set[str]:
+    """Return the timelines with backups that no record puts behind the serving cluster's yet."""
+    others = {*map(history.lineage.timeline_of, history.backups)} - {timeline} - _elsewhere(history, ours)
+    return {other for other in others if not history.lineage.outranks(timeline, other)}
+
+
+def _elsewhere(history: History, ours: Manifest) -> set[str]:
+    """Return the timelines of clusters at other addresses. They may still serve, as production does during a drill."""
+    newest = {history.lineage.timeline_of(backup): backup for backup in reversed(history.backups)}
+    return {name for name, backup in newest.items() if not has_same_addresses(ours, backup.manifest)}
+
+
+def position_in(history: History, cluster_id: str) -> Position:
+    """Return where the archiver of a cluster goes on."""
+    backups = history.on_timeline(history.lineage.accepted(cluster_id))
+    base = next((backup for backup in backups if backup.usable), None)
+    span, last = history.span_to_continue(base) if base else None, last_span(history, cluster_id)
+    is_last = span is not None and last is not None and span.last == last.last
+    return Position(base, span, needs_admission=not (is_last and _is_settled(history, cluster_id)))
+
+
+def record_runs(store: Store, cluster: str, runs: Sequence[Run]) -> None:
+    """Record runs while no cluster serves. Raises StoreError."""
+    listing = list_recent(store, cluster)
+    for record in _unrecorded(listing, read_history([listing]), runs):
+        records.write(store, cluster, record)
+
+
+def _unrecorded(listing: Listing, history: History, runs: Sequence[Run], serving: str = "") -> Iterator[Record]:
+    """Yield the records that a store lacks of its cluster's ``runs``, which are given oldest first.
+
+    They claim no order, because the store may have been away for any number of later events.
+    """
+    known = {*map(records.cluster_id_in, history.timelines), serving} - {""}
+    present = {(it.record.timeline, it.record.cause) for it in listing.records if not it.problem}
+    backups = {entry.id for entry in listing.entries}
+    for run in runs:
+        name = run.record.timeline
+        if name not in known and not (
+            run.finished and (run.record.parent in known or run.record.fork.backup in backups)
+        ):
+            continue
+        known.add(name)
+        record = _with_parent(run.record, history)
+        if name != serving and (name, record.cause) not in present:
+            yield record
+        if run.rolled_back and (name, "rollback") not in present:
+            for timeline in dict.fromkeys((history.lineage.accepted(name), name)):
+                yield replace(record, timeline=timeline, cause="rollback")
+
+
+def _with_parent(record: Record, history: History) -> Record:
+    source = history.backup(record.fork.backup)
+    parent = history.lineage.timeline_of(source) if source else history.lineage.accepted(record.parent)
+    return replace(record, parent=parent)
+
+
+class _Recorder:
+    """Writes records to a store, and adds them to its listing. The methods raise StoreError."""
+
+    def __init__(self, store: Store, listing: Listing, history: History, ours: Manifest) -> None:
+        self._store, self._listing, self._history, self._ours = store, listing, history, ours
+        self._lineage = history.lineage
+        # A slow clock must not date a record before the objects that it follows.
+        self._time = max([timestamp(ours.time), *(stored.modified for stored in listing.objects)])
+
+    def add_runs(self, runs: Sequence[Run]) -> None:
+        for record in [*_unrecorded(self._listing, self._history, runs, self._ours.cluster_id)]:
+            self._write(record)
+
+    def add_wipe(self) -> None:
+        """Record a divergence, unless the cluster is merely another one with the same name."""
+        latest = self._history.latest
+        if not latest or not has_same_addresses(self._ours, latest.manifest):
+            return
+        parent = self._lineage.timeline_of(latest)
+        wipes = [it for it in self._lineage.began.values() if (it.record.cause, it.record.parent) == ("wipe", parent)]
+        if recorded_wipe(self._history, self._ours) or len(wipes) >= _MAX_RETURNS:
+            return
+        if self._lineage.accepted(self._ours.cluster_id) in self._lineage.rolled_back:
+            return  # the rollback is about to stop it
+        # Everyone who finds this wipe gives it the same name.
+        suffix = hashlib.sha256(f"{parent} {latest.id} {len(wipes)}".encode()).hexdigest()[:8]
+        self._write(self._after_all(self._at_end(f"{self._ours.cluster_id}-w{suffix}", "wipe")))
+        catalog.write_pin(latest.copies[0].entry)  # the timers of earlier releases read no records
+
+    def add_new_cluster(self) -> Admitted:
+        moment = timestamp(self._ours.time)
+        while (name := records.name_after_reset(self._ours.cluster_id, format_time(moment))) in self._lineage.began:
+            moment += 1
+        self._write(self._after_all(self._at_end(name, "new-cluster")))
+        return Admitted(name, format_time(moment))
+
+    def add_current(self, run: Run | None) -> Admitted:
+        ours, history = self._ours, self._history
+        name = self._lineage.accepted(ours.cluster_id)
+        if self._lineage.is_given_up(name) or self._lineage.successors(name):
+            return self.add_new_cluster()  # the store has only records left
+        own, event = history.on_timeline(name), self._lineage.began.get(name)
+        if own or event:
+            for wipe in self._lineage.undecided:  # the data is back, for example because its disk was mounted
+                self._write(self._after_all(replace(wipe, cause="rollback")))
+        for successor in Lineage(self._listing.records).successors(name):  # an earlier release has rolled it back
+            self._write(replace(successor.record, cause="rollback"))
+        unordered = _unordered(history, name, ours)
+        if event is None and run:
+            self._write(self._after_all(_with_parent(run.record, history)))
+        elif event is None and unordered and not own:
+            parent = self._lineage.timeline_of(history.backups[0])
+            self._write(self._after_all(Record(timeline=name, cause="restore", parent=parent)))
+        elif event is None and (unordered or self._listing.pieces or self._listing.records):
+            # Until then, the directory has only backups, as scripts that list it expect.
+            self._write(self._after_all(Record(timeline=name, cause="start")))
+        elif event and unordered and not history.problems:  # a copy of an unreadable record would lack its content
+            self._write(replace(self._after_all(event.record), earlier=event.record.earlier))
+        return Admitted(name, self._reset_time(own[0].manifest if own else None))
+
+    def _reset_time(self, own: Manifest | None) -> str:
+        """Return the time by which earlier releases know that the cluster was replaced on purpose."""
+        if own or not self._history.backups:
+            return "" if own is None else own.reset_time if own.same_cluster(self._ours) else self._ours.time
+        ours, newest = self._ours, self._history.backups[0].manifest
+        continues = ours.same_cluster(newest) and ours.revision >= newest.revision
+        return newest.reset_time if continues and ours.cluster_id != newest.cluster_id else ours.time
+
+    def _at_end(self, name: str, cause: records.Cause) -> Record:
+        """Return the record of a timeline that began after the store's latest state."""
+        record = Record(timeline=name, cause=cause, first_revision=self._ours.revision)
+        if not (latest := self._history.latest):
+            return record
+        fork = Fork(revision=latest.manifest.revision, index=latest.manifest.index, backup=latest.id)
+        if span := self._history.span_after(latest):
+            fork = replace(fork, revision=max(span.revision, fork.revision), index=span.last)
+        return replace(record, parent=self._lineage.timeline_of(latest), fork=fork)
+
+    def _after_all(self, record: Record) -> Record:
+        """Add to a record that it follows everything in the store."""
+        listing, latest = self._listing, self._history.latest
+        timelines = {*self._history.timelines, *(it.record.timeline for it in listing.records), record.parent} - {""}
+        if record.cause != "new-cluster":
+            timelines -= _elsewhere(self._history, self._ours)
+        earlier = {*(entry.id for entry in listing.entries), *(piece.series.base for piece in listing.pieces)}
+        return replace(
+            record,
+            time=format_time(self._time),
+            kubernetes_uid=self._ours.kubernetes_uid,
+            follows=tuple(sorted(timelines - {record.timeline})),
+            earlier=tuple(sorted(earlier)[-records.MAX_EARLIER :]),
+            last_backup=latest.id if latest else "",
+        )
+
+    def _write(self, record: Record) -> None:
+        first = self._history.on_timeline(record.parent)[-1:]
+        if first and all(stored.record.timeline != record.parent for stored in self._listing.records):
+            self._write(Record(timeline=record.parent, cause="start", time=format_time(first[0].date)))
+        self._listing.records.append(records.write(self._store, self._ours.cluster, record))
