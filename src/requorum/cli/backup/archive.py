@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -49,6 +50,7 @@ def archive(
     reaches any time that it covers. The entries are always encrypted. No private key is needed here.
 
     If the archive cannot be continued, as on the first run or after a restore, the command takes a backup first.
+    A cluster that came back empty is refused, until you restore it or run `requorum backup create --new-cluster`.
 
     Exits with 3 if there are warnings, such as a gap or a failure of one of several stores, and fails if every store
     does. With --follow, it reports each failure and tries again.
@@ -78,7 +80,9 @@ def _print_changes(rounds: Iterator[BackupArchive], output: str) -> None:
     previous: dict[tuple[str, str], object] = {}
     for report in rounds:
         (shipped,) = report.stores
-        kind = shipped.error, shipped.base, shipped.member, [reason.code for reason in report.warning_reasons]
+        # A message may name an object or a revision, which differs in every round.
+        error = shipped.error and (shipped.error.code, re.sub(r"\S*[0-9]\S*", "", shipped.error.message))
+        kind = error, shipped.base, shipped.member, [reason.code for reason in report.warning_reasons]
         if previous.get((report.cluster, shipped.store)) != kind:
             _print_report(report, output)
         elif options.is_machine_readable(output):
