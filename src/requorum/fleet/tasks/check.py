@@ -40,7 +40,7 @@ def run(
         (blocked[0] if blocked else diagnosis.headline(judged)) if down else report.summary,
         details=diagnosis.problems(report.findings),
         succeeded=results.now(),
-        backup_seen=max((store.newest.time for store in stores if store.newest), default=""),
+        backup_seen=report.backups.newest.time if report.backups and report.backups.newest else "",
         archive_lag=min((it.archive_lag_seconds for it in stores if it.archive_lag_seconds is not None), default=None),
         verdict=judged.verdict.kind,
         revision=report.revision or None,
