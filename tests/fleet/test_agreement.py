@@ -9,6 +9,7 @@ import click
 import pytest
 
 from requorum.cli.registry import cli
+from requorum.fleet.workflows.table import BACKUP_UNKNOWN
 from tests.backup import recovery_site
 from tests.backup.recovery_site import new_key
 from tests.cli.process import finding_codes
@@ -157,3 +158,19 @@ def test_no_command_starts_a_cluster_that_came_back_empty_and_stopped(sites, tmp
     for words in (["check"], ["survey"], ["recover", "--yes", "--confirm", "test"], ["status"]):
         (row,) = fleet(*words)
         assert (row["down"], row["next"][0]["needs"]) == (True, "store"), row
+
+
+def test_an_unread_store_is_not_reported_as_having_no_backup(sites, tmp_path):
+    site, store, away = sites(), tmp_path / "store", tmp_path / "unmounted"
+    site.requorum.in_process = True
+    site.configure(stores=[store])
+    fleet = fleet_of(site, tmp_path, prod=site.cluster.inventory)
+    site.back_up()
+    store.rename(away)
+    report = site.requorum.json("fleet", "check", "-f", tmp_path / "fleet.yaml", code=3)
+    assert report["notes"] == [f"{BACKUP_UNKNOWN}: prod"]
+    (row,) = fleet("status")
+    assert (BACKUP_UNKNOWN in row["summary"], row["next"][0]["needs"]) == (True, "store")
+    for old, new in ((away, store), (store, away)):
+        old.rename(new)
+        assert fleet("check")[0]["overdue"] == []

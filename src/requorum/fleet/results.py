@@ -125,6 +125,8 @@ def store(records: Records, result: ClusterResult) -> ClusterResult:
         earlier = _decode(raw, result.operation, result.cluster)
         if not result.succeeded:
             result = replace(result, succeeded=earlier[-1].succeeded, backup_seen=earlier[-1].backup_seen)
+        elif result.stores_unread:
+            result = replace(result, backup_seen=max(result.backup_seen, earlier[-1].backup_seen, key=seconds))
         if result.state == "running" and earlier[0].finished:
             extra["previous"] = earlier[0]
     records.write(result.operation, result.cluster, msgspec.json.encode(msgspec.to_builtins(result) | extra))

@@ -71,6 +71,7 @@ class ClusterResult:
     - ``down``: whether no member had a leader, in a state that does not say so by itself
     - ``disks``: for a check or survey, IDs of the members' dbs that are unique until their hosts restart
     - ``cause``: for a survey, the code of the reason why members are down
+    - ``stores_unread``: for a check, whether a store was not read, and may have a newer backup than ``backup_seen``
     """
 
     schema: Literal["requorum/FleetResult/v1"] = "requorum/FleetResult/v1"
@@ -97,6 +98,7 @@ class ClusterResult:
     disks: tuple[str, ...] = ()
     next_needs: Need = ""
     cause: str = ""
+    stores_unread: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

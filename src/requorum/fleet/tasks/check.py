@@ -33,6 +33,8 @@ def run(
     blocked = diagnosis.problems([finding for finding in report.findings if finding.code in _LEFTOVERS])
     down = report.state == "critical" and diagnosis.is_down(judged)
     stores = report.backups.stores if report.backups else ()
+    invalid = bool(report.backups and report.backups.problem)
+    unread = invalid or bool(judged.survey.stores.failures) or any(store.error for store in stores)
     result = results.of_task(
         task,
         "down" if down else report.state,
@@ -42,6 +44,7 @@ def run(
         succeeded=results.now(),
         backup_seen=report.backups.newest.time if report.backups and report.backups.newest else "",
         archive_lag=min((it.archive_lag_seconds for it in stores if it.archive_lag_seconds is not None), default=None),
+        stores_unread=unread,
         verdict=judged.verdict.kind,
         revision=report.revision or None,
         disks=diagnosis.disk_ids(judged),

@@ -81,7 +81,11 @@ def _row(scope: Scope, cluster: Cluster, history: Sequence[ClusterResult]) -> Fl
         return replace(row, exit_code=errors.DONE_WITH_WARNINGS)
     last = {"check": row.last_check, "backup": row.last_backup}
     gaps = [f"no {name} for {table.age(last[name])}" if last[name] else f"no {name} yet" for name in row.overdue]
-    steps = table.suggestions(scope, replace(unknown, next_args=("fleet", row.overdue[0], cluster.name)))
+    remedy = replace(unknown, next_args=("fleet", row.overdue[0], cluster.name))
+    if "backup" in row.overdue and table.has_unread_store(row):
+        gaps[row.overdue.index("backup")] = table.BACKUP_UNKNOWN
+        remedy = replace(unknown, next_needs="store")  # a backup could go to an empty mount point
+    steps = table.suggestions(scope, remedy)
     return replace(
         row,
         state="overdue",

@@ -20,6 +20,7 @@ RANK: dict[ClusterState, int] = {state: rank for rank, state in enumerate(typing
 """The position of each state, worst first."""
 OVERDUE_PERIODS = 2
 CLOCK_SKEW_SECONDS = 900
+BACKUP_UNKNOWN = "the last backup is unknown, because a store was not read"
 _CLUSTER_FAULTS = ("failed", "no-quorum", "member-diverged", "member-db-damaged")
 _SINGLE_COMMANDS = {"check": ("check",), "backup": ("backup", "create")}
 
@@ -39,9 +40,22 @@ def report(scope: Scope, command: str, results: Iterable[ClusterResult], notes: 
         for cluster in scope.clusters
         if (own := shown[cluster.name])
     ]
-    if command == "check" and (overdue := [row.name for row in rows if "backup" in row.overdue]):
-        notes = [*notes, f"no backup in the last two periods: {abridged(overdue)}"]
+    if command == "check":
+        notes = [*notes, *_overdue_notes([row for row in rows if "backup" in row.overdue])]
     return of_rows(scope, command, rows, notes)
+
+
+def _overdue_notes(rows: Sequence[FleetRow]) -> Iterator[str]:
+    if names := [row.name for row in rows if not has_unread_store(row)]:
+        yield f"no backup in the last two periods: {abridged(names)}"
+    if names := [row.name for row in rows if has_unread_store(row)]:
+        yield f"{BACKUP_UNKNOWN}: {abridged(names)}"
+
+
+def has_unread_store(row: FleetRow) -> bool:
+    """Return whether a row's latest check could not read a store, or failed before it tried."""
+    checks = [result for result in row.results if result.operation == "check" and result.finished]
+    return bool(checks and (checks[-1].stores_unread or checks[-1].code))
 
 
 def of_rows(scope: Scope, command: str, rows: Iterable[FleetRow], notes: Iterable[str] = ()) -> FleetReport:
