@@ -174,3 +174,20 @@ def test_an_unread_store_is_not_reported_as_having_no_backup(sites, tmp_path):
     for old, new in ((away, store), (store, away)):
         old.rename(new)
         assert fleet("check")[0]["overdue"] == []
+
+
+@pytest.mark.parametrize(("rebuilt", "names"), [(True, ["away"]), (True, ["away", "store"]), (False, ["away"])])
+def test_a_recovered_row_names_a_missing_store(sites, tmp_path, rebuilt, names):
+    site = sites()
+    site.requorum.in_process = True
+    (tmp_path / "store").mkdir()
+    site.configure(stores=[tmp_path / name for name in names])
+    fleet = fleet_of(site, tmp_path, prod=site.cluster.inventory)
+    site.write()
+    site.cut()
+    source = ["--source", site.json("survey", "--verify")["verdict"]["sources"][0]["id"]] if rebuilt else []
+    fleet("recover", "prod", "--dry-run", *source)
+    (row,) = fleet("approve", "prod", "--yes", "--confirm", "prod")
+    assert (row["state"], str(tmp_path / "away") in row["summary"]) == ("recovered", True), row
+    (step,) = row["next"]
+    assert (step["argv"][2], step["needs"]) == ("backup" if rebuilt else "check", "store")

@@ -5,6 +5,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass, replace
 
 from requorum import errors
+from requorum.datafiles.files import files_of
 from requorum.errors import RequorumError
 from requorum.fleet import plans, results
 from requorum.fleet.engine import MISSING_INPUT_CODES, Records, Task
@@ -59,9 +60,11 @@ def run(
                 report = approved_run.finish(saved.proposal, task.approval, journal, cluster, operator)
         except RequorumError as err:
             return replace(_failure(task, saved, journal, err), plan=saved.summary)
+        unread = sorted(files_of(cluster.connections).stores(cluster.inventory.backups.stores).unavailable)
     # An operator may have accepted a different loss with `requorum resume`, so report the plan that actually ran.
     executed = replace(saved, proposal=replace(saved.proposal, plan=journal.plan))
-    return _success(task, executed, after_recovery.run_and_report(report, where, operator))
+    report = after_recovery.run_and_report(report, where, operator)
+    return _with_backup_problems(_success(task, executed, report), report, unread)
 
 
 def _plan_again(task: Task, err: RequorumError) -> ClusterResult:
@@ -121,3 +124,20 @@ def _success(task: Task, saved: SavedPlan, report: Recovery) -> ClusterResult:
         backup_seen=results.now() if report.backup and report.backup.manifest and not report.backup.error else "",
         plan=saved.summary,
     )
+
+
+def _with_backup_problems(result: ClusterResult, report: Recovery, unread: list[str]) -> ClusterResult:
+    """Add the problems of the backup that followed a run or, if none did, the URLs of the ``unread`` stores.
+
+    As in ``requorum recover``, they do not change the exit code.
+    """
+    if backup := report.backup:
+        problems = [f"the backup after the run failed: {backup.error.message}"] if backup.error else []
+        problems += [reason.text for reason in backup.warning_reasons if reason.code == "backup-not-stored"]
+        result = replace(result, details=(*result.details, *backup.warnings))
+    else:
+        problems = [f"cannot read the backup store {url}" for url in unread]
+    if problems and all(step.args == ("check",) for step in report.remaining):
+        needs: Need = "repair" if backup and backup.error and backup.error.code != "store-failed" else "store"
+        result = replace(result, next_args=("fleet", "backup" if backup else "check", result.cluster), next_needs=needs)
+    return replace(result, summary="; ".join([result.summary, *problems]))
