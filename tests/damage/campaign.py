@@ -7,8 +7,9 @@ damage and the "pasts": interventions made before requorum runs, such as a manua
 reproducible byte for byte, so the disks of failed cases are kept.
 
 With --faults --lab, a case is a sequence of runs on lab hosts. With --faults --stores, it is an outage with backups.
-With --field, it is an outage on lab hosts, in containers or in a StatefulSet, with a random layout. The seed of these
-is a single number. See docs/development/campaigns.md.
+With --field, it is an outage on lab hosts, in containers or in a StatefulSet, with a random layout. With --archive
+--histories, it is a series of backups, restores and disasters. The seed of these is a single number.
+See docs/development/campaigns.md.
 """
 
 import contextlib
@@ -41,6 +42,7 @@ from lab.programs import LabError
 from requorum.rehearsal import damage
 from tests.damage import archives, cases, cli_claims, draw, faults, outages, trial
 from tests.damage.faults import Faults
+from tests.damage.histories import cases as histories
 from tests.damage.sequences.draw import COMMANDS, FailureTarget, possible_steps
 from tests.damage.sequences.labs import SequenceLab
 from tests.damage.sequences.report import Sequences
@@ -231,7 +233,7 @@ class WorkerOptions:
     aim: FailureTarget | None = None
     """If set, the worker runs sequences on a lab (:mod:`tests.damage.sequences`)."""
     last: int | None = None
-    """The seed of the last sequence or outage to run."""
+    """The seed of the last sequence, outage or history to run."""
 
 
 def run_worker(options: WorkerOptions, pipe: Connection) -> None:
@@ -339,6 +341,24 @@ def run_outage_worker(options: WorkerOptions, pipe: Connection) -> None:
                 shutil.rmtree(root)
 
 
+def run_history_worker(options: WorkerOptions, pipe: Connection) -> None:
+    """Run histories of an archive until the time limit, sending each report to the parent process."""
+    with pipe, contextlib.suppress(KeyboardInterrupt):
+        cli_claims.load_modules()
+        for seed in itertools.count(options.first, options.step):
+            if time.monotonic() > options.end or (options.last is not None and seed > options.last):
+                break
+            root, kept = Path(tempfile.mkdtemp(prefix=f"requorum-campaign-{seed}-")), False
+            try:
+                report, text = histories.run_case(seed, root, options.versions)
+                kept = options.keep and report.failed
+            finally:
+                if not kept:
+                    shutil.rmtree(root, ignore_errors=True)
+            print(text + (f"    kept in {root}" if kept else ""), file=sys.stderr, flush=True)
+            pipe.send(report)
+
+
 def run_field_worker(
     selected: Iterator[field_cases.Case | field_cases.TenantCase],
     labs: dict[str, Lab],
@@ -379,7 +399,11 @@ def parse_lab_options(lab: bool, with_faults: bool, pods: bool, command: str, st
 
 
 @click.command(help=__doc__)
-@click.option("--minutes", type=float, help="Time limit (default: 10, or none for --field with --cases or --layout).")
+@click.option(
+    "--minutes",
+    type=float,
+    help="Time limit (default: 10, or none for --field or --histories with --cases or --layout).",
+)
 @click.option("--cases", "max_cases", type=int, default=0, help="Stop after this many cases.")
 @click.option("--seed", default="", help="First seed (default: random). CLUSTER.NUMBER runs a single case.")
 @click.option("--jobs", type=int, default=1, show_default=True, help="Number of clusters to test in parallel.")
@@ -394,6 +418,7 @@ def parse_lab_options(lab: bool, with_faults: bool, pods: bool, command: str, st
 @click.option("--meta-bits", is_flag=True, help="Flip each bit of the meta bucket's values, on one of three members.")
 @click.option("--salvage", is_flag=True, help="Salvage damaged dbs instead of recovering clusters.")
 @click.option("--archive", is_flag=True, help="Recover from WAL archives with holes and abandoned timelines.")
+@click.option("--histories", "with_histories", is_flag=True, help="With --archive, run series of disasters by CLI.")
 @click.option("--field", "in_field", is_flag=True, help="Follow on-call on lab hosts with random layouts. Needs root.")
 @click.option(
     "--platform",
@@ -450,6 +475,7 @@ def main(
     meta_bits: bool,
     salvage: bool,
     archive: bool,
+    with_histories: bool,
     in_field: bool,
     platform: str,
     running: tuple[str, ...],
@@ -473,6 +499,8 @@ def main(
         raise click.UsageError(
             "--salvage and --archive cannot be used with each other, --faults, --meta-bits, --past or --mode"
         )
+    if with_histories and not (archive and (seed or "0").isdecimal()):
+        raise click.UsageError("--histories needs --archive, and its --seed must be a whole number")
     if with_stores and (lab or not with_faults):
         raise click.UsageError("--stores needs --faults, and cannot be used with --lab")
     if in_field and (salvage or archive or with_faults or meta_bits or pasts or modes):
@@ -489,13 +517,14 @@ def main(
         raise click.UsageError(f"--damage {damage_kind} cannot be used with --host-fault {host_fault}")
     drawn_from = parse_platforms(platform, layouts, running, damage_kind or "", host_fault or "")
     if minutes is None:
-        minutes = math.inf if in_field and (max_cases or layouts) else 10
+        minutes = math.inf if (in_field or with_histories) and (max_cases or layouts) else 10
     aim = parse_lab_options(lab, with_faults, kubeadm, command or "", step)
     for signum in (signal.SIGTERM, signal.SIGINT):  # child processes would inherit an ignored signal
         signal.signal(signum, signal.default_int_handler)  # an interrupted campaign still prints its report
     started = time.monotonic()
     report = Salvages() if salvage else Sequences() if aim else Faults() if with_faults else Campaign()
     report = outages.Outages() if with_stores else archives.Archives() if archive else report
+    report = histories.Histories() if with_histories else report
     first, _, number = seed.partition(".")
     first_seed = int(first) if first else Random().randrange(1 << 30)
     chosen = versions or (stores.VERSIONS if salvage else etcds.VERSIONS)
@@ -512,7 +541,7 @@ def main(
         except LabError as err:
             raise click.ClickException(str(err)) from err
         report, max_cases = FieldReport(), 0
-    if (aim or with_stores) and max_cases:  # these workers stop on their own, so that exactly these seeds are used
+    if (aim or with_stores or with_histories) and max_cases:  # these workers stop on their own, at exactly this seed
         last, max_cases = first_seed + max_cases - 1, 0
     print(f"seed {first_seed}", file=sys.stderr)
     context = multiprocessing.get_context("fork")
@@ -536,6 +565,8 @@ def main(
         target = run_lab_worker if aim else run_worker
         if salvage or archive:
             target = partial(run_series_worker, run_store if salvage else archives.run_cluster)
+        if with_histories:
+            target = run_history_worker
         if in_field:
             target = partial(run_field_worker, selected, labs)
         worker = context.Process(target=run_outage_worker if with_stores else target, args=(options, sender))
@@ -570,7 +601,8 @@ def main(
     report.seconds = round(time.monotonic() - started, 1)
     print(report.summary, file=sys.stderr)
     print(msgspec.json.encode(vars(report)).decode())
-    sys.exit(1 if report.failed or (in_field and any(worker.exitcode for worker in workers.values())) else 0)
+    crashed = (in_field or with_histories) and any(worker.exitcode for worker in workers.values())
+    sys.exit(1 if report.failed or crashed else 0)
 
 
 if __name__ == "__main__":
