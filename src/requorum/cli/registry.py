@@ -62,6 +62,7 @@ COMMANDS = {
         "fleet check": ("fleet", "Check every cluster, and list the worst first."),
         "fleet survey": ("fleet", "Read every cluster's disks, and show each verdict."),
         "fleet backup": ("fleet", "Take, test and store a backup of every cluster."),
+        "fleet archive": ("fleet", "Ship every cluster's new writes to its WAL archive."),
         "fleet recover": ("fleet", "Start the clusters that lose nothing; plan the others."),
         "fleet approve": ("fleet", "Run the plan that was saved for one cluster."),
         "fleet status": ("fleet", "Show the latest results, and what is overdue."),

@@ -133,6 +133,20 @@ def store(records: Records, result: ClusterResult) -> ClusterResult:
     return result
 
 
+def try_to_store(records: Records, result: ClusterResult) -> ClusterResult:
+    """Save a result and return it. If that fails, return it with a warning."""
+    try:
+        return store(records, result)
+    except errors.RequorumError as err:
+        unsaved = replace(
+            result,
+            state="warning" if result.state == "ok" else result.state,
+            exit_code=result.exit_code or errors.DONE_WITH_WARNINGS,
+            summary=f"{result.summary}; this result was not saved: {err.message}",
+        )
+        return bounded(unsaved)
+
+
 def bounded(result: ClusterResult) -> ClusterResult:
     """Limit the text of a result, which may come from a host, to short printable lines."""
     details = result.details

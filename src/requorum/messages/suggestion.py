@@ -23,7 +23,7 @@ _KEEP_DATA = {
     *("check", "diff", "evidence", "extract", "fence", "harden", "help", "history", "hooks", "init", "inspect"),
     *("member", "plan", "rebuild", "rehearse", "rollback", "runs", "salvage", "shutdown", "startup", "status"),
     *("survey", "backup create", "backup archive", "backup list", "backup show", "backup verify"),
-    *("fleet check", "fleet recover", "fleet status", "fleet survey"),
+    *("fleet archive", "fleet check", "fleet recover", "fleet status", "fleet survey"),
 }
 """The commands that refuse to lose data. Any other is assumed to be able to."""
 _ALLOW_LOSS = {"--discard-writes", "--force", "--prune", "--source", "--undo"}

@@ -7,7 +7,7 @@ from requorum.messages.suggestion import Need, Suggestion
 
 __all__ = ["Approval", "ClusterResult", "ClusterState", "FleetReport", "FleetRow", "Operation", "PlanSummary"]
 
-Operation = Literal["check", "survey", "backup", "plan", "recover"]
+Operation = Literal["check", "survey", "backup", "plan", "recover", "archive"]
 ClusterState = Literal[
     "unfinished",  # a run stopped partway
     "failed",

@@ -7,7 +7,7 @@ from requorum.cli.fleet import init, job, recover, schedule, sweep
 
 @click.group(
     commands=[
-        *(init.init, sweep.check, sweep.survey, sweep.backup, sweep.status),
+        *(init.init, sweep.check, sweep.survey, sweep.backup, sweep.archive, sweep.status),
         *(recover.recover, recover.approve, schedule.schedule, schedule.manifests, job.job),
     ]
 )

@@ -12,7 +12,7 @@ from requorum.cli.backup import options as backup_options
 
 
 @click.command(hidden=True)
-@click.argument("operation", type=click.Choice(["check", "survey", "backup", "plan", "recover"]))
+@click.argument("operation", type=click.Choice(["check", "survey", "backup", "plan", "recover", "archive"]))
 @click.option("--fleet-name", required=True, metavar="NAME", help="The name of the fleet.")
 @click.option("--namespace", required=True, metavar="NAME", help="The namespace of the fleet's records.")
 @click.option("--name", required=True, metavar="NAME", help="The cluster's name in the fleet.")
@@ -50,6 +50,7 @@ def job(
     recovering = fields["operation"] == "recover"
     signal.signal(signal.SIGTERM, (lambda *_: stopping.set()) if recovering else signal.default_int_handler)
 
+    from requorum.cli.fleet import output
     from requorum.cli.terminal import console
     from requorum.fleet.engine import Task
     from requorum.fleet.jobs import pod
@@ -65,6 +66,5 @@ def job(
     backup = backup_options.pop_choices(fields)
     task = Task(cluster=cluster, approval=approval, choices=choices if replan else None, backup=backup, **fields)
     result = pod.run(fleet_name, namespace, task, lambda text: console.print_lines(text, err=True), stopping.is_set)
-    hint = [f"hint: {result.hint}"] if result.hint else []
-    console.print_lines(*result.details, f"{name}: {result.state}: {result.summary}", *hint)
+    output.print_result(result)
     return pod.exit_code(result)

@@ -85,8 +85,8 @@ _stores = click.option(
     type=backup_options.STORE_URL,
     metavar="URL",
     multiple=True,
-    help="A backup store to read besides each inventory's, or for `fleet backup` to write instead: a directory, "
-    "HOST:/PATH or s3://BUCKET/PREFIX. Can be repeated.",
+    help="A backup store to read besides each inventory's, or for `fleet backup` and `fleet archive` to write "
+    "instead: a directory, HOST:/PATH or s3://BUCKET/PREFIX. Can be repeated.",
 )
 no_wait = click.option(
     "--no-wait", is_flag=True, help="Create the Jobs, and exit without their results. Kubernetes engine only."

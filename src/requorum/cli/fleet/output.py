@@ -12,7 +12,7 @@ from requorum.fleet.engine import Scope
 from requorum.fleet.model import Cluster
 from requorum.messages.long_lists import abridged
 from requorum.messages.phrases import format_count, format_duration
-from requorum.reports.fleet import FleetReport, FleetRow
+from requorum.reports.fleet import ClusterResult, FleetReport, FleetRow
 
 _SCREEN_ROWS = 20
 """The number of rows after which a terminal omits the clusters that are ok."""
@@ -75,6 +75,13 @@ def print_table(report: FleetReport, *, wide: bool) -> None:
     screen.print(console.styled((totals, "bold")))
     if len(states) > _SCREEN_ROWS and report.exit_code:  # the first rows may have scrolled away
         screen.print(f"{states[0]}: {abridged([row.name for row in report.clusters if row.state == states[0]])}")
+
+
+def print_result(result: ClusterResult) -> None:
+    """Print one result as lines of a log."""
+    details = (detail for detail in result.details if detail not in result.summary)
+    hint = [f"hint: {result.hint}"] if result.hint else []
+    console.print_lines(*details, f"{result.cluster}: {result.state}: {result.summary}", *hint)
 
 
 def print_preview(report: FleetReport) -> None:

@@ -15,6 +15,7 @@ _VERBS = {
     "check": "checking",
     "survey": "surveying",
     "backup": "backing up",
+    "archive": "archiving",
     "plan": "planning for",
     "recover": "recovering",
 }

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 Values = Mapping[str, Any]
 """The values of a command's options from :mod:`.options`, by parameter name."""
 
-_KUBERNETES_ONLY = ("--kubeconfig", "--context", "--namespace", "--image", "--no-wait")
+KUBERNETES_ONLY = ("--kubeconfig", "--context", "--namespace", "--image", "--no-wait")
 _LOCAL_ONLY = (
     "--user",
     "--private-key",
@@ -55,9 +55,14 @@ def select(values: Values) -> tuple[Fleet, tuple[Cluster, ...]]:
     return _select(fleet_file.load(values["fleet_path"]), values)
 
 
+def select_with_unusable(values: Values) -> tuple[Fleet, tuple[Cluster, ...]]:
+    """Load the fleet file, and return the fleet and its selected clusters, including those with an ``error``."""
+    return _select(records.with_missing(fleet_file.load(values["fleet_path"], keep_unusable=True)), values)
+
+
 def _select_usable(values: Values) -> tuple[Fleet, tuple[Cluster, ...], tuple[Cluster, ...]]:
     """Return the fleet, and the selected clusters without and with an error. If all have one, raise the first."""
-    fleet, selected = _select(records.with_missing(fleet_file.load(values["fleet_path"], keep_unusable=True)), values)
+    fleet, selected = select_with_unusable(values)
     usable = tuple(cluster for cluster in selected if not cluster.error)
     if not usable and (error := selected[0].error):
         raise error
@@ -96,7 +101,9 @@ def open_scope(values: Values, *, runs_tasks: bool = True) -> Iterator[Scope]:
         if values["engine"] == "kubernetes":
             from requorum.fleet.jobs.engine import JobEngine
 
-            _reject(_LOCAL_ONLY, "local", "omit it; Jobs get their settings from the inventories and the Secrets")
+            reject(
+                _LOCAL_ONLY, "the local engine", "omit it; Jobs get their settings from the inventories and the Secrets"
+            )
             jobs = JobEngine(
                 fleet, target(fleet, values), parallel=values.get("parallel"), wait=not values.get("no_wait")
             )
@@ -104,8 +111,8 @@ def open_scope(values: Values, *, runs_tasks: bool = True) -> Iterator[Scope]:
         else:
             from requorum.fleet.local.engine import LocalEngine
 
-            _reject(_KUBERNETES_ONLY, "Kubernetes", "add `--engine kubernetes`")
-            where = _connection(values)
+            reject(KUBERNETES_ONLY, "the Kubernetes engine", "add `--engine kubernetes`")
+            where = connection(values)
             repeated = options.source_args(stores=where.stores, ignored_checks=where.ignored_checks)
             login_args = (*options.selection_args(where), *repeated)
             if not runs_tasks:
@@ -143,15 +150,17 @@ def _error_page(values: Values) -> Iterator[None]:
         raise
 
 
-def _reject(flags: tuple[str, ...], engine: str, hint: str) -> None:
+def reject(flags: tuple[str, ...], use: str, hint: str) -> None:
+    """Raise UsageError if the command line has one of ``flags``, which apply only to ``use``."""
     context = click.get_current_context()
     for param in context.command.params:
         if context.get_parameter_source(param.name or "") is ParameterSource.COMMANDLINE:
             for flag in set(flags).intersection(param.opts):
-                raise UsageError(f"{flag} applies only to the {engine} engine", hint=hint)
+                raise UsageError(f"{flag} applies only to {use}", hint=hint)
 
 
-def _connection(values: Values) -> HostSelection:
+def connection(values: Values) -> HostSelection:
+    """Return the local engine's options for reaching hosts and stores."""
     return HostSelection(
         user=values["user"],
         key=values["private_key"],

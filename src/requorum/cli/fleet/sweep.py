@@ -1,4 +1,4 @@
-"""``requorum fleet check``, ``survey``, ``backup`` and ``status``."""
+"""``requorum fleet check``, ``survey``, ``backup``, ``archive`` and ``status``."""
 
 from typing import Any, Literal
 
@@ -61,6 +61,25 @@ def backup(**values: Any) -> int:
 
 
 @click.command()
+@options.batch("shipment", "1h")
+@click.option("--follow", is_flag=True, help="Keep running, and ship at each inventory's interval. Local engine only.")
+@options.engine
+def archive(**values: Any) -> int:
+    """Ship every cluster's new writes to its WAL archive.
+
+    Runs `requorum backup archive` on each selected cluster whose inventory sets `backups.archive`. To keep shipping,
+    run it with --follow as a service, or use `requorum fleet schedule` on a management cluster.
+
+    Exits with the code of the worst cluster. With --follow, it reports each failure and tries again.
+    """
+    if values["follow"]:
+        from requorum.cli.fleet import follow
+
+        return follow.run(values)
+    return _sweep("archive", values)
+
+
+@click.command()
 @options.selection
 @options.engine
 def status(**values: Any) -> int:
@@ -78,7 +97,7 @@ def status(**values: Any) -> int:
         return output.report(workflow.status(selected), selected, values)
 
 
-def _sweep(operation: Literal["check", "survey", "backup"], values: dict[str, Any]) -> int:
+def _sweep(operation: Literal["check", "survey", "backup", "archive"], values: dict[str, Any]) -> int:
     from requorum.cli.fleet import output, scope
     from requorum.fleet.workflows.sweep import sweep
 

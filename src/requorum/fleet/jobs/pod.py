@@ -16,6 +16,7 @@ from requorum.fleet.jobs.records import ConfigMapRecords
 from requorum.fleet.tasks.perform import perform
 from requorum.hosts.parallel import call_with_timeout
 from requorum.inventory.inventory import Inventory
+from requorum.operations.hosts import HostSelection
 from requorum.reports.fleet import ClusterResult
 from requorum.runtime.state import file_key
 
@@ -59,17 +60,10 @@ def _perform(
     api: Api, task: Task, records: Records, working: Callable[[str], None], interrupted: Callable[[], bool]
 ) -> ClusterResult:
     try:
-        where = pod_setup.prepare()
-        assert where.inventory_path
-        task = replace(task, cluster=replace(task.cluster, inventory=where.inventory_path))
-        where = replace(where, cluster=task.cluster.select)
+        task, where = _prepare(task)
         if task.operation == "recover":
             management.require_outside(task, where)
-        with contextlib.ExitStack() as stack:
-            with contextlib.suppress(errors.Unreachable):  # an API outage must not prevent a backup
-                if task.operation == "backup" and not _has_succeeded(task, records):
-                    inventory = replace(where, for_backups=True).inventory()
-                    stack.enter_context(exclusive_first_backup(api, task, inventory, working))
+        with _turn(api, task, records, where, working):
             result = perform(task, records, where, working, interrupted)
         if task.operation == "plan" and result.plan:  # a healthy management cluster gets no plan, and no refusal
             management.require_outside(task, where)
@@ -82,8 +76,28 @@ def _perform(
         raise
 
 
-def _has_succeeded(task: Task, records: Records) -> bool:
-    last = results.load(records, task.operation, task.cluster.name)
+def _prepare(task: Task) -> tuple[Task, HostSelection]:
+    where = pod_setup.prepare()
+    assert where.inventory_path
+    cluster = replace(task.cluster, inventory=where.inventory_path)
+    return replace(task, cluster=cluster), replace(where, cluster=cluster.select)
+
+
+@contextlib.contextmanager
+def _turn(
+    api: Api, task: Task, records: Records, where: HostSelection, working: Callable[[str], None]
+) -> Iterator[None]:
+    """Hold the lock for first backups, if the task may take one."""
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(errors.Unreachable):  # an API outage must not prevent a backup
+            if task.operation in ("backup", "archive") and not _has_backup(task, records):
+                inventory = replace(where, for_backups=True).inventory()
+                stack.enter_context(exclusive_first_backup(api, task, inventory, working))
+        yield
+
+
+def _has_backup(task: Task, records: Records) -> bool:
+    last = results.load(records, "backup", task.cluster.name)
     return bool(last and last.succeeded)
 
 

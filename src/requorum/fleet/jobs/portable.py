@@ -75,7 +75,7 @@ def _refusal(message: str, remedy: str) -> Refused:
 
 
 def _convert(task: Task) -> PodInventory:
-    cluster, backup = task.cluster, task.operation == "backup"
+    cluster, backup = task.cluster, task.operation in ("backup", "archive")
     selected = HostSelection(inventory_path=cluster.inventory, cluster=cluster.select, for_backups=backup).inventory()
     if any(host.etcd.in_helper for host in selected.hosts):
         raise _refusal("a fleet's Jobs cannot reach etcd in a StatefulSet or container", "put it in a fleet of its own")
@@ -89,6 +89,7 @@ def _convert(task: Task) -> PodInventory:
     hosts = (*inventory.hosts, *(host for host in inventory.workers if host.name in needed))
     if declared or task.operation == "check":
         pod.hook_keys.extend(filter(None, (_secret_key(hook, pod) for hook in selected.after_recovery.hooks)))
+    writes = task.operation == "backup" or (backup and bool(inventory.backups.archive))
     document = {
         "schema": SCHEMA,
         "cluster": inventory.cluster,
@@ -99,7 +100,7 @@ def _convert(task: Task) -> PodInventory:
         "snapshots": snapshots,
         "accepted": entries.accepted(inventory),
         hooks.KEY: [_hook(hook, pod) for hook in declared],
-        backup_section.KEY: _backups(inventory, pod, required=backup),
+        backup_section.KEY: _backups(inventory, pod, required=writes),
     }
     document = {key: value for key, value in document.items() if value}
     return replace(pod, document=document, keys=[*dict.fromkeys(pod.keys)])

@@ -31,7 +31,7 @@ def run(
         options = task.backup
         if inventory.backups.prunes and not options.stores:
             options = replace(options, prune=True)
-        with contextlib.nullcontext() if _has_backup(task, records) else _exclusive_name(inventory, options.stores):
+        with exclusive_name(task, records, inventory, options.stores):
             report = create(replace(access, inventory=inventory), options)
     return _result(task, report)
 
@@ -45,11 +45,14 @@ def _has_backup(task: Task, records: Records) -> bool:
 
 
 @contextlib.contextmanager
-def _exclusive_name(inventory: Inventory, stores: tuple[str, ...]) -> Iterator[None]:
-    """Wait for this machine's other first backups under the same name.
+def exclusive_name(task: Task, records: Records, inventory: Inventory, stores: tuple[str, ...]) -> Iterator[None]:
+    """Wait for this machine's other first backups under the same name, unless the cluster has a backup.
 
     A store refuses a second cluster under one name, but only once the first cluster's backup is complete.
     """
+    if _has_backup(task, records):
+        yield
+        return
     directory = state_directory() / "backup-locks"
     files.make_dir(directory)
     with contextlib.ExitStack() as stack:

@@ -65,7 +65,7 @@ def perform(
         result = results.crashed(task, str(err))
     except Exception as err:
         result = _bug(task, err)
-    return _save(records, replace(result, started=running.started))
+    return results.try_to_store(records, replace(result, started=running.started))
 
 
 def _require_inventory(task: Task) -> None:
@@ -90,16 +90,3 @@ def _bug(task: Task, err: Exception) -> ClusterResult:
     frames = traceback.extract_tb(err.__traceback__)[-results.MAX_DETAILS :]
     details = tuple(f"{frame.filename}:{frame.lineno} in {frame.name}" for frame in frames)
     return replace(result, code="bug", exit_code=errors.BUG, details=details)
-
-
-def _save(records: Records, result: ClusterResult) -> ClusterResult:
-    try:
-        return results.store(records, result)
-    except RequorumError as err:
-        unsaved = replace(
-            result,
-            state="warning" if result.state == "ok" else result.state,
-            exit_code=result.exit_code or errors.DONE_WITH_WARNINGS,
-            summary=f"{result.summary}; this result was not saved: {err.message}",
-        )
-        return results.bounded(unsaved)

@@ -71,7 +71,8 @@ def _row(scope: Scope, cluster: Cluster, history: Sequence[ClusterResult]) -> Fl
         summary="no result is stored",
         next_args=("fleet", "check", cluster.name),
     )
-    deciding = _deciding(history) if history else unknown
+    states = [result for result in history if result.operation != "archive"]  # a shipment does not examine health
+    deciding = _deciding(states) if states else unknown
     if deciding.next_needs == "key":  # an earlier call lacked it, but this one may have it
         deciding = replace(deciding, next_needs="")
     row = table.with_dates(table.row(scope, cluster, table.with_age(deciding), history), scope.fleet, history)
@@ -90,7 +91,7 @@ def _row(scope: Scope, cluster: Cluster, history: Sequence[ClusterResult]) -> Fl
         row,
         state="overdue",
         exit_code=errors.DONE_WITH_WARNINGS,
-        summary="; ".join([row.summary, *gaps] if history else gaps),
+        summary="; ".join([row.summary, *gaps] if states else gaps),
         next_command=steps[0].command,
         next=steps,
     )

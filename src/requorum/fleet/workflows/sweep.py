@@ -1,4 +1,4 @@
-"""Check, survey or back up the selected clusters."""
+"""Check, survey, back up or archive the selected clusters."""
 
 import time
 from dataclasses import replace
@@ -15,7 +15,7 @@ from requorum.messages.phrases import format_count, format_duration
 from requorum.procedures.choices import NO_CHOICES, Choices
 from requorum.reports.fleet import ClusterResult, FleetReport, Operation
 
-CONTINUE_SECONDS = {"check": 3600, "survey": 3600, "backup": 6 * 3600}
+CONTINUE_SECONDS = {"check": 3600, "survey": 3600, "backup": 6 * 3600, "archive": 0}
 """How long after its start an interrupted command can be continued."""
 COMPLETE_BACKUP_SECONDS = 600
 """How long a repeated command only reports the backups that a killed one completed."""

@@ -22,7 +22,7 @@ OVERDUE_PERIODS = 2
 CLOCK_SKEW_SECONDS = 900
 BACKUP_UNKNOWN = "the last backup is unknown, because a store was not read"
 _CLUSTER_FAULTS = ("failed", "no-quorum", "member-diverged", "member-db-damaged")
-_SINGLE_COMMANDS = {"check": ("check",), "backup": ("backup", "create")}
+_SINGLE_COMMANDS = {"check": ("check",), "backup": ("backup", "create"), "archive": ("check",)}
 
 
 def report(scope: Scope, command: str, results: Iterable[ClusterResult], notes: Iterable[str] = ()) -> FleetReport:
@@ -214,7 +214,7 @@ def _default_args(result: ClusterResult) -> tuple[str, ...]:
             return ("status",)
         case "unreachable":
             return ("check", "--ready")
-        case "failed" | "refused" if result.operation == "backup" and result.code in _CLUSTER_FAULTS:
+        case "failed" | "refused" if result.operation in ("backup", "archive") and result.code in _CLUSTER_FAULTS:
             return ("fleet", "check", result.cluster)
         case "refused" if result.code == "store-other-cluster":
             return ("backup", "list")
