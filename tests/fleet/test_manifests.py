@@ -5,10 +5,12 @@ from dataclasses import replace
 
 import pytest
 
+from requorum.cli.fleet.job import job as job_command
 from requorum.errors import Refused, UsageError
 from requorum.fleet.jobs import management, manifests, protocol
 from requorum.operations.hosts import HostSelection
 from requorum.reports.fleet import Approval
+from tests.backup.recovery_site import new_key
 from tests.cli.process import Requorum
 from tests.fleet.pod_inputs import fleet_of, task_for, write_inventory
 
@@ -102,3 +104,16 @@ def test_default_engine_points_to_configured_jobs(task, tmp_path):
 def test_the_platform_can_assign_the_user(task, assigned, ids):
     (job,) = manifests.for_task(fleet_of(task.cluster, assigned_user=assigned), task)
     assert job["spec"]["template"]["spec"]["securityContext"].keys() == {"runAsNonRoot", "seccompProfile", *ids}
+
+
+def test_an_archive_gets_a_deployment_if_a_pod_can_reach_its_store(tmp_path):
+    def scheduled(store):
+        backups = {"stores": [store], "recipients": [new_key(tmp_path / "key")[0][1]], "archive": {"every": "5s"}}
+        fleet = replace(fleet_of(task_for(write_inventory(tmp_path, backups=backups)).cluster), backup_every=0)
+        return manifests.scheduled(fleet, fleet.clusters, lambda _, err: skipped.append(err.code))[1:]
+
+    skipped = []
+    (deployment,) = scheduled("vault:/backups")
+    args = deployment["spec"]["template"]["spec"]["containers"][0]["args"]
+    assert job_command.make_context("job", args[2:]).params["follow"]
+    assert (scheduled("/backups"), skipped) == ([], ["not-portable"])

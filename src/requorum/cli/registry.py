@@ -66,7 +66,7 @@ COMMANDS = {
         "fleet recover": ("fleet", "Start the clusters that lose nothing; plan the others."),
         "fleet approve": ("fleet", "Run the plan that was saved for one cluster."),
         "fleet status": ("fleet", "Show the latest results, and what is overdue."),
-        "fleet schedule": ("fleet", "Create Kubernetes CronJobs for checks and backups."),
+        "fleet schedule": ("fleet", "Schedule checks, backups and archives on Kubernetes."),
         "fleet manifests": ("fleet", "Print the fleet's Kubernetes objects, for GitOps."),
     },
     "Find objects (read-only)": {

@@ -110,7 +110,7 @@ class Management:
         """
         (container,), root = pod["spec"]["containers"], self.root / pod["metadata"]["name"]
         env = {entry["name"]: entry["value"].replace("$$", "$") for entry in container["env"] if "value" in entry}
-        env[protocol.JOB_NAME_VARIABLE] = pod["metadata"]["labels"]["job-name"]
+        env[protocol.JOB_NAME_VARIABLE] = pod["metadata"]["labels"].get("job-name", "")
         env |= {protocol.ROOT_VARIABLE: str(root), "KUBECONFIG": str(self.account_kubeconfig())}
         if cluster:
             local = {"document": yaml.safe_load(cluster.inventory.read_text())}

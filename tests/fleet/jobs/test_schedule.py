@@ -1,5 +1,6 @@
 """CronJobs on a real API server follow the fleet file."""
 
+import json
 from collections import Counter
 from dataclasses import replace
 
@@ -7,11 +8,13 @@ import pytest
 
 from requorum.fleet import results
 from requorum.fleet.engine import Progress, Scope
-from requorum.fleet.jobs import namespace
+from requorum.fleet.jobs import namespace, protocol
 from requorum.fleet.jobs.tracker import Patience
 from requorum.fleet.workflows.status import status
+from tests.backup.recovery_site import new_key
 from tests.cli.process import Requorum, wait_until
-from tests.fleet.pod_inputs import write_inventory
+from tests.fleet import clusters
+from tests.fleet.pod_inputs import STORES, write_inventory
 
 pytestmark = pytest.mark.slow
 
@@ -37,7 +40,7 @@ def test_bad_inventories_keep_their_cron_jobs_and_block_no_others(kube):
     kube.fleet.clusters[0].inventory.write_text("hosts: [")
     write_inventory(kube.root / "b", backups={})
     ended = requorum("fleet", "schedule", *kube.options, code=3)
-    assert (ended.out.count("created"), ended.err.count("warning:"), len([*kube.api.list("CronJob")])) == (3, 3, 5)
+    assert (ended.out.count("created"), ended.err.count("warning:"), len([*kube.api.list("CronJob")])) == (3, 4, 5)
     assert requorum("fleet", "manifests", code=2).out == ""
 
 
@@ -62,3 +65,45 @@ def test_status_explains_a_scheduled_job_that_stores_no_result(kube):
     for batch, state, code in (("nightly", "down", 1), ("later", "ok", 0)):
         results.store(kube.records, results.of_task(kube.task(batch=batch), state, code, ""))
         assert first_row(kube).state == state
+
+
+@pytest.fixture
+def archived(kube):
+    """Give the first cluster an archive, and return its backup settings."""
+    (_, recipient), _ = new_key(kube.root / "key")
+    settings = STORES | {"recipients": [recipient], "archive": {"every": "1s"}}
+    write_inventory(kube.root / "a", backups=settings)
+    return settings
+
+
+def test_deployments_follow_the_inventories(kube, archived):
+    def changes(settings, remove=False):
+        write_inventory(kube.root / "a", backups=settings)
+        lines = namespace.apply_schedule(kube.fleet, kube.fleet.clusters, kube.target, remove=remove, skipped=print)
+        return [line.split()[1] for line in lines if line.startswith("deployment/")]
+
+    assert changes(archived) == ["created"]
+    assert changes(archived) == ["unchanged"]
+    assert changes(archived | {"archive": "a mistake"}) == []
+    assert changes(archived | {"archive": {"every": "1m"}}) == ["configured"]
+    assert changes(STORES) == ["deleted"]
+    assert changes(archived) + changes(archived, remove=True) == ["created", "deleted"]
+
+
+def test_archiver_pod_ships_and_hides_no_stuck_job(kube, archived, tmp_path, etcd_dir):
+    kube.fire_cron_job("nightly")
+    wait_until(lambda: [*kube.api.list("Pod", protocol.ARCHIVER)], "the Deployment has a pod", 120)
+    (pod,) = kube.api.list("Pod", protocol.ARCHIVER)
+    kube.set_status(pod, "Running")
+    assert first_row(kube, patience=Patience(stalled=0)).state == "failed"
+    with clusters.running(tmp_path / "real", etcd_dir, 1) as real:
+        with real.clusters["c1"].inventory.open("a") as inventory:
+            inventory.write(f"backups: {json.dumps(archived | {'stores': [str(tmp_path / 'store')]})}\n")
+        requorum, args = kube.container(pod, real.clusters["c1"])
+        requorum.start(*args)
+        try:
+            wait_until(lambda: len([*tmp_path.glob("store/*/wal/*/*.wal")]) > 1, "the pod keeps shipping", 120)
+            wait_until(lambda: results.load(kube.records, "archive", "a"), "the pod stores a result")
+        finally:
+            requorum.kill_all()
+    assert results.load(kube.records, "archive", "a").succeeded

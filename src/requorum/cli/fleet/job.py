@@ -25,6 +25,7 @@ from requorum.cli.backup import options as backup_options
 @click.option("--approved-by", default="", metavar="USER", help="Who approved the plan.")
 @click.option("--approved-at", default="", metavar="TIME", help="When the plan was approved.")
 @click.option("--replan", is_flag=True, help="Use the following options, instead of those of the saved plan.")
+@click.option("--follow", is_flag=True, help="Keep shipping the WAL archive.")
 @backup_options.choices
 @options.snapshots
 @options.seen_revision
@@ -42,6 +43,7 @@ def job(
     approved_by: str,
     approved_at: str,
     replan: bool,
+    follow: bool,
     **fields: Any,
 ) -> int:
     """Run one task of a fleet in a pod."""
@@ -53,7 +55,7 @@ def job(
     from requorum.cli.fleet import output
     from requorum.cli.terminal import console
     from requorum.fleet.engine import Task
-    from requorum.fleet.jobs import pod
+    from requorum.fleet.jobs import pod, protocol
     from requorum.fleet.model import Cluster
     from requorum.procedures.choices import Choices
     from requorum.reports.fleet import Approval
@@ -65,6 +67,10 @@ def job(
     )
     backup = backup_options.pop_choices(fields)
     task = Task(cluster=cluster, approval=approval, choices=choices if replan else None, backup=backup, **fields)
+    if follow:
+        for result in pod.follow(fleet_name, namespace, task, console.print_lines):
+            output.print_result(result)
+        return protocol.EXIT_RETRY
     result = pod.run(fleet_name, namespace, task, lambda text: console.print_lines(text, err=True), stopping.is_set)
     output.print_result(result)
     return pod.exit_code(result)

@@ -17,17 +17,19 @@ _engine = click.option("--engine", type=click.Choice(["kubernetes"]), default="k
 
 @click.command()
 @options.selection
-@click.option("--remove", is_flag=True, help="Delete the CronJobs instead. Results and backups are kept.")
+@click.option("--remove", is_flag=True, help="Delete the schedule instead. Results and backups are kept.")
 @options.management_cluster
 @_engine
 def schedule(remove: bool, **values: Any) -> int:
-    """Create Kubernetes CronJobs for checks and backups.
+    """Schedule checks, backups and archives on Kubernetes.
 
-    The periods come from `every` in the fleet file. Run the command again after you change that file or an inventory.
-    If all clusters are selected, it also deletes the CronJobs of clusters that have left the fleet. Exits with 3 if it
-    skips a CronJob, for example because of an invalid inventory. Any earlier version of that CronJob is kept.
+    Checks and backups become CronJobs, with the periods from `every` in the fleet file. Each WAL archive that an
+    inventory configures gets a Deployment. Run the command again after you change the fleet file or an inventory. If
+    all clusters are selected, it also deletes the objects of clusters that have left the fleet. Exits with 3 if it
+    skips an object, for example because of an invalid inventory. Any earlier version of that object is kept.
 
-    Without a management cluster, run `requorum fleet check` and `requorum fleet backup` from cron instead.
+    Without a management cluster, run `requorum fleet check` and `requorum fleet backup` from cron instead, and
+    `requorum fleet archive --follow` as a service.
     """
     from requorum.cli.fleet import scope
     from requorum.cli.terminal import console
@@ -56,10 +58,10 @@ def schedule(remove: bool, **values: Any) -> int:
 def manifests(output: str, **values: Any) -> int:
     """Print the fleet's Kubernetes objects, for GitOps.
 
-    Prints the namespace, the service account with its role, and the CronJobs. The output contains no secret, and the
-    command contacts no cluster. You create the Secrets that the pods mount.
+    Prints the namespace, the service account with its role, the CronJobs and the archivers' Deployments. The output
+    contains no secret, and the command contacts no cluster. You create the Secrets that the pods mount.
 
-    Exits with 3 if it omits a CronJob that cannot work, such as a backup without an ssh or S3 store.
+    Exits with 3 if it omits an object that cannot work, such as a backup without an ssh or S3 store.
     """
     from requorum.cli.fleet import scope
     from requorum.cli.render import common as render
@@ -81,13 +83,13 @@ def manifests(output: str, **values: Any) -> int:
 def _collect(lines: list[str]) -> "Skipped":
     return lambda task, err: lines.append(
         "; ".join(
-            filter(None, [f"skipped the {task.operation} CronJob of {task.cluster.name}: {err.message}", err.hint])
+            filter(None, [f"did not schedule the {task.operation} of {task.cluster.name}: {err.message}", err.hint])
         )
     )
 
 
 def _finish(notes: tuple[str, ...], skipped: list[str]) -> int:
-    """Print the fleet file's notes and the reasons for omitted CronJobs, and return the exit code."""
+    """Print the fleet file's notes and the reasons for omitted objects, and return the exit code."""
     from requorum.cli.terminal import console
 
     for line in (*(f"note: {note}" for note in notes), *(f"warning: {reason}" for reason in skipped)):

@@ -29,6 +29,7 @@ _RBAC = "apis/rbac.authorization.k8s.io/v1"
 _GROUPS = {
     "Job": "apis/batch/v1",
     "CronJob": "apis/batch/v1",
+    "Deployment": "apis/apps/v1",
     "Role": _RBAC,
     "RoleBinding": _RBAC,
     "SelfSubjectReview": "apis/authentication.k8s.io/v1",

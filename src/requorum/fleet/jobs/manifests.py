@@ -5,6 +5,7 @@ Without ``host_network``, a task's pod meets the restricted Pod Security level.
 
 import math
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from typing import Any
 
 from requorum.errors import Refused, RequorumError, UsageError
@@ -12,6 +13,7 @@ from requorum.fleet.engine import Task
 from requorum.fleet.jobs import management, portable, protocol
 from requorum.fleet.model import DAY_SECONDS, Cluster, Fleet, JobSettings
 from requorum.messages.long_lists import abridged
+from requorum.operations.hosts import HostSelection
 from requorum.reports.fleet import Operation
 from requorum.runtime.state import file_key
 
@@ -70,7 +72,12 @@ def for_task(fleet: Fleet, task: Task) -> list[Manifest]:
 
 
 def scheduled(fleet: Fleet, clusters: Iterable[Cluster], skipped: Skipped) -> list[Manifest]:
-    """Return the CronJobs for checks and backups. Each one that cannot be built is reported to ``skipped``."""
+    """Return the CronJobs for checks and backups, and the Deployments for WAL archives.
+
+    Each one that cannot be built is reported to ``skipped``.
+    """
+    from requorum.fleet.tasks import archive  # slow to import
+
     require_image(fleet)
     timing: dict[Operation, tuple[int, int]] = {"check": (fleet.check_every, 900), "backup": (fleet.backup_every, 3600)}
     objects = []
@@ -83,6 +90,12 @@ def scheduled(fleet: Fleet, clusters: Iterable[Cluster], skipped: Skipped) -> li
                 objects.append(_cron_job(fleet, task, period))
             except RequorumError as err:
                 skipped(task, err)
+        task = Task(operation="archive", cluster=cluster, batch="")
+        try:
+            if archive.stores_of(cluster, HostSelection()):
+                objects.append(_deployment(fleet, task))
+        except RequorumError as err:
+            skipped(task, err)
     return objects
 
 
@@ -121,6 +134,16 @@ def _cron_job(fleet: Fleet, task: Task, period: int) -> Manifest:
         "jobTemplate": {"metadata": _metadata(fleet, task), "spec": _job_spec(fleet, task)},
     }
     return _workload("CronJob", name, fleet, task, spec)
+
+
+def _deployment(fleet: Fleet, task: Task) -> Manifest:
+    pod = _pod_spec_of(fleet, replace(task, batch="follow")) | {"restartPolicy": "Always"}
+    pod["containers"][0]["args"].append("--follow")
+    labels = protocol.labels(fleet.name, task.cluster.name) | {protocol.ARCHIVER: "true"}
+    template = {"metadata": _metadata(fleet, task) | {"labels": labels}, "spec": pod}
+    spec = {"replicas": 1, "revisionHistoryLimit": 1, "selector": {"matchLabels": {**labels}}, "template": template}
+    name = protocol.cron_name(fleet.name, task.cluster.name, task.operation)
+    return _workload("Deployment", name, fleet, task, spec) | {"apiVersion": "apps/v1"}
 
 
 def _workload(kind: str, name: str, fleet: Fleet, task: Task, spec: Manifest) -> Manifest:

@@ -1,13 +1,15 @@
-"""Set up a fleet's namespace: check that it has what the pods need, and create, update or delete its CronJobs.
+"""Set up a fleet's namespace: check that it has what the pods need, and create, update or delete its schedule.
 
 What the operator may not read is assumed to exist.
 """
 
 from collections.abc import Sequence
+from http import HTTPStatus
 
 from requorum.errors import RequorumError, UsageError
+from requorum.fleet.engine import Task
 from requorum.fleet.jobs import manifests, protocol
-from requorum.fleet.jobs.client import Api, Object, Target, in_parallel, selector
+from requorum.fleet.jobs.client import Api, Ignoring, Object, Target, in_parallel, selector
 from requorum.fleet.model import Cluster, Fleet, key_of
 
 
@@ -43,45 +45,50 @@ def prepare(api: Api, fleet: Fleet) -> None:
 def apply_schedule(
     fleet: Fleet, clusters: Sequence[Cluster], target: Target, *, remove: bool, skipped: manifests.Skipped
 ) -> list[str]:
-    """Schedule the checks and backups of ``clusters``, or ``remove`` them. Return a line for each CronJob.
+    """Schedule the checks, backups and archives of ``clusters``, or ``remove`` them. Return a line for each object.
 
-    The CronJobs of clusters that left the fleet are deleted if the whole fleet is selected. A CronJob that cannot be
-    built is reported to ``skipped``, and any earlier version of it is kept.
+    The objects of clusters that left the fleet are deleted if the whole fleet is selected. One that cannot be built is
+    reported to ``skipped``, and any earlier version of it is kept.
     """
-    wanted = [] if remove else manifests.scheduled(fleet, clusters, skipped)
+    kept: set[str] = set()
+
+    def skip(task: Task, err: RequorumError) -> None:
+        kept.add(protocol.cron_name(fleet.name, task.cluster.name, task.operation))
+        skipped(task, err)
+
+    wanted = [] if remove else manifests.scheduled(fleet, clusters, skip)
+    kept.update(item["metadata"]["name"] for item in wanted)
+    selected, whole = {key_of(cluster.name) for cluster in clusters}, len(clusters) == len(fleet.clusters)
     with Api(target, fleet.kubernetes.namespace) as api:
         require(api)
         if wanted:
             prepare(api, fleet)
-        found = api.list("CronJob", selector(protocol.labels(fleet.name)))
-        existing = {cron_job["metadata"]["name"]: cron_job["metadata"] for cron_job in found}
+        existing = _list(api, fleet, "CronJob")
+        with Ignoring(HTTPStatus.FORBIDDEN):  # a fleet without archives needs no access to Deployments
+            existing |= _list(api, fleet, "Deployment")
+        wanted.sort(key=lambda item: item["kind"])  # a forbidden Deployment must not hold up a CronJob
         try:
-            lines = [*in_parallel(lambda cron_job: _update(api, cron_job, existing), wanted)]
-            for name in _obsolete(fleet, clusters, existing, remove=remove):
-                api.delete("CronJob", name)
-                lines.append(f"cronjob/{name} deleted")
+            lines = [*in_parallel(lambda item: _update(api, item, existing), wanted)]
+            for (kind, name), metadata in existing.items():
+                if name not in kept and (whole or metadata["labels"].get(protocol.CLUSTER) in selected):
+                    api.delete(kind, name)
+                    lines.append(f"{kind.lower()}/{name} deleted")
         except RequorumError as err:
-            err.changed = "some CronJobs may have been changed; the same command completes the rest"
+            err.changed = "some CronJobs and Deployments may have been changed; the same command completes the rest"
             raise
     return lines
 
 
-def _update(api: Api, cron_job: Object, existing: dict[str, Object]) -> str:
-    applied = api.apply(cron_job)
-    name, generation = applied["metadata"]["name"], applied["metadata"]["generation"]
-    if name not in existing:
-        return f"cronjob/{name} created"
-    change = "unchanged" if existing[name]["generation"] == generation else "configured"
-    return f"cronjob/{name} {change}{', but suspended' if applied['spec'].get('suspend') else ''}"
+def _list(api: Api, fleet: Fleet, kind: str) -> dict[tuple[str, str], Object]:
+    """Return the metadata of a fleet's objects, by kind and name."""
+    found = api.list(kind, selector(protocol.labels(fleet.name)))
+    return {(kind, item["metadata"]["name"]): item["metadata"] for item in found}
 
 
-def _obsolete(fleet: Fleet, clusters: Sequence[Cluster], existing: dict[str, Object], *, remove: bool) -> list[str]:
-    periods = {} if remove else {"check": fleet.check_every, "backup": fleet.backup_every}
-    selected = {key_of(cluster.name) for cluster in clusters}
-
-    def is_obsolete(labels: dict[str, str]) -> bool:
-        if labels.get(protocol.CLUSTER) in selected:
-            return not periods.get(labels.get(protocol.OPERATION, ""))
-        return len(clusters) == len(fleet.clusters)
-
-    return [name for name, metadata in existing.items() if is_obsolete(metadata["labels"])]
+def _update(api: Api, manifest: Object, existing: dict[tuple[str, str], Object]) -> str:
+    applied = api.apply(manifest)
+    kind, name = manifest["kind"], manifest["metadata"]["name"]
+    if (kind, name) not in existing:
+        return f"{kind.lower()}/{name} created"
+    change = "unchanged" if existing[kind, name]["generation"] == applied["metadata"]["generation"] else "configured"
+    return f"{kind.lower()}/{name} {change}{', but suspended' if applied['spec'].get('suspend') else ''}"

@@ -47,6 +47,19 @@ def run(
             return results.store(records, results.timed_out(task))
 
 
+def follow(fleet: str, namespace: str, task: Task, working: Callable[[str], None]) -> Iterator[ClusterResult]:
+    """Keep shipping a cluster's WAL archive, and yield each change of outcome. Only a failure to start ends it."""
+    from requorum.fleet.tasks import archive  # slow to import
+
+    with Api(Target(), namespace) as api:
+        records = ConfigMapRecords(api, fleet)
+        try:
+            task, where = _prepare(task)
+            yield from archive.follow(task, records, where, _turn(api, task, records, where, working), lambda: False)
+        except RequorumError as err:
+            yield outcomes.not_run(records, task, err)
+
+
 def exit_code(result: ClusterResult) -> int:
     """Return the pod's exit code. Kubernetes counts only 0 as success, so warnings and saved plans map to it."""
     if result.exit_code in (errors.DONE, errors.DONE_WITH_WARNINGS) or (result.operation == "plan" and result.plan):

@@ -10,6 +10,8 @@ from requorum.runtime.state import file_key
 ACCOUNT = CONTAINER = "requorum"
 MANAGED = {"app.kubernetes.io/name": "requorum"}
 FLEET, CLUSTER, OPERATION, BATCH = (f"requorum/{name}" for name in ("fleet", "cluster", "operation", "batch"))
+ARCHIVER = "requorum/archiver"
+"""The label of an archiver's pods. With ``OPERATION``, they would count as running tasks, and hide stuck Jobs."""
 CLUSTER_NAME, DIGEST = "requorum/cluster-name", "requorum/digest"
 """Annotations. They can be edited, so a pod reads only its arguments."""
 
@@ -42,7 +44,7 @@ def job_name(fleet: str, task: Task) -> str:
 
 
 def cron_name(fleet: str, cluster: str, operation: str) -> str:
-    """Return the name of a CronJob, which Kubernetes limits to 52 characters."""
+    """Return the name of a CronJob or Deployment. Kubernetes limits the former to 52 characters."""
     return f"{operation}-{key_of(cluster)}-{file_key(fleet)[:8]}"
 
 
