@@ -11,7 +11,7 @@ from requorum.fleet.local.records import DirectoryRecords
 from requorum.hosts.ssh.logins import SHARED_SLOTS
 from requorum.operations.hosts import HostSelection
 from tests.backup import recovery_site
-from tests.cli.process import wait_until
+from tests.cli.process import wait_until, warning_codes
 from tests.fleet.test_agreement import fleet_of
 from tests.limits import scaled_timeout
 
@@ -71,3 +71,12 @@ def test_two_clusters_cannot_begin_an_archive_under_one_name(sites, settings, tm
         site.configure(**settings)
     fleet = fleet_of(first, tmp_path, a=first.cluster.inventory, b=second.cluster.inventory, c=plain.cluster.inventory)
     assert [row["results"][0]["code"] for row in fleet("archive")] == ["store-other-cluster", "", ""]
+
+
+def test_schedule_reports_an_archive_that_never_ran(sites, settings):
+    site = sites()
+    site.requorum.in_process = True
+    site.configure(**settings | {"archive": {"every": "1h"}})
+    assert warning_codes(site.json("backup", "schedule", "--show")) == ["not-scheduled", "run-failed"]
+    site.json("backup", "archive")
+    assert warning_codes(site.json("backup", "schedule", "--show")) == ["not-scheduled"]

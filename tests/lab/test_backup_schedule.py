@@ -291,7 +291,7 @@ def test_the_nodes_archive_their_wals(world, monkeypatch):
         world.recover(*decrypt, codes=(3,))
         world.audit_writes()
         wait_for_shipment(world)
-        assert not problems(schedule(world, "--show", "--on", "node1,node2"))
+        world.wait(lambda: not problems(schedule(world, "--show", "--on", "node1,node2")), "no lag", seconds=180)
         schedule(world, "--remove", "--on", "all")
         assert not [unit for host in world.hosts for unit in (host.root / UNITS).rglob("requorum-archive*")]
 

@@ -721,7 +721,7 @@ def test_a_cron_job_takes_backups(install, tmp_path, monkeypatch):
         site.wait(lambda: verified(store) - known, "the CronJob takes a backup", 300)
         public = site.release.kubectl("get", "cronjobs,jobs,pods", "-o=json")
         assert not [secret for secret in ("hunter2-root", minio.SECRET_KEY) if secret in public]
-        assert site.json("backup", "schedule", "--show")["warnings"] == []
+        site.wait(lambda: not site.json("backup", "schedule", "--show")["warnings"], "the archive has no lag", 300)
         site.write()
         wait_for_shipment(site)
         site.json("restore", "latest", *decrypt, *site.yes)

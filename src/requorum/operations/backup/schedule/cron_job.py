@@ -124,6 +124,9 @@ class Schedule:
         if timer.archiver == "inactive":
             logs = self._kubectl.command("logs", f"deployment/{self._archiver}")
             problems.append(Reason(code="timer-inactive", text=f"the archiver is not running; see `{logs}`"))
+        elif timer.archiver == "absent" and self._inventory.backups.archive:
+            text = "the archiver's Deployment is missing; run `requorum backup schedule`"
+            problems.append(Reason(code="not-scheduled", text=text))
         if timer.state == "inactive":
             problems.append(Reason(code="timer-inactive", text=f"{timer.unit} is suspended"))
         if found[0]["metadata"].get("annotations", {}).get(_DIGEST) != self._digest():

@@ -15,9 +15,9 @@ from requorum.evidence import codec
 from requorum.hosts import activity
 from requorum.hosts.parallel import parallel_map
 from requorum.inventory.inventory import Inventory
-from requorum.messages.reasons import Reason, with_warnings
+from requorum.messages.reasons import Reason, add_warnings, with_warnings
 from requorum.operations import hosts
-from requorum.operations.backup.schedule import cron_job, machines, plan, program, status
+from requorum.operations.backup.schedule import archive_health, cron_job, machines, plan, program, status
 from requorum.operations.backup.schedule.machines import Machine
 from requorum.operations.backup.schedule.plan import Installation, ScheduleOptions
 from requorum.operations.hosts import ClusterAccess, HostSelection
@@ -58,9 +58,9 @@ def install(at: HostSelection, options: ScheduleOptions) -> BackupSchedule:
 
 
 def show(at: HostSelection, on: Sequence[str] = ()) -> BackupSchedule:
-    """Report the timers, and warn about those that are stopped, failing or out of date."""
+    """Report the timers, and warn about those that are stopped, failing or out of date, and about a stalled archive."""
     if schedule := _cron_job(at, on):
-        return schedule.show()
+        return _with_archive(schedule.show(), at, on)
     with _open(at) as access:
         inventory = access.inventory
         report = _on_each(inventory, machines.select(access, on), lambda machine: _show(machine, inventory))
@@ -70,7 +70,30 @@ def show(at: HostSelection, on: Sequence[str] = ()) -> BackupSchedule:
     if all(timer.state == "absent" for timer in report.timers):
         elsewhere = "omit `--on` to check this machine" if on else "add `--on all` to check the nodes"
         warnings.append(Reason(code="not-scheduled", text=f"no timer for {report.cluster} was found; {elsewhere}"))
-    return with_warnings(report, warnings)
+    return _with_archive(with_warnings(report, warnings), at, on)
+
+
+def _with_archive(report: BackupSchedule, at: HostSelection, on: Sequence[str]) -> BackupSchedule:
+    """Add what the stores show about each cluster's archive. A service can be active without shipping anything."""
+    if not replace(at, cluster="").inventory().backups.archive:
+        return report
+    unknown: list[str] = []
+    for selection in hosts.select_clusters(replace(at, cluster=hosts.ALL, mention_others=False)):
+        try:
+            with hosts.open_cluster(selection) as access:
+                backups = archive_health.read(access)
+        except RequorumError as err:
+            unknown.append(err.message)
+            continue
+        if backups:
+            on_nodes = [it for it in backups.stores if on and it.store.startswith("/") and not it.newest]
+            unknown += [f"{it.store} may exist only on the nodes" for it in on_nodes]
+            unknown += [f"{it.store}: {it.error}" for it in backups.stores if it.error]
+            backups = replace(backups, stores=tuple(it for it in backups.stores if it not in on_nodes))
+        for finding in archive_health.problems(backups, access.inventory):
+            text, stalled = f"{access.inventory.backup_name}: {finding.text}", finding.code == "wal-archive-stalled"
+            report = add_warnings(report, Reason(code="run-failed" if stalled else "settings-changed", text=text))
+    return replace(report, notes=tuple(f"the WAL archive was not checked: {text}" for text in dict.fromkeys(unknown)))
 
 
 def remove(at: HostSelection, on: Sequence[str] = (), *, dry_run: bool = False) -> BackupSchedule:
@@ -244,6 +267,8 @@ def _show(machine: Machine, inventory: Inventory) -> Result:
         problems += status.archiver_problems(machine, paths)
     elif timer.archiver == "inactive":
         problems.append(Reason(code="timer-inactive", text=f"{machine.name}: the archiver is stopped; {repair}"))
+    elif inventory.backups.archive and timer.state != "absent":
+        problems.append(Reason(code="not-scheduled", text=f"{machine.name}: no archiver is installed; {repair}"))
     if timer.state == "inactive":
         text = f"{machine.name}: the timer is stopped, disabled or incomplete; {repair}"
         problems.append(Reason(code="timer-inactive", text=text))
