@@ -9,7 +9,10 @@ import pytest
 
 from requorum.backups.schedule import environment, node_files, units
 from requorum.deployments import envfile
+from requorum.hosts.connection import LocalConnection
 from requorum.inventory.find import open_inventory
+from requorum.operations.backup.schedule import machines, plan
+from tests.backup.recovery_site import new_key
 from tests.cli.process import Requorum
 
 
@@ -81,3 +84,19 @@ def test_dry_run_prints_the_units_but_no_secret(tmp_path, output):
 def test_schedule_that_cannot_work_is_rejected(tmp_path, backups, flags):
     requorum = Requorum(tmp_path, in_process=True)
     requorum("backup", "schedule", "--dry-run", "-i", write(tmp_path, backups), *flags.split(), code=2)
+
+
+@pytest.mark.parametrize("named", [True, False])
+def test_a_changed_recipients_file_makes_a_nodes_copy_outdated(tmp_path, named):
+    def with_new_key():
+        (tmp_path / "recipients.txt").write_text(new_key(tmp_path / "key")[0][1])
+        return open_inventory(write(tmp_path, "{every: 1h, recipients: [recipients.txt], archive: {every: 1m}}"))
+
+    old, new = with_new_key(), with_new_key()
+    node, paths = old.hosts[1], units.Paths(old.backup_name)
+    job = units.Job(
+        paths=paths, argv=("x",), inventory=str(paths.inventory), every=3600, phase=0, digest=plan.digest(old, node)
+    )
+    service, machine = units.service_text(job, 252), machines.Machine(LocalConnection(), node if named else None)
+    assert [*plan.changed_settings(service, old, machine)] == []
+    assert [reason.code for reason in plan.changed_settings(service, new, machine)] == ["settings-changed"]

@@ -273,12 +273,7 @@ def _show(machine: Machine, inventory: Inventory) -> Result:
         text = f"{machine.name}: the timer is stopped, disabled or incomplete; {repair}"
         problems.append(Reason(code="timer-inactive", text=text))
     elif timer.state == "active":
-        service = timer.files[0].text
-        has_copy = units.setting(service, units.INVENTORY_KEY).strip('"') == str(paths.inventory)
-        comparable = has_copy == bool(machine.node)
-        if comparable and units.setting(service, units.DIGEST_KEY) != plan.digest(inventory, machine.node):
-            text = f"{machine.name}: the timer was installed with other settings than the inventory has; {repair}"
-            problems.append(Reason(code="settings-changed", text=text))
+        problems += plan.changed_settings(timer.files[0].text, inventory, machine)
     return timer, problems
 
 

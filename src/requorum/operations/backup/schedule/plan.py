@@ -107,6 +107,20 @@ def digest(inventory: Inventory, node: Host | None) -> str:
     return file_key(str(inventory.backups.every), *at, *_writable(inventory))
 
 
+def changed_settings(service: str, inventory: Inventory, machine: Machine) -> Iterator[Reason]:
+    """Yield a problem if the unit text ``service`` was installed with other settings than the inventory has."""
+    has_copy = units.setting(service, units.INVENTORY_KEY).strip('"') == str(Paths(inventory.backup_name).inventory)
+    if has_copy == bool(machine.node):
+        current, command = {digest(inventory, machine.node)}, command_for(machine)
+    elif has_copy and not inventory.backups_only:  # this machine is one of the nodes
+        current, command = {digest(inventory, host) for host in inventory.hosts}, command_for(machine, "--on", "HOST")
+    else:
+        return
+    if units.setting(service, units.DIGEST_KEY) not in current:
+        text = f"{machine.name}: the timer was installed with other settings than the inventory has; run `{command}`"
+        yield Reason(code="settings-changed", text=text)
+
+
 def prepare(
     access: ClusterAccess, machine: Machine, options: ScheduleOptions, variables: Mapping[str, str]
 ) -> Installation:
