@@ -80,3 +80,22 @@ def test_schedule_reports_an_archive_that_never_ran(sites, settings):
     assert warning_codes(site.json("backup", "schedule", "--show")) == ["not-scheduled", "run-failed"]
     site.json("backup", "archive")
     assert warning_codes(site.json("backup", "schedule", "--show")) == ["not-scheduled"]
+
+
+def test_an_archive_that_never_ran_or_stalled_is_not_ok(sites, settings, tmp_path):
+    site = sites()
+    site.requorum.in_process = True
+    site.configure(**settings | {"archive": {"every": "1h"}})
+    fleet = fleet_of(site, tmp_path, prod=site.cluster.inventory)
+    for command in ("backup", "check", "status"):
+        (row,) = fleet(command)
+        assert (row["state"], row["archive"], row["next"][0]["argv"][2]) == ("warning", "never", "archive"), row
+    table = site.requorum("fleet", "status", "-f", tmp_path / "fleet.yaml", code=3).out
+    assert (" never " in table, "--follow -f" in table) == (True, True), table
+    assert fleet(*row["next"][0]["argv"][2:])[0]["state"] == "ok"
+    assert fleet("status")[0]["next"][0]["argv"][2] == "check"
+    (row,) = fleet("backup")
+    assert (row["state"], row["archive"]) == ("ok", "shipped")
+    site.configure(**settings)
+    wait_until(lambda: fleet("check")[0]["archive_problem"], "the archive stalls", 120)
+    assert fleet("backup")[0]["state"] == "warning"

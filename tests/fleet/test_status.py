@@ -155,3 +155,12 @@ def test_suggested_commands_select_the_same_cluster(tmp_path):
     hosts = f"-i {cluster.inventory} --cluster events -u ops"
     assert row.results[0].hint == f"run `requorum survey {hosts}`, `requorum history live {hosts}` or `requorum help`"
     assert row.summary == row.results[0].summary == row.results[0].details[0] == row.results[0].hint
+
+
+def test_a_failing_archiver_is_a_warning_until_it_ships_again(tmp_path):
+    scope = scope_of(tmp_path, "a", backup_every=0)
+    put(scope, "check", "ok", 2, archive="shipped", archive_lag=1)
+    for state, expected in (("failed", ("warning", "requorum fleet archive a")), ("ok", ("ok", ""))):
+        put(scope, "archive", state, 1)
+        (row,) = status(scope).clusters
+        assert (row.state, row.next_command) == expected

@@ -152,6 +152,7 @@ def bounded(result: ClusterResult) -> ClusterResult:
     details = result.details
     if len(details) > MAX_DETAILS:
         details = (*details[: MAX_DETAILS - 1], f"and {len(details) - MAX_DETAILS + 1} more")
+    result = replace(result, archive_problem=_line(result.archive_problem))
     return replace(result, summary=_line(result.summary), hint=_line(result.hint), details=tuple(map(_line, details)))
 
 

@@ -5,7 +5,16 @@ from typing import Literal
 
 from requorum.messages.suggestion import Need, Suggestion
 
-__all__ = ["Approval", "ClusterResult", "ClusterState", "FleetReport", "FleetRow", "Operation", "PlanSummary"]
+__all__ = [
+    "Approval",
+    "ArchiveState",
+    "ClusterResult",
+    "ClusterState",
+    "FleetReport",
+    "FleetRow",
+    "Operation",
+    "PlanSummary",
+]
 
 Operation = Literal["check", "survey", "backup", "plan", "recover", "archive"]
 ClusterState = Literal[
@@ -26,6 +35,8 @@ ClusterState = Literal[
     "ok",
 ]
 """The states of a cluster, worst first."""
+ArchiveState = Literal["", "never", "shipped", "unknown"]
+"""Whether any store has a cluster's WAL archive. It is empty if none is configured."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,7 +76,8 @@ class ClusterResult:
     - ``next_needs``: what the operator must supply or fix before that command
     - ``finished``: empty while the operation runs
     - ``succeeded``: when this operation last did its job for the cluster, in this or an earlier batch
-    - ``archive_lag``: for a check, by how many seconds the most recent store's WAL archive lagged, if there is one
+    - ``archive_lag``: for a check or backup, by how many seconds the most recent store's WAL archive lagged, if any
+    - ``archive``, ``archive_problem``: for a check or backup, the archive's state and the warning about it, if any
     - ``backup_seen``: for a check, when the newest backup that it found in the stores was taken; for a recovery,
       when it took one
     - ``down``: whether no member had a leader, in a state that does not say so by itself
@@ -99,6 +111,8 @@ class ClusterResult:
     next_needs: Need = ""
     cause: str = ""
     stores_unread: bool = False
+    archive: ArchiveState = ""
+    archive_problem: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -110,6 +124,7 @@ class FleetRow:
     - ``down``: whether the cluster is known to have no leader
     - ``needs_approval``: whether a saved plan waits for ``fleet approve``
     - ``backup_problem``: why the latest backup attempt failed, if no backup has been taken since
+    - ``archive_problem``: what is wrong with the WAL archive, such as that it has never run or has stalled
     """
 
     name: str
@@ -128,6 +143,8 @@ class FleetRow:
     needs_approval: bool = False
     backup_problem: str = ""
     next: tuple[Suggestion, ...] = ()
+    archive: ArchiveState = ""
+    archive_problem: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -22,7 +22,7 @@ _GAUGES = {
     "cluster_exit_code": ("The cluster's exit code: 0 ok, 3 warning or overdue, otherwise a failure.", (_CLUSTER,)),
     "cluster_label": ("1 for each of the cluster's labels in fleet.yaml.", (_CLUSTER, "key", "value")),
     "last_success_timestamp_seconds": ("Unix time of the last check or backup, or 0.", (_CLUSTER, "operation")),
-    "archive_lag_seconds": ("Lag of the cluster's WAL archive at its last check.", (_CLUSTER,)),
+    "archive_lag_seconds": ("Lag of the cluster's WAL archive at its last check or backup.", (_CLUSTER,)),
     "overdue": ("1 if there was no check or backup in the two periods before the report.", (_CLUSTER, "operation")),
 }
 

@@ -11,7 +11,7 @@ from requorum.cli.terminal.current_call import CallOptions
 from requorum.fleet.engine import Scope
 from requorum.fleet.model import Cluster
 from requorum.messages.long_lists import abridged
-from requorum.messages.phrases import format_count, format_duration
+from requorum.messages.phrases import format_count
 from requorum.reports.fleet import ClusterResult, FleetReport, FleetRow
 
 _SCREEN_ROWS = 20
@@ -55,10 +55,8 @@ def _complete(row: FleetRow, cluster: Cluster, scope: Scope) -> FleetRow:
         for item in row.results
     )
     command = steps[0].command if steps else ""
-    problem = complete(row.backup_problem)
-    return replace(
-        row, summary=complete(row.summary), backup_problem=problem, next=steps, next_command=command, results=results
-    )
+    row = replace(row, backup_problem=complete(row.backup_problem), archive_problem=complete(row.archive_problem))
+    return replace(row, summary=complete(row.summary), next=steps, next_command=command, results=results)
 
 
 def print_table(report: FleetReport, *, wide: bool) -> None:
@@ -101,9 +99,9 @@ def _print_table(screen: console.Screen, report: FleetReport, *, wide: bool, adv
         [text.printable(row.name), row.state, rows.age(row.last_check, report.at), rows.age(row.last_backup, report.at)]
         for row in shown
     ]
-    if any(row.archive_lag is not None for row in shown):
+    if any(map(rows.archive_lag, shown)):
         for line, row in zip(cells, shown, strict=True):
-            line.insert(len(header), "-" if row.archive_lag is None else format_duration(row.archive_lag))
+            line.insert(len(header), rows.archive_lag(row) or "-")
         header.append("archive lag")
     widths = [
         max(width for width in map(text.width, column) if width <= _MAX_CELL_COLUMNS)

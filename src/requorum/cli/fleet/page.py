@@ -132,9 +132,9 @@ def _row(row: FleetRow, report: FleetReport, ages: list[_Markup]) -> _Markup:
             "td",
             _tag("p", *_with_code(row.summary)),
             *(
-                _tag("p", "Backup: ", *_with_code(text), class_="late")
+                _tag("p", f"{label.capitalize()}: ", *_with_code(text), class_="late")
                 for label, text in rows.facts(row)
-                if label == "backup"
+                if label != "health"
             ),
             _tag("p", *_with_code(hint), class_="muted") if (hint := rows.hint(row)) else "",
             _tag("code", row.next_command) if row.next_command else "",

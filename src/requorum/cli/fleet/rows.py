@@ -55,9 +55,15 @@ def age(time: str, now: str) -> str:
     return "future" if seconds < -60 else format_duration(max(seconds, 0))
 
 
+def archive_lag(row: FleetRow) -> str:
+    """Return the lag of a row's WAL archive, "never" or "unknown". It is empty without an archive."""
+    return row.archive if row.archive_lag is None else format_duration(row.archive_lag)
+
+
 def facts(row: FleetRow) -> list[tuple[str, str]]:
-    """Return labeled lines for an outage or a failed backup that the row's state and summary do not show."""
+    """Return labeled lines for an outage, or a backup or archive problem, that the row's state and summary do not show."""
     lines = [("health", "down")] if row.down and row.state != "down" else []
+    lines += [("archive", row.archive_problem)] if row.archive_problem not in row.summary else []
     shown = row.backup_problem in row.summary
     return lines if shown else [*lines, ("backup", f"the last attempt failed: {row.backup_problem}")]
 

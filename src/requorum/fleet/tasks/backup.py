@@ -9,11 +9,13 @@ from requorum import errors
 from requorum.backups import file_names
 from requorum.fleet import results
 from requorum.fleet.engine import Records, Task
+from requorum.fleet.tasks import diagnosis
 from requorum.hosts.system import files
 from requorum.inventory.inventory import Inventory
 from requorum.messages.phrases import format_count, join_names
 from requorum.operations.backup import targets
 from requorum.operations.backup.create import create
+from requorum.operations.backup.schedule import archive_health
 from requorum.operations.hosts import HostSelection, open_cluster
 from requorum.operations.recovery_stores import default_store
 from requorum.reports.backup_create import BackupCreate
@@ -31,9 +33,12 @@ def run(
         options = task.backup
         if inventory.backups.prunes and not options.stores:
             options = replace(options, prune=True)
+        stored = None
+        with contextlib.suppress(errors.RequorumError, OSError):  # read first, because a new backup would hide the lag
+            stored = archive_health.read(replace(access, inventory=inventory))
         with exclusive_name(task, records, inventory, options.stores):
             report = create(replace(access, inventory=inventory), options)
-    return _result(task, report)
+    return diagnosis.with_archive(_result(task, report), stored, inventory)
 
 
 def _has_backup(task: Task, records: Records) -> bool:

@@ -43,12 +43,12 @@ def run(
         details=diagnosis.problems(report.findings),
         succeeded=results.now(),
         backup_seen=report.backups.newest.time if report.backups and report.backups.newest else "",
-        archive_lag=min((it.archive_lag_seconds for it in stores if it.archive_lag_seconds is not None), default=None),
         stores_unread=unread,
         verdict=judged.verdict.kind,
         revision=report.revision or None,
         disks=diagnosis.disk_ids(judged),
     )
+    result = diagnosis.with_archive(result, report.backups, access.inventory)
     steps = next_step.after_check(judged.survey, judged.verdict, report.findings, choices)
     if down and not blocked and judged.survey.stores.skipped and not steps[0].needs and steps[0].args[0] == "survey":
         return replace(result, next_args=("fleet", "survey", task.cluster.name, *choices.args))  # it reads the stores

@@ -4,11 +4,14 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from requorum import errors
+from requorum.backups.freshness import BackupFreshness
+from requorum.inventory.inventory import Inventory
 from requorum.messages.suggestion import Suggestion
+from requorum.operations.backup.schedule import archive_health
 from requorum.procedures import gates
 from requorum.procedures.choices import Choices
 from requorum.proof import next_step
-from requorum.reports.fleet import ClusterResult, ClusterState
+from requorum.reports.fleet import ArchiveState, ClusterResult, ClusterState
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.verdict import model
 from requorum.verdict.cluster import shutdown_record
@@ -72,6 +75,20 @@ def with_cause(result: ClusterResult, cause: Cause | None) -> ClusterResult:
     return replace(result, cause=cause.code, summary=f"{cause.subject}: {cause.text}; {result.summary}", hint=hint)
 
 
+def with_archive(result: ClusterResult, backups: BackupFreshness | None, inventory: Inventory) -> ClusterResult:
+    """Add what the stores show about the WAL archive. ``backups`` is None if they were not read."""
+    stores = backups.stores if backups else ()
+    lag = min((it.archive_lag_seconds for it in stores if it.archive_lag_seconds is not None), default=None)
+    if not inventory.backups.archive:
+        return replace(result, archive_lag=lag)
+    unread = result.stores_unread or not stores or any(store.error or store.gone for store in stores)
+    state: ArchiveState = "shipped" if lag is not None else "unknown" if unread else "never"
+    problem = next((finding.text for finding in archive_health.problems(backups, inventory)), "")
+    if state == "unknown" and (problem or not any(item.name == "backup-store" for item in inventory.accepted)):
+        problem = "the state of the WAL archive is unknown, because a store was not read"
+    return replace(result, archive=state, archive_lag=lag, archive_problem=problem)
+
+
 def with_next(result: ClusterResult, step: Suggestion | None) -> ClusterResult:
     """Give a result the fleet's form of a command for one cluster."""
     if step is None:
@@ -81,6 +98,8 @@ def with_next(result: ClusterResult, step: Suggestion | None) -> ClusterResult:
         args = ("survey", "--verify")  # it lists the sources
     elif args == ("backup", "create"):
         args = ("fleet", "backup", result.cluster)
+    elif args == ("backup", "archive"):
+        args = ("fleet", "archive", result.cluster)
     elif args[0] == "recover" or step.needs == "store":
         args = ("fleet", args[0], result.cluster, *args[1:])
     return replace(result, next_args=args, next_needs="" if step.needs == "choice" else step.needs)

@@ -76,6 +76,7 @@ def _row(scope: Scope, cluster: Cluster, history: Sequence[ClusterResult]) -> Fl
     if deciding.next_needs == "key":  # an earlier call lacked it, but this one may have it
         deciding = replace(deciding, next_needs="")
     row = table.with_dates(table.row(scope, cluster, table.with_age(deciding), history), scope.fleet, history)
+    row = table.with_archive(scope, row)
     if not row.overdue or RANK[row.state] < RANK["overdue"]:
         return row
     if row.state == "running":

@@ -13,7 +13,7 @@ from requorum.fleet.model import Cluster, Fleet
 from requorum.fleet.results import bounded, from_error, load_many, now, seconds
 from requorum.messages.long_lists import abridged
 from requorum.messages.phrases import format_duration
-from requorum.messages.suggestion import KEY_NEEDED, Suggestion, suggest
+from requorum.messages.suggestion import KEY_NEEDED, Need, Suggestion, suggest
 from requorum.reports.fleet import ClusterResult, ClusterState, FleetReport, FleetRow, Operation
 
 RANK: dict[ClusterState, int] = {state: rank for rank, state in enumerate(typing.get_args(ClusterState))}
@@ -40,6 +40,10 @@ def report(scope: Scope, command: str, results: Iterable[ClusterResult], notes: 
         for cluster in scope.clusters
         if (own := shown[cluster.name])
     ]
+    if command in ("check", "backup"):
+        rows = [with_archive(scope, row) for row in rows]
+    elif command == "archive":  # the last check's lag no longer applies
+        rows = [replace(row, archive_lag=None) for row in rows]
     if command == "check":
         notes = [*notes, *_overdue_notes([row for row in rows if "backup" in row.overdue])]
     return of_rows(scope, command, rows, notes)
@@ -64,6 +68,9 @@ def of_rows(scope: Scope, command: str, rows: Iterable[FleetRow], notes: Iterabl
     ordered = sorted(rows, key=lambda row: (RANK[row.state], -row.priority, row.name))
     codes = [row.exit_code for row in ordered if row.exit_code]
     ordered.sort(key=lambda row: not (row.down or row.state == "unfinished"))
+    if any(row.archive_problem and row.archive != "unknown" for row in rows):
+        service = "archive --follow` as a service" if scope.engine.name == "local" else "schedule`"
+        notes = [*notes, f"if no archiver is running, run `requorum fleet {service}"]
     return FleetReport(
         fleet=scope.fleet.name,
         command=command,
@@ -158,6 +165,32 @@ def with_dates(row: FleetRow, fleet: Fleet, history: Sequence[ClusterResult]) ->
     checks = [result for result in history if result.operation == "check" and result.finished]
     row = replace(row, archive_lag=checks[-1].archive_lag if checks else row.archive_lag)
     return replace(row, last_check=last["check"], last_backup=last["backup"], overdue=overdue, backup_problem=problem)
+
+
+def with_archive(scope: Scope, row: FleetRow) -> FleetRow:
+    """Add the latest state of the WAL archive in a row's results. With a problem, the row is at least a warning.
+
+    Only a check or backup clears a problem that it found, because one shipment does not show that more will follow.
+    """
+    step = ("fleet", "archive", row.name)
+    problem, shipped = "", False
+    for result in (result for result in row.results if result.finished):
+        if result.operation == "archive":
+            problem, shipped = result.summary if result.exit_code else problem, not result.exit_code
+        elif result.archive or (result.operation in ("check", "backup") and not result.code):
+            lag = result.archive_lag if result.archive else row.archive_lag
+            row, problem = replace(row, archive=result.archive, archive_lag=lag), result.archive_problem
+            shipped = not problem
+    replaces_step = any(item.args[:2] == step[:2] for item in row.next)
+    if problem and row.state in ("ok", "recovered"):
+        row = replace(row, state="warning", exit_code=errors.DONE_WITH_WARNINGS, summary=f"{row.summary}; {problem}")
+        replaces_step = not row.next
+    if replaces_step:
+        args = ("fleet", "check", row.name) if shipped or row.archive == "unknown" else step
+        needs: Need = "store" if row.archive == "unknown" else ""
+        steps = suggestions(scope, replace(row.results[-1], next_args=args, next_needs=needs))
+        row = replace(row, next=steps, next_command=steps[0].command)
+    return replace(row, archive_problem=problem)
 
 
 def last_success(history: Sequence[ClusterResult], operation: Operation) -> str:
