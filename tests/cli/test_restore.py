@@ -156,14 +156,15 @@ def test_count_covers_another_timeline(serving, requorum, writes, running):
 
 @etcd
 @slow
-def test_other_values_under_the_same_keys_stop_an_unattended_restore(serving, requorum):
+def test_other_values_under_the_same_keys_are_counted_in_the_preview(serving, requorum):
     live = serving()
     live.kill()
     shutil.rmtree(live.data)
     live.start()
     for key in sorted(OLD):
         live.call("/v3/kv/put", key=b64(key), value=b64("other"))
-    requorum.fails("plan-weaker", *words(live), *live.yes)
+    plan, report = requorum.json(*words(live), "--dry-run"), restore(requorum, live, code=3)
+    assert count(plan) == count(report) == (len(OLD), False)
 
 
 @etcd

@@ -111,7 +111,7 @@ def test_live_member_matches_an_earlier_db_before_and_after_compaction(tmp_path:
     def rewrite_and_compact(gateway: Gateway) -> None:
         put(gateway, "a")
         put(gateway, "b")
-        served["whole"] = live_keys.surviving_hashes(etcd_binaries, flags, revision, KEY)
+        served["whole"] = live_keys.surviving_hashes(etcd_binaries, flags, revision, KEY, with_values=True)
         compact(gateway)
         served["left"] = live_keys.surviving_hashes(etcd_binaries, flags, revision, KEY)
 

@@ -286,8 +286,12 @@ def statement(plan: Plan) -> str:
         lines.append(f"The restore discards {writes}{suffix(plan.lost_writes)}{caveat}.")
     if restore.discarded.why and not restore.discarded.exact:
         lines.append(f"The number is not exact: {restore.discarded.why[0]}.")
-    if restore.counted_to and restore.lineage.shared and not restore.lineage.unbroken:
-        lines.append("Only key names and revisions were compared. The number may rise when the disks are read in full.")
+    if restore.counted_to and restore.lineage.shared > 1 and not restore.lineage.unbroken:
+        lines.append(
+            "The data has diverged, so the bound after the fence may cover every write since revision 1."
+            if restore.lineage.diverged
+            else "A large db is compared only in part. The number may rise when the disks are read in full."
+        )
     lines.append(
         f"The revision will be bumped to {plan.least_revision}."
         if plan.bump

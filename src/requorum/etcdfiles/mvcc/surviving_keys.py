@@ -9,15 +9,17 @@ Only keyed hashes are transferred, never values. Clients do not know the hash ke
 
 import hashlib
 from dataclasses import dataclass
-from typing import Dict, Iterable, Iterator, Tuple
+from typing import Dict, Iterable, Iterator, Mapping, Tuple
 
 from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.messages import KeyValue, decode_key_value
+from requorum.etcdfiles.messages import KeyValue, decode_key_value, encode_key_value
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.protowire import WireError
 
 _HASH_BYTES = 8
+_Hashes = Dict[bytes, Tuple[int, bytes]]
+"""A revision and a hash for each etcd key."""
 
 
 @dataclass(frozen=True)
@@ -56,8 +58,8 @@ def hash_survivors(path: str, revision: int, key: str) -> bytes:
     bytes. Raises EtcdFileError if the db cannot be read or changes during the read.
     """
     hasher = hashlib.blake2b(key=bytes.fromhex(key), digest_size=_HASH_BYTES)
-    live: Dict[bytes, Tuple[int, bytes]] = {}
-    created: Dict[bytes, Tuple[int, bytes]] = {}
+    live: _Hashes = {}
+    created: _Hashes = {}
     for main, name, value, kv, tombstone in _records(path):
         if main > revision:
             if not tombstone and kv.create_revision <= revision and kv.key not in created:
@@ -66,24 +68,46 @@ def hash_survivors(path: str, revision: int, key: str) -> bytes:
             live.pop(kv.key, None)
             created.pop(kv.key, None)
         else:
-            live[kv.key] = main, _hash(hasher, b"record", name, value)
+            live[kv.key] = main, _hash(hasher, b"record", name, _hash(hasher, b"content", value))
             created[kv.key] = kv.create_revision, _hash_creation(hasher, kv)
-    return b"".join(digest for _, digest in sorted((*live.values(), *created.values())))
+    return _in_order(live, created)
 
 
-def hash_live_keys(keys: Iterable[Tuple[int, int, bytes]], revision: int, key: str) -> bytes:
-    """Hash etcd keys like :func:`hash_survivors`, but without their values.
+def hash_content(record: KeyValue, key: str) -> bytes:
+    """Hash a record as etcd's API returns it, which is without its position in a transaction."""
+    return _hash(hashlib.blake2b(key=bytes.fromhex(key), digest_size=_HASH_BYTES), b"content", encode_key_value(record))
+
+
+def hash_live_keys(
+    keys: Iterable[Tuple[int, int, bytes]], revision: int, key: str, contents: Mapping[bytes, bytes]
+) -> bytes:
+    """Hash the keys of a running member like :func:`hash_survivors`.
 
     ``keys`` yields (create revision, mod revision, name). Each name is hashed with its create revision. A key that was
-    not modified after ``revision`` gets a second hash, with its mod revision.
+    not modified after ``revision`` gets a second hash: its :func:`hash_content` from ``contents``, or else a hash with
+    its mod revision.
     """
     hasher = hashlib.blake2b(key=bytes.fromhex(key), digest_size=_HASH_BYTES)
-    hashes = []
+    changes: _Hashes = {}
+    creations: _Hashes = {}
     for created, changed, name in keys:
-        hashes.append((created, _hash(hasher, b"created", _encode_revision(created), name)))
+        creations[name] = created, _hash(hasher, b"created", _encode_revision(created), name)
         if changed <= revision:
-            hashes.append((changed, _hash_change(hasher, changed, name)))
-    return b"".join(digest for _, digest in sorted(hashes))
+            changes[name] = changed, contents.get(name) or _hash_change(hasher, changed, name)
+    return _in_order(changes, creations)
+
+
+def _in_order(changes: _Hashes, creations: _Hashes) -> bytes:
+    """Join hashes by revision. The first mismatch sets the fork point, so the hash key must not affect the order.
+
+    Changes come first, because a creation also matches if the value differs.
+    """
+    rows = [
+        (revision, rank, name, digest)
+        for rank, hashes in enumerate((changes, creations))
+        for name, (revision, digest) in hashes.items()
+    ]
+    return b"".join(row[-1] for row in sorted(rows))
 
 
 def match_survivors(path: str, revision: int, key: str, hashes: bytes, *, complete: bool = False) -> SurvivorMatch:
@@ -93,26 +117,22 @@ def match_survivors(path: str, revision: int, key: str, hashes: bytes, *, comple
     was live in the newer db at that revision. Raises EtcdFileError if the db cannot be read or changes during the read.
     """
     hasher = hashlib.blake2b(key=bytes.fromhex(key), digest_size=_HASH_BYTES)
-    live: Dict[bytes, Tuple[bytes, int, bytes, int, bytes]] = {}
+    live: Dict[bytes, Tuple[Tuple[bytes, ...], int, bytes, int]] = {}
     for main, name, value, kv, tombstone in _records(path):
         if main > revision:
             continue
         if tombstone:
             live.pop(kv.key, None)
         else:
-            record, creation = _hash(hasher, b"record", name, value), _hash_creation(hasher, kv)
-            live[kv.key] = (record, main, creation, kv.create_revision, _hash_change(hasher, main, kv.key))
-    revisions: Dict[bytes, int] = {}
-    for record, main, creation, created, change in live.values():
-        revisions[record], revisions[creation], revisions[change] = main, created, main
+            content = _hash(hasher, b"content", value)
+            forms = _hash(hasher, b"record", name, content), content, _hash_change(hasher, main, kv.key)
+            live[kv.key] = (forms, main, _hash_creation(hasher, kv), kv.create_revision)
+    revisions = {digest: main for change, main, _, _ in live.values() for digest in change}
+    revisions.update((creation, created) for _, _, creation, created in live.values())
     digests = [hashes[offset : offset + _HASH_BYTES] for offset in range(0, len(hashes), _HASH_BYTES)]
     matches, digest_set = [revisions.get(digest, 0) for digest in digests], {*digests}
-    kept = sum(
-        not digest_set.isdisjoint((record, creation, change)) for record, _, creation, _, change in live.values()
-    )
-    only_in_older = [
-        main for record, main, _, _, change in live.values() if complete and digest_set.isdisjoint((record, change))
-    ]
+    kept = sum(not digest_set.isdisjoint((*change, creation)) for change, _, creation, _ in live.values())
+    only_in_older = [main for change, main, _, _ in live.values() if complete and digest_set.isdisjoint(change)]
     missing, first_mismatch = matches.count(0), min(only_in_older, default=revision + 1)
     common = [match for match in (matches[: matches.index(0)] if missing else matches) if match < first_mismatch]
     return SurvivorMatch(

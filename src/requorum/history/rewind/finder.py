@@ -52,7 +52,7 @@ class Finder:
     """A search for one revision. ``reachable``, ``obstacles`` and ``unproven`` explain a failure.
 
     ``trusted`` names the members with a trusted db. Set ``clear`` if it is known which data is the cluster's latest.
-    The WAL archive is used if ``stored`` is given.
+    The WAL archive is used if ``stored`` is given. ``served`` is the revision at which a restore was planned, or 0.
     """
 
     def __init__(
@@ -65,8 +65,9 @@ class Finder:
         *,
         clear: bool,
         stored: StoredBackups | None = None,
+        served: int = 0,
     ) -> None:
-        self._stored = stored
+        self._stored, self._served = stored, served
         self._copies: list[WalCopy] = []
         self.survey, self.files, self.revision, self.clear = survey, files, revision, clear
         self._verdict, self._trusted = verdict, trusted
@@ -115,7 +116,7 @@ class Finder:
         fits = bool(fit and fit.confirmed)
         lineage = Lineage(shared=db.revision, unbroken=True)
         if not fits:
-            lineage = pairwise.trace_lineage(self.survey, snapshot, self._trusted, self.files)
+            lineage = pairwise.trace_lineage(self.survey, snapshot, self._trusted, self.files, self._served)
         lineage = replace(lineage, diverged=lineage.diverged and lineage.shared < self.revision)
         last = db.revision if named else min(lineage.shared, db.revision)
         lineage = replace(lineage, shared=min(lineage.shared, self.revision))
@@ -155,7 +156,7 @@ class Finder:
             route,
             rewind=replace(route.rewind, index=archive.last, kept_until=archive.complete_at),
         )
-        traced = pairwise.trace_lineage(self.survey, snapshot, self._trusted, self.files)
+        traced = pairwise.trace_lineage(self.survey, snapshot, self._trusted, self.files, self._served)
         return self._through_archive(route, archive, traced)
 
     def _through_archive(self, route: Route, archive: ArchivedWal, of_base: Lineage) -> Route:

@@ -2,7 +2,7 @@
 
 import secrets
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.datafiles.files import DataFiles
@@ -57,11 +57,12 @@ class DbFile:
 
 @dataclass(frozen=True, slots=True)
 class LiveDb:
-    """The db of a running member, which is read through etcdctl."""
+    """The db of a running member, which is read through etcdctl. With ``like_file``, it is hashed as its file would be."""
 
     name: str
     host: Connection
     member: MemberEvidence
+    like_file: bool = False
 
     def hash_keys(self, revision: int, hash_key: str) -> tuple[bytes, bool]:
         """Hash the keys that the running member had at ``revision``. Return the hashes and whether they cover every
@@ -70,8 +71,10 @@ class LiveDb:
         config, binaries = self.member.known_config, self.member.binaries
         if config is None or binaries is None:
             raise RequorumError(f"{self.name} cannot be queried: its configuration or its etcdctl was not found")
+        db = self.member.readable_db
+        compacted = db.compact_revision if db and self.like_file else 0
         return Endpoint(host=self.host, binaries=binaries, config=config).call(
-            live_keys.surviving_hashes, revision, hash_key
+            live_keys.surviving_hashes, revision, hash_key, compacted=compacted, with_values=self.like_file
         )
 
 
@@ -132,15 +135,28 @@ def _values(a: DbFile, b: DbFile | LiveDb, a_value: str, b_value: str) -> tuple[
     return MemberValue(member=a.name, value=a_value), MemberValue(member=b.name, value=b_value)
 
 
-def trace_lineage(survey: Survey, snapshot: SnapshotEvidence, trusted: Collection[str], files: DataFiles) -> Lineage:
+def trace_lineage(
+    survey: Survey, snapshot: SnapshotEvidence, trusted: Collection[str], files: DataFiles, served: int = 0
+) -> Lineage:
     """Compare a snapshot with the most advanced member that is serving or whose db is ``trusted``.
 
-    A serving member is compared by key names and revisions, and a stopped one by values too.
+    ``served`` is the revision at which the cluster was compared before it was fenced, or 0.
     """
+    members = sorted(_candidates(survey, trusted, files), key=lambda pair: -pair[0])
+    lineage = _trace(snapshot, members, files)
+    if lineage.diverged and snapshot.readable_db and 0 < served < min(members[0][0], snapshot.readable_db.revision):
+        # Only live records are compared, and clients may since have overwritten the last ones that were shared.
+        earlier = _trace(snapshot, [(min(reached, served), member) for reached, member in members], files)
+        return replace(lineage, shared=max(lineage.shared, earlier.shared))
+    return lineage
+
+
+def _trace(snapshot: SnapshotEvidence, members: list[tuple[int, DbFile | LiveDb]], files: DataFiles) -> Lineage:
+    """Compare a snapshot with the first of ``members`` that can be read, up to the revision given with it."""
     db = snapshot.readable_db
     if db is None:
         return Lineage()
-    for reached, member in sorted(_candidates(survey, trusted, files), key=lambda pair: -pair[0]):
+    for reached, member in members:
         revision, key = min(reached, db.revision), secrets.token_hex(32)
         try:
             hashes, complete = member.hash_keys(revision, key)
@@ -163,7 +179,7 @@ def _candidates(survey: Survey, trusted: Collection[str], files: DataFiles) -> l
     for member in survey.members:
         host = files.host(member.host)
         if member.status and member.status.leader:
-            candidates.append((member.status.revision, LiveDb(member.name, host, member)))
+            candidates.append((member.status.revision, LiveDb(member.name, host, member, like_file=True)))
         elif member.name in trusted and (db := member.sound_db):
             candidates.append((db.revision, DbFile(member.name, host, db)))
     return candidates

@@ -176,19 +176,26 @@ def require_reachable(survey: Survey) -> None:
         )
 
 
-def trace_snapshot(survey: Survey, verdict: Verdict, location: str, files: DataFiles) -> Lineage:
+def trace_snapshot(survey: Survey, verdict: Verdict, location: str, files: DataFiles, served: int = 0) -> Lineage:
     """Compare the snapshot of a restore with the cluster's data. Raises RequorumError if it cannot be restored."""
     snapshot = restore.usable_snapshot(survey, verdict, location)
-    return pairwise.trace_lineage(survey, snapshot, reference_members(verdict), files)
+    return pairwise.trace_lineage(survey, snapshot, reference_members(verdict), files, served)
 
 
 def finder_for(
-    survey: Survey, verdict: Verdict, revision: int, files: DataFiles, search: StoreSearch | None = None
+    survey: Survey,
+    verdict: Verdict,
+    revision: int,
+    files: DataFiles,
+    search: StoreSearch | None = None,
+    served: int = 0,
 ) -> Finder:
     """Start a search for a way back to ``revision``, which may lead through the WAL archive in the stores."""
     clear = discarded.is_clear(survey, verdict)
     stored = StoredBackups(search, files) if search else None
-    return Finder(survey, verdict, files, revision, reference_members(verdict), clear=clear, stored=stored)
+    return Finder(
+        survey, verdict, files, revision, reference_members(verdict), clear=clear, stored=stored, served=served
+    )
 
 
 def _retrace(agreed: Plan, survey: Survey, verdict: Verdict, files: DataFiles) -> tuple[Lineage | None, Route | None]:
@@ -196,10 +203,10 @@ def _retrace(agreed: Plan, survey: Survey, verdict: Verdict, files: DataFiles) -
     if (before := agreed.restore) is None:
         return None, None
     if before.at is None:
-        return trace_snapshot(survey, verdict, before.snapshot, files), None
+        return trace_snapshot(survey, verdict, before.snapshot, files, before.counted_to), None
     # The disks of a cluster that was serving are its latest data, even if a backup is ahead of them.
     judged = discarded.judge_disks(survey) if before.counted_to and before.discarded.known else verdict
-    finder = finder_for(survey, judged, before.at.revision, files, agreed.stores)
+    finder = finder_for(survey, judged, before.at.revision, files, agreed.stores, before.counted_to)
     if before.at.index:
         route = rewind.require_archived_route(finder, verdict, before.snapshot, before.at.index)[0]
         route = replace(route, rewind=replace(route.rewind, kept_until=before.at.kept_until))
