@@ -56,6 +56,11 @@ def _store_of_source(survey: Survey, source: Source) -> UserStore:
     index = db.applied_index if db else 0
     if source.pieces:
         index = source.from_index
+    surveyed = {member.name for member in survey.members} | {copy.name for copy in survey.wal_copies}
+    if source.pieces and surveyed.isdisjoint(_wal_suppliers(source)):
+        # A restore takes these entries from the WAL archive. The members' later changes are discarded.
+        store = _store_after_replay(host, db, [], index)
+        return replace(store, enabled=store.enabled or _enabled_by_other_input(survey, source, index), final=False)
     store = _store_after_replay(host, db, _replayed_wals(survey, source), index)
     if _enabled_by_other_input(survey, source, index):
         store = replace(store, enabled=True)
