@@ -26,6 +26,7 @@ from requorum.verdict.recovery.candidates import Candidate, to_source
 from requorum.verdict.recovery.snapshots import candidate_of
 
 UNCHANGED = "nothing was changed"
+COUNT_SCOPE = "the number covers only the data that is replaced, and not what any earlier wipe or restore removed"
 _NOT_FINAL = Loss(at_most=-1, exact=False, why=("clients can write until etcd is stopped",), unproven="")
 _USERS: dict[Users, str] = {
     "current": "stay as they are",
@@ -286,6 +287,8 @@ def statement(plan: Plan) -> str:
         lines.append(f"The restore discards {writes}{suffix(plan.lost_writes)}{caveat}.")
     if restore.discarded.why and not restore.discarded.exact:
         lines.append(f"The number is not exact: {restore.discarded.why[0]}.")
+    if restore.discarded.known and (restore.lineage.diverged or restore.lineage.shared == 1):
+        lines.append(f"{COUNT_SCOPE.capitalize()}.")
     if restore.counted_to and restore.lineage.shared > 1 and not restore.lineage.unbroken:
         lines.append(
             "The data has diverged, so the bound after the fence may cover every write since revision 1."

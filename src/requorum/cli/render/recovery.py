@@ -152,6 +152,8 @@ def _print_recovery(report: Recovery, *, wide: bool) -> None:
         target = f"revision {restored.at.revision}" if restored.at else restored.snapshot
         writes = discarded.describe(restored.discarded) + suffix(report.lost_writes)
         console.print_lines(f"restored {target}, and discarded {writes}")
+        if restored.discarded.at_most == 0:
+            console.print_lines(f"note: {restore.COUNT_SCOPE}")
         if not restored.set_aside:
             console.print_lines(
                 f"run {report.run} is done; the members had no data to set aside",
