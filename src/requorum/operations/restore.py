@@ -2,7 +2,7 @@
 
 import glob
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 from pathlib import Path
 
@@ -46,6 +46,18 @@ from requorum.verdict.recovery import stores
 __all__ = ["plan_restore", "restore"]
 
 _CHECKSUM_SUFFIXES = (".sha256", ".md5")
+
+
+@dataclass(frozen=True, slots=True)
+class _Request:
+    """What the operator asked for. ``snapshot`` is never a backup that requorum chose."""
+
+    snapshot: str
+    powered_off: Sequence[str]
+    without: Sequence[str]
+    seen_revision: int
+    from_other_cluster: bool
+    replace_keys: bool
 
 
 def restore(
@@ -123,15 +135,24 @@ def plan_restore(
     Raises UsageError if ``snapshot`` names several files, NoSource if it is damaged, and Refused if a safety check
     fails or ``at`` is out of reach.
     """
+    request = _Request(snapshot, powered_off, without, seen_revision, from_other_cluster, replace_keys)
     stored, at = _resolve_point(world, snapshot, powered_off, at, at_time)
+    return _plan(world, request, snapshot, stored, at)
+
+
+def _plan(
+    world: ClusterAccess, request: _Request, snapshot: str, dated: restore_backup.Choice | None, at: int | None
+) -> PlanReport:
+    """Plan the restore of ``snapshot``, or of the stored data that a time ``dated``, cut at any revision ``at``."""
+    powered_off, replace_keys = request.powered_off, request.replace_keys
     places = _snapshot_places(world)
     world = _with_snapshots(world)  # a restore surveys no snapshot but its own
-    stored = stored or restore_backup.choose(world, snapshot, powered_off)
+    stored = dated or restore_backup.choose(world, snapshot, powered_off)
     location = _locate(world, snapshot, stored, at)
     if stored:
         world = _with_snapshots(world, location)
 
-    judged, excluded = _survey(world, location, stored, powered_off, without, seen_revision)
+    judged, excluded = _survey(world, location, stored, powered_off, request.without, request.seen_revision)
     refusals.require_no_distribution(judged.survey)
     search = _store_search(world, stored)
     off = plans.expand_powered_off(world, judged.survey, powered_off)
@@ -144,27 +165,18 @@ def plan_restore(
         finder = resurvey.finder_for(judged.survey, judged.verdict, at, files_of(world.connections), search)
         route = rewind.require_route(finder, judged.verdict, location) if location else finder.from_members()
         if route is None:  # the members cannot reach the revision, so start again from a backup that can
-            return plan_restore(
-                world,
-                _require_backup(world, finder, places, search),
-                powered_off=powered_off,
-                without=without,
-                seen_revision=seen_revision,
-                at=at,
-                from_other_cluster=from_other_cluster,
-                replace_keys=replace_keys,
-            )
+            return _plan(world, request, _require_backup(world, finder, places, search), None, at)
     elif stored:
         # ``latest`` may stop at a gap in the archive, but a requested time must be reached.
-        route, archive_warnings = _archived_route(world, judged, stored, partial=at_time is None)
+        route, archive_warnings = _archived_route(world, judged, stored, partial=not dated)
 
     restored = location if stored else ""
     judged, repairs = plans.with_key_files(
         world, judged, search, excluded, restoring=True, restored=restored, replace_roots=replace_keys
     )
-    named_in_full = stored is not None and snapshot == stored.path
+    named_in_full = stored is not None and request.snapshot == stored.path
     plan = _make_plan(
-        world, judged, location, route, off, excluded, from_other_cluster=from_other_cluster or named_in_full
+        world, judged, location, route, off, excluded, from_other_cluster=request.from_other_cluster or named_in_full
     )
     if snapshot and not route:
         plan = add_warnings(plan, *_unused_wal(world, snapshot, plan, judged.survey))
