@@ -117,6 +117,15 @@ class History:
         above = [max(first, revision + 1) for first, last in self.complete if last > revision]
         return (*below[-1:], *above[:1])
 
+    def revision_by(self, index: int) -> int:
+        """Return the last revision that an entry up to ``index`` is known to have written, or 0."""
+        position = bisect_right(self._indexed, index, key=self.indexes.__getitem__)
+        return self._indexed[position - 1] if position else 0
+
+    @cached_property
+    def _indexed(self) -> list[int]:
+        return sorted(self.indexes)
+
     def skipped_after(self, revision: int) -> int | None:
         """Return the last write before ``revision`` if a restore's revision bump may have skipped ``revision``."""
         if revision >= self.bump:

@@ -3,22 +3,24 @@
 import functools
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from operator import attrgetter
 from pathlib import Path
 
+from requorum.backups.archive.points import Mark, mark_of_shipment
 from requorum.datafiles import layouts
 from requorum.datafiles.files import DataFiles, label
 from requorum.distributions import detect
-from requorum.errors import UsageError
+from requorum.errors import RequorumError, UsageError
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.replay import changes
 from requorum.etcdfiles.replay.past.stored import Stored
 from requorum.etcdfiles.replay.past.versions import INFERRED
 from requorum.etcdfiles.spans import Span, merged, span_at
 from requorum.etcdfiles.wal import waldir
+from requorum.evidence.stores import archive_path
 from requorum.history.model import History, Version
-from requorum.hosts.connection import Connection
+from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system.files import check_exists, list_dir, read_head
 
 _REVISION = attrgetter("revision")
@@ -117,7 +119,7 @@ def _complete_around(state: Stored, found: changes.Reconstruction) -> Span:
 class Files:
     """A db and a WAL on this machine. Entries up to ``committed`` are committed, whatever the WAL says.
 
-    ``shipped`` has the times that the WAL archive recorded. ``note`` is set if it was cut at a time, and says where.
+    ``marks`` has the times that the stores recorded. ``note`` is set if it was cut at a time, and says where.
     """
 
     label: str
@@ -126,7 +128,7 @@ class Files:
     committed: int = 0
     needs_wal: bool = False
     problems: tuple[str, ...] = ()
-    shipped: tuple[tuple[int, float, float], ...] = ()
+    marks: tuple[Mark, ...] = ()
     note: str = ""
 
 
@@ -169,6 +171,27 @@ def files_of_backup(files: DataFiles, host: Connection, path: str) -> Files:
     problems += [f"only {packing.entry} is read; for {entry}, name {other}" for other, entry in packing.others]
     db, wal_dir = Path(layout.db) if content.has_db else None, Path(layout.wal_dir) if content.has_wal else None
     return Files(name, db, wal_dir, problems=tuple(problems))
+
+
+def files_of_archive(files: DataFiles, backup: str, index: int, *, hole: str = "", exact: bool = False) -> Files:
+    """Fetch a stored backup, and the archived entries up to ``index``. ``hole`` describes what is missing after them.
+
+    With ``exact``, raises RequorumError if the entries end earlier.
+    """
+    found, path = files_of_backup(files, LocalConnection(), backup), archive_path(backup, index)
+    content = files.contents(LocalConnection(), path)[path]
+    archived = content.archived
+    assert archived
+    problem = archived.problem or hole
+    if exact and archived.last < index:
+        raise RequorumError(f"cannot reach entry {index} of the WAL archive: {problem}", hint="choose an earlier time")
+    return replace(
+        found,
+        label=f"backup {backup} and the WAL archive",
+        wal_dir=Path(content.layout.wal_dir) if content.has_wal else None,
+        problems=(f"the WAL archive ends at entry {archived.last}: {problem}",) if problem else (),
+        marks=tuple(map(mark_of_shipment, archived.headers)),
+    )
 
 
 def fetch_wal(files: DataFiles, host: Connection, path: Path) -> Path | None:

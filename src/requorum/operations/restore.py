@@ -126,7 +126,7 @@ def plan_restore(
     - ``without``: stopped members to leave unchanged
     - ``seen_revision``: a revision that the cluster is known to have served, or 0; the bump exceeds it
     - ``at``: the revision to go back to; ``snapshot`` may then be empty, to search the members and the backups
-    - ``at_time``: a Unix time to go back to instead; the WAL archive dates it, or else Kubernetes' timestamps do
+    - ``at_time``: a Unix time to go back to instead; shipments, backups and Kubernetes' timestamps date it
     - ``from_other_cluster``: let another cluster's snapshot replace data on these hosts; a stored backup's full
       ``NAME/ID`` does too
     - ``replace_keys``: also replace the hosts' CAs and keys where they differ from the stored backup's, or else
@@ -136,14 +136,17 @@ def plan_restore(
     fails or ``at`` is out of reach.
     """
     request = _Request(snapshot, powered_off, without, seen_revision, from_other_cluster, replace_keys)
-    stored, at = _resolve_point(world, snapshot, powered_off, at, at_time)
-    return _plan(world, request, snapshot, stored, at)
+    if at_time is not None:
+        return _plan_at_time(world, request, at_time)
+    return _plan(world, request, snapshot, None, at)
 
 
 def _plan(
     world: ClusterAccess, request: _Request, snapshot: str, dated: restore_backup.Choice | None, at: int | None
 ) -> PlanReport:
     """Plan the restore of ``snapshot``, or of the stored data that a time ``dated``, cut at any revision ``at``."""
+    if at is not None and at < FIRST_WRITE:
+        raise UsageError(f"invalid revision {at}; a cluster's first write has revision {FIRST_WRITE}")
     powered_off, replace_keys = request.powered_off, request.replace_keys
     places = _snapshot_places(world)
     world = _with_snapshots(world)  # a restore surveys no snapshot but its own
@@ -184,18 +187,6 @@ def _plan(
     if stored:
         plan = add_warnings(replace(plan, stores=search), *stored.caveats, *archive_warnings)
     return plans.complete(world, judged, access.check_for_recovery(plan, judged.survey, world.connections))
-
-
-def _resolve_point(
-    access: ClusterAccess, snapshot: str, powered_off: Sequence[str], at: int | None, at_time: float | None
-) -> tuple[restore_backup.Choice | None, int | None]:
-    """Return the point of the WAL archive or the revision to go back to, if any. At most one of them is set."""
-    stored = None
-    if at_time is not None:
-        stored, at = _point_at(access, snapshot, powered_off, at_time)
-    if at is not None and at < FIRST_WRITE:
-        raise UsageError(f"invalid revision {at}; a cluster's first write has revision {FIRST_WRITE}")
-    return stored, at
 
 
 def _snapshot_places(access: ClusterAccess) -> list[str]:
@@ -302,28 +293,52 @@ def _with_key_repairs(plan: Plan, repairs: key_files.Repairs, search: StoreSearc
     return plan
 
 
-def _point_at(
-    access: ClusterAccess, snapshot: str, powered_off: Sequence[str], time: float
-) -> tuple[restore_backup.Choice | None, int | None]:
-    """Return the point of the WAL archive or else the revision that a time stands for, and say how certain it is."""
+def _plan_at_time(access: ClusterAccess, request: _Request, time: float) -> PlanReport:
+    """Plan the restore of the latest state that the stores or the members date to ``time``, and say how certain it is."""
     from requorum.operations.objects import queries  # these are slow to import
     from requorum.operations.objects.opening import LIVE, Inputs
 
-    stored, coverage = restore_backup.choose_at(access, snapshot, powered_off, time)
-    if stored and stored.archived and (access.where.identities or snapshot):
-        access.where.tell(f"note: {stored.archived.note}")
-        return stored, None
-    if stored:
-        coverage = "the WAL archive covers that time; add `--identity FILE` to use it"
+    snapshot = request.snapshot
+    found, coverage = restore_backup.choose_at(access, snapshot, request.powered_off, time)
+
+    def plan(stored: restore_backup.Choice | None, at: int | None, *notes: str) -> PlanReport:
+        for note in filter(None, notes):
+            access.where.tell(f"note: {note}")
+        return _plan(access, request, snapshot, stored, at)
+
     members = [host.name for host in access.inventory.hosts if "etcd" in host.roles]
-    try:
-        moment = queries.moment([snapshot] if snapshot else [LIVE, *members], Inputs(where=access.where), time)
-    except RequorumError as err:
-        err.hint = join_hints([coverage, "" if stored else err.advice])
-        raise
-    for note in filter(None, (moment.note, coverage)):
-        access.where.tell(f"note: {note}")
-    return None, moment.revision
+    sources, inputs = [snapshot] if snapshot else [LIVE, *members], Inputs(where=access.where)
+    if found is None:
+        try:
+            moment = queries.moment(sources, inputs, time)
+        except RequorumError as err:
+            err.hint = join_hints([coverage, err.advice])
+            raise
+        return plan(None, moment.revision, moment.note, coverage)
+
+    choice, dated = found
+    coverage = coverage if dated.gap else ""
+    locked = bool(dated.index or dated.base.manifest.recipients) and not (access.where.identities or snapshot)
+    advice = "the stores have data from that time; add `--identity FILE` to use it" if locked else ""
+    own = None
+    # An archive that goes on past the time has every entry that the members have.
+    if not snapshot and (locked or dated.unread or not (dated.index and dated.moment.enclosed)):
+        try:
+            own = queries.moment(sources, inputs, time)
+        except RequorumError as err:
+            if locked:
+                err.hint = advice
+                raise
+    # In a tie, the archive wins because it takes the users back too, and a backup loses because the members need no key.
+    prefers_archive = dated.index and not dated.unread
+    if own and (locked or (own.is_after(dated.moment) if prefers_archive else not dated.moment.is_after(own))):
+        try:
+            return plan(None, own.revision, own.note, coverage, advice or dated.unread)
+        except Refused as err:
+            if locked or err.code != "revision-out-of-reach":
+                raise
+            access.where.tell(f"note: the stores are used instead: {err.message}")
+    return plan(choice, dated.cut_at, dated.moment.note, coverage, dated.unread)
 
 
 def _single_file(access: ClusterAccess, text: str) -> str:

@@ -5,6 +5,7 @@ import os
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
 
 from requorum.backups import selection
 from requorum.backups.manifest import format_time
@@ -28,6 +29,9 @@ from requorum.run.backup_names import Named
 from requorum.survey.snapshots import stored
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.stored import StoredBackups
+
+if TYPE_CHECKING:
+    from requorum.operations.objects.dating import Dated
 
 _WORD = re.compile(r"(\w[\w.-]*/)?([A-Za-z]+)")
 
@@ -91,11 +95,15 @@ def _unused_archive(listed: StoredBackups, path: str) -> str:
     )
 
 
-def choose_at(access: ClusterAccess, text: str, powered_off: Sequence[str], time: float) -> tuple[Choice | None, str]:
-    """Return the point of the WAL archive for a Unix time, or else None and what the archive does cover.
+def choose_at(
+    access: ClusterAccess, text: str, powered_off: Sequence[str], time: float
+) -> "tuple[tuple[Choice, Dated] | None, str]":
+    """Return the stored data for a Unix time, if there is any, and a sentence on what the WAL archive covers.
 
     ``text`` is the snapshot that the operator named, if any. Raises RequorumError.
     """
+    from requorum.operations.objects import dating  # slow to import
+
     match = BACKUP_NAME.fullmatch(text or LATEST)
     if not match or os.path.lexists(text):
         return None, ""
@@ -103,15 +111,21 @@ def choose_at(access: ClusterAccess, text: str, powered_off: Sequence[str], time
     search, files = replace(search, name=match[1] or search.name), files_of(access.connections)
     files.stores(search.stores).load_around(search.name, time)
     listed = StoredBackups(search, files)
-    if not listed.spans:
+    if not listed.backups:
         return None, ""
     if match[2] == LATEST:
-        backups = _one_cluster(listed, Disks.of(surveys.survey_hosts(access, (), powered_off, in_full=False).members))
+        disks = Disks.of(surveys.survey_hosts(access, (), powered_off, in_full=False).members)
+        backups = _one_cluster(listed, disks) if text or listed.spans else listed.owned(disks)
+        if stored.rivals(backups):  # without an archive, that must not stop a restore from the members' own files
+            return None, ""
     else:
         backups = [backup for backup in listed.backups if selection.matches(backup.id, match[2])]
-    if chosen := archive_points.at_time(listed, backups, time):
-        return Choice(path=chosen.backup, search=search, caveats=(), archived=chosen), ""
-    return None, archive_points.coverage(listed)
+    coverage = archive_points.coverage(listed)
+    if not (dated := dating.in_stores(listed, backups, files, time)):
+        return None, coverage
+    caveats = (Reason(code="wal-archive-gap", subject=dated.path, text=dated.gap),) if dated.gap else ()
+    archived = Chosen(dated.path, dated.index) if dated.index else None
+    return (Choice(path=dated.path, search=search, caveats=caveats, archived=archived), dated), coverage
 
 
 def require_latest_known(text: str, planned: PlanReport) -> None:

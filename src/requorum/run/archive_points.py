@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from requorum.backups.archive import points
+from requorum.backups.identity import parse_id
 from requorum.backups.selection import Backup
 from requorum.survey.snapshots import stored
 from requorum.survey.snapshots.stored import StoredBackups
@@ -13,12 +14,11 @@ from requorum.survey.snapshots.stored import StoredBackups
 class Chosen:
     """The entries up to ``index``, replayed onto the stored ``backup``.
 
-    ``note`` says how close that is to a time. ``hole`` describes the missing objects that keep it from being later.
+    ``hole`` describes the missing objects that keep it from being later.
     """
 
     backup: str
     index: int
-    note: str = ""
     hole: str = ""
 
 
@@ -28,10 +28,12 @@ def end_after(listed: StoredBackups, path: str) -> Chosen | None:
     return Chosen(path, end[0], hole=end[1]) if end else None
 
 
-def at_time(listed: StoredBackups, backups: Sequence[Backup], time: float) -> Chosen | None:
-    """Return the last point before a Unix time that one of ``backups`` leads to. Raises RequorumError."""
-    point = points.at_time(listed.history.periods(backups), time, listed.stores.headers)
-    return Chosen(stored.path_of(point.base), point.index, note=point.note) if point else None
+def at_time(listed: StoredBackups, backups: Sequence[Backup], time: float) -> points.Point | None:
+    """Return the last of ``backups``, or of the shipments after them, before a Unix time. Raises RequorumError."""
+    history = listed.history
+    accepted = {backup.manifest.cluster_id for backup in backups if not history.is_given_up(backup)}
+    given_up = {parse_id(backup.manifest.cluster_id) for backup in backups} - {*map(parse_id, accepted)}
+    return points.at_time(history.periods(backups), backups, time, listed.stores.headers, given_up)
 
 
 def around_revision(listed: StoredBackups, backups: Sequence[Backup], revision: int) -> Chosen | None:

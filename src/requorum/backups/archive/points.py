@@ -1,74 +1,195 @@
 """Find the backup and the last entry that restore a cluster to a time or past a revision. No key is needed."""
 
+import contextlib
 import math
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, replace
 
+from requorum.backups.archive.bounds import Bounds, Sample
 from requorum.backups.archive.layout import Period, Piece, Span
 from requorum.backups.archive.shipments import Header
+from requorum.backups.catalog import Altered
+from requorum.backups.identity import parse_id
 from requorum.backups.manifest import format_time
 from requorum.backups.selection import Backup
 
+BACKUP_LATENCY_SECONDS = 30.0
+"""The longest time from the start of a backup to its snapshot."""
+Headers = Callable[[Piece], Iterable[Header]]
 
-@dataclass(frozen=True, slots=True)
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Mark:
+    """What a shipment or a backup shows of the cluster's progress.
+
+    The entries up to ``index`` have every write that was acknowledged before the Unix time ``began``, and none from
+    after ``read``. ``revision`` may not include the last ``uncounted`` of them. Entry ``anchor`` has ``request_id``.
+    """
+
+    index: int
+    revision: int
+    began: float
+    read: float
+    anchor: int
+    request_id: str
+    uncounted: int = 0
+    shipped: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Point:
-    """The state after entry ``index``, which is replayed onto ``base``. ``note`` says how close it is to a time."""
+    """The state after entry ``index``, which is replayed onto ``base``. The next three fields are as in a Mark.
+
+    - ``limit``: the last archived entry that may also be from before the time.
+    - ``covered``: whether the archive has every entry from before the time.
+    - ``archived``: whether the archive continues ``base`` at all.
+    - ``last_seen``: the last time at which the span or the backup shows the cluster running.
+    """
 
     base: Backup
     index: int
-    note: str = ""
+    revision: int
+    began: float
+    read: float
+    limit: int
+    covered: bool
+    archived: bool
+    last_seen: float
+    marks: tuple[Mark, ...]
+
+    def describe(self, time: float) -> str:
+        """Say how close the point is to ``time``."""
+        is_base = self.index == self.base.manifest.index
+        name = f"the backup {self.base.id}" if is_base else f"entry {self.index} of the WAL archive"
+        text = f"{format_time(time)} is taken as {name}, which has no later write"
+        if self.covered and self.limit == self.index:
+            return f"{text}, and every earlier one"
+        if not self.began:
+            return f"{text}; it is unknown how many earlier writes it lacks"
+        return f"{text}; writes from the {math.ceil(time - self.began // 1)} s after {format_time(self.began)} may be missing"
 
 
-def at_time(periods: Sequence[Period], time: float, headers: Callable[[Piece], Iterable[Header]]) -> Point | None:
-    """Return the last point that has no write from after ``time``, or None if no period covers the time."""
-    for period in reversed(periods):
-        if not period.since <= time < period.until + 1:
-            continue
-        before, after = _shipments_around(period, time, headers)
-        finished = [base for base in period.bases if max(base.taken + 1, base.stored) <= time]
-        if finished and (before is None or finished[-1].manifest.index > before.last):  # nothing was shipped since
-            base = finished[-1]
-            text = f"{format_time(time)} is taken as the backup {base.id}, which has no later write"
-            return Point(base, base.manifest.index, f"{text}; {_uncertain(time, base.taken)}")
-        bases = [base for base in period.bases if before and base.manifest.index <= before.last]
-        if before and bases:
-            return Point(bases[-1], before.last, _describe(time, before, after))
-    return None
+def mark_of_backup(backup: Backup) -> Mark:
+    """Return a backup's mark. Its own time is rounded down, and a copied store's is too late."""
+    manifest = backup.manifest
+    return Mark(
+        index=manifest.index,
+        revision=manifest.revision,
+        began=min(backup.taken, backup.stored),
+        read=min(max(backup.taken + 1, backup.stored), backup.taken + BACKUP_LATENCY_SECONDS),
+        anchor=manifest.index,
+        request_id=manifest.request_id,
+    )
 
 
-def _shipments_around(
-    period: Period, time: float, headers: Callable[[Piece], Iterable[Header]]
-) -> tuple[Header | None, Header | None]:
-    """Return the last shipment that was read by ``time``, and the first one that was not.
+def mark_of_shipment(header: Header) -> Mark:
+    """Return a shipment's mark."""
+    return Mark(
+        index=header.last,
+        revision=header.revision,
+        began=header.complete_at,
+        read=header.read_at,
+        anchor=header.anchor.index,
+        request_id=header.anchor.request_id,
+        uncounted=header.last - header.first + 1,
+        shipped=True,
+    )
 
-    The search stops at the first object that is dated later, so a clock that was set back cannot let later writes in.
-    """
-    pieces = period.span.pieces
-    stop = next((number for number, piece in enumerate(pieces) if piece.since > time), len(pieces))
-    after = None
-    for piece in reversed(pieces[:stop]):
-        before = None
-        for header in headers(piece):
-            if header.read_at > time:
-                after = header
+
+def marks_around(span: Span, time: float, headers: Headers) -> list[Mark]:
+    """Return the marks of the shipments just before and after ``time``. Raises StoreError, but skips damaged objects."""
+    marks: list[Mark] = []
+
+    def load(piece: Piece) -> None:
+        with contextlib.suppress(Altered):
+            marks.extend(map(mark_of_shipment, headers(piece)))
+
+    pieces = sorted(span.pieces, key=lambda piece: (piece.last, piece.until))
+    named = Bounds(_named(span))
+    following = next((piece for piece in pieces if piece.since > time), None)
+    if following:
+        load(following)
+    for piece in reversed(pieces):
+        # Whatever follows an object that is dated later was written later, even if a clock was set back.
+        if piece.since <= time and not (following and piece.first > following.last + 1):
+            if any(mark.index >= piece.last and named.earliest(mark.index) <= mark.read <= time for mark in marks):
                 break
-            before = max(before or header, header, key=lambda item: (item.last, item.complete_at))
-        if before:
-            return before, after or (next(iter(headers(pieces[stop]))) if stop < len(pieces) else None)
-    return None, None
+            load(piece)
+    return marks
 
 
-def _describe(time: float, before: Header, after: Header | None) -> str:
-    text = f"{format_time(time)} is taken as entry {before.last} of the WAL archive, which has no later write"
-    if after and after.last == before.last and after.complete_at >= time:
-        return f"{text}, and every earlier one"
-    if not before.complete_at:
-        return f"{text}; it is unknown how many earlier writes it lacks"
-    return f"{text}; {_uncertain(time, before.complete_at)}"
+def _named(span: Span) -> list[Sample]:
+    """Return what the names of a span's objects show, without reading any."""
+    return [(piece.last, max(piece.since, piece.until), math.inf) for piece in span.pieces]
 
 
-def _uncertain(time: float, complete_at: float) -> str:
-    return f"writes from the {math.ceil(time - complete_at // 1)} s after {format_time(complete_at)} may be missing"
+def at_time(
+    periods: Sequence[Period],
+    backups: Sequence[Backup],
+    time: float,
+    headers: Headers,
+    rolled_back: Collection[int] = (),
+) -> Point | None:
+    """Return the last shipment or backup that has no write from after ``time``, if any. Raises StoreError.
+
+    ``rolled_back`` has the IDs of the clusters that a rollback gave up.
+
+    Invariant: on one timeline, this is the highest entry that is known to have been written by then. So neither a later
+    time nor another shipment or backup gives an older point.
+    """
+    bases = {base.id for period in periods for base in period.bases}
+    found = [_last_in(period.bases, period.span, time, headers) for period in periods]
+    found += [_last_in([it], None, time, headers) for it in backups if it.usable and it.id not in bases]
+    if not (candidates := [point for point in found if point]):
+        return None
+    # A cluster that was rolled back counts only until it was last seen, because the time of the rollback is unknown.
+    # An older cluster's archive that goes on afterward also shows a rollback.
+    running = {it.manifest.cluster_id for it in backups if it.taken > time}
+    running |= {period.span.series.cluster_id for period in periods if period.until + 1 > time}
+    resumed = any(point.covered for point in candidates)
+    candidates = [
+        point
+        for point in candidates
+        if point.covered or _cluster(point) in running or not (resumed or parse_id(_cluster(point)) in rolled_back)
+    ] or candidates
+    newest = max(candidates, key=lambda point: (point.began, point.read))
+    # A wipe keeps the cluster ID, so indexes are compared only between spans and backups that overlap in time.
+    peers = [point for point in candidates if _cluster(point) == _cluster(newest) and point.last_seen >= newest.began]
+    best = max(peers, key=lambda point: (point.index, point.began))
+    furthest = max(
+        (point for point in peers if point.limit >= best.index),
+        key=lambda point: (point.covered, point.limit, point.archived, point.base.manifest.index),
+    )
+    return replace(furthest, index=best.index, revision=best.revision, began=best.began, read=best.read)
+
+
+def _cluster(point: Point) -> str:
+    return point.base.manifest.cluster_id
+
+
+def _last_in(bases: Sequence[Backup], span: Span | None, time: float, headers: Headers) -> Point | None:
+    """Return the last point by ``time`` among some backups, oldest first, and the span that continues them."""
+    marks = [*map(mark_of_backup, bases), *(marks_around(span, time, headers) if span else ())]
+    # Only a shipment's clock was checked against a member's, so a backup's date cannot overrule it.
+    samples: list[Sample] = [(mark.index, mark.began if mark.shipped else 0, mark.read) for mark in marks]
+    samples += _named(span) if span else []
+    index = Bounds(samples).last_by(time)
+    if not (usable := [base for base in bases if base.manifest.index <= index]):
+        return None
+    last = max((mark for mark in marks if mark.index == index and mark.read <= time), key=lambda mark: mark.began)
+    complete = [at for at, began, _ in samples if began >= time]
+    return Point(
+        base=usable[-1],
+        index=index,
+        revision=last.revision,
+        began=last.began,
+        read=last.read,
+        limit=max(min(complete, default=span.last if span else index), index),
+        covered=bool(complete),
+        archived=span is not None,
+        last_seen=max(last.began, last.read, *(began for _, began, _ in samples)),
+        marks=tuple(mark for mark in marks if mark.shipped),
+    )
 
 
 def past_revision(span: Span, revision: int) -> int:

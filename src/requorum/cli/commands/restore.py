@@ -69,9 +69,9 @@ def restore(
     Use NAME/latest or NAME/ID if the stores know the cluster by another name. With --store, other stores are read only
     for an ID that it lacks. `latest` includes the WAL archive after the newest backup; an ID does not.
 
-    With --at TIME, the WAL archive is used if it covers that time.
-    Otherwise, without SNAPSHOT, the members' files are tried first, and then the backups. If the revision is out of
-    reach, the command names the nearest ones that are not, and exits with 4.
+    With --at TIME, the result is the newest state that the WAL archive, the backups or the members show to be no later.
+    With --at REVISION and no SNAPSHOT, the members' files are tried first, and then the backups. If the revision is out
+    of reach, the command names the nearest ones that are not, and exits with 4.
 
     The cluster may be serving or down. To keep as many writes as possible instead, use `requorum recover`.
 
@@ -137,7 +137,9 @@ def restore(
 
 def _fixed_point(plan: Plan, at: float | None) -> tuple[str, ...]:
     """Return the option that selects the same point later, when a time such as 30m has moved on."""
-    rewind = plan.restore.at if plan.restore else None
-    if at is None or rewind is None:
+    if at is None or plan.source is None:
         return ()
-    return "--at", datetime.fromtimestamp(at, UTC).isoformat() if rewind.index else str(rewind.revision)
+    # In the stores, a time also selects the timeline, which a revision does not.
+    if not isinstance(at, int) and plan.source.db_origin == "stored-backup":
+        return "--at", datetime.fromtimestamp(at, UTC).isoformat()
+    return "--at", str(plan.source.revision)

@@ -1,4 +1,4 @@
-"""Date revisions from the timestamps that Kubernetes writes into its objects, and from the times of backups.
+"""Date revisions from the timestamps that Kubernetes writes into its objects, and from shipments and backups.
 
 A write cannot be older than a timestamp that it sets, and reaches etcd within ``LATENCY_SECONDS`` of it. Each such
 write therefore bounds the times of all revisions before and after it.
@@ -16,7 +16,9 @@ from functools import cache
 from itertools import accumulate, chain
 from typing import NamedTuple, TypeVar
 
+from requorum.backups.archive.bounds import Bounds, Sample
 from requorum.errors import UsageError
+from requorum.etcdfiles.spans import covers
 from requorum.evidence.revision_bumps import may_include_bump
 from requorum.history.model import Version
 from requorum.history.objects.catalog import Catalog
@@ -25,8 +27,6 @@ from requorum.messages.phrases import format_count
 
 LATENCY_SECONDS = 3.0
 """This includes the second that a creationTimestamp is rounded down by."""
-BACKUP_LATENCY_SECONDS = 30.0
-"""The longest time from the start of a backup to its snapshot."""
 MAX_LEASE_PERIOD_SECONDS = 120.0
 """If the Leases leave a longer period open, the creation times of objects narrow it."""
 _LEASES = ("coordination.k8s.io", "leases")
@@ -41,93 +41,106 @@ class Period(NamedTuple):
     latest: float = math.inf
 
 
+_UNKNOWN = Period()
+
+
 @dataclass(frozen=True)
 class Moment:
-    """The revision that was chosen for a time, and a sentence on how certain that is."""
+    """The revision that was chosen for a time, and a sentence on how certain that is.
+
+    - ``current``: a period in which it was, at some point, the cluster's newest revision.
+    - ``cluster_id``, ``index``: the cluster, and its entry with that revision. Each is 0 if it is unknown.
+    - ``enclosed``: whether the data goes on past the time, so that another copy of it could add nothing.
+    """
 
     revision: int
     note: str
+    current: Period = _UNKNOWN
+    cluster_id: int = 0
+    index: int = 0
+    enclosed: bool = False
+
+    def is_after(self, other: "Moment") -> bool:
+        """Return whether this state is later than ``other``, which may be from another timeline.
+
+        The times decide. If they overlap, both states are taken to be from one timeline, where positions do.
+        """
+        if self.current.earliest > other.current.latest or self.current.latest < other.current.earliest:
+            return self.current.latest > other.current.latest
+        if self.cluster_id == other.cluster_id and 0 < self.index <= other.index:
+            return False  # the revision in a shipment's header can lag behind its entries
+        return self.revision > other.revision
 
 
 class _Witness:
     """The bounds that one clock gives. ``samples`` has revisions, each with the timestamp that its write set."""
 
-    def __init__(self, samples: Iterable[tuple[int, float]], latency: float = LATENCY_SECONDS) -> None:
-        ordered, self._latency = sorted(samples), latency
+    def __init__(self, samples: Iterable[tuple[int, float]]) -> None:
+        ordered = sorted(samples)
         self.revisions, self._times = [revision for revision, _ in ordered], [time for _, time in ordered]
 
     def period(self, revision: int) -> Period:
         before, after = bisect_right(self.revisions, revision), bisect_left(self.revisions, revision)
         return Period(
             self._times[before - 1] if before else -math.inf,
-            self._times[after] + self._latency if after < len(self._times) else math.inf,
+            self._times[after] + LATENCY_SECONDS if after < len(self._times) else math.inf,
         )
 
-
-class _Backups(_Witness):
-    """The bounds that backups give. A backup's own revision can be much older than the backup."""
-
-    def period(self, revision: int) -> Period:
-        return Period(super().period(revision - 1).earliest, super().period(revision).latest)
-
-
-class _Shipments(_Witness):
-    """The bounds that the WAL archive gives. Each sample is a revision, with a time before and one after it was current."""
-
-    def __init__(self, samples: Iterable[tuple[int, float, float]]) -> None:
-        dated = sorted(sample for sample in samples if sample[1])
-        self.revisions = [revision for revision, _, _ in dated]
-        self._began = [*accumulate((began for _, began, _ in reversed(dated)), min)][
-            ::-1
-        ]  # in case a clock was set back
-        self._read = [*accumulate((read for _, _, read in dated), max)]
-
-    def period(self, revision: int) -> Period:
-        after = bisect_left(self.revisions, revision)
-        return Period(
-            self._began[after - 1] if after else -math.inf, self._read[after] if after < len(self._read) else math.inf
-        )
+    def is_behind(self, shipments: Bounds) -> bool:
+        """Return whether a write is dated before a shipment that lacks it."""
+        return any(self.period(revision).latest < shipments.earliest(revision) for revision in self.revisions)
 
 
 class Clock:
     """The times of a history's revisions. ``read_at`` is a time by which the newest one had been written.
 
-    ``list_backups`` returns the revision and the start time of the backups of this timeline. It is called only if no
-    Lease is renewed, because those give much closer bounds. ``shipped`` has the samples of the WAL archive.
+    ``shipped`` and ``backups`` are the samples of this timeline's WAL archive and backups. ``list_backups`` supplies
+    the latter if no Lease is renewed, for a caller that would not otherwise ask the stores.
+
+    Invariant: if no clock is wrong, another sample never widens a period.
     """
 
     def __init__(
         self,
         catalog: Catalog,
         read_at: float = math.inf,
-        list_backups: Callable[[], Iterable[tuple[int, float]]] = tuple,
-        shipped: Iterable[tuple[int, float, float]] = (),
+        list_backups: Callable[[], Iterable[Sample]] = tuple,
+        shipped: Iterable[Sample] = (),
+        backups: Sequence[Sample] = (),
     ) -> None:
-        self._shipments = _Shipments(shipped)
+        self._history, self._shipments = catalog.history, Bounds(shipped)
         self._newest, self._bump, self._read_at = catalog.history.revision, catalog.history.bump, read_at
         renewals: dict[str, list[tuple[int, float]]] = {}
         for node, revision, time in _renewals(catalog):
             renewals.setdefault(node, []).append((revision, time))
         self._nodes = [_Witness(samples) for samples in renewals.values()]
         self._api_server = _Witness(_in_order([*_creations(catalog)]))
-        backups = [] if self._nodes else _in_order(sorted(list_backups()))
-        self._backups = _Backups(backups, BACKUP_LATENCY_SECONDS)
+        # A slow clock that no second node corrects would let later writes in.
+        if len(self._nodes) == 1 and self._nodes[0].is_behind(self._shipments):
+            self._nodes = []
+        if self._api_server.is_behind(self._shipments):
+            self._api_server = _Witness(())
+        self._backups = Bounds(backups if backups or self._nodes else list_backups())
         self.period = cache(self._period)
 
     @property
     def has_times(self) -> bool:
         """Whether the data has any usable timestamp."""
-        return bool(self._nodes or self._api_server.revisions or self._backups.revisions or self._shipments.revisions)
+        return bool(self._nodes or self._api_server.revisions or self._backups.positions or self._shipments.positions)
 
     def _period(self, revision: int) -> Period:
         periods = [node.period(revision) for node in self._nodes] or [Period()]
         rank = min(len(periods) - 1, 1)  # the best bound could be the wrong clock's
-        earliest = sorted((period.earliest for period in periods), reverse=True)[rank]
-        latest = sorted(period.latest for period in periods)[rank]
-        for witness in (self._shipments, self._api_server, self._backups):
-            other = witness.period(revision)
-            is_wanted = witness is self._shipments or latest - earliest > MAX_LEASE_PERIOD_SECONDS
-            if is_wanted and other.earliest <= latest and earliest <= other.latest:
+        leases = Period(
+            sorted((period.earliest for period in periods), reverse=True)[rank],
+            sorted(period.latest for period in periods)[rank],
+        )
+        is_wide = leases.latest - leases.earliest > MAX_LEASE_PERIOD_SECONDS
+        created = self._api_server.period(revision) if is_wide else Period()
+        # The best-checked clocks come first. A period that contradicts them is ignored.
+        earliest, latest = self._shipments.earliest(revision), self._shipments.latest(revision)
+        for other in (leases, created, Period(self._backups.earliest(revision), self._backups.latest(revision))):
+            if max(earliest, other.earliest) <= min(latest, other.latest):
                 earliest, latest = max(earliest, other.earliest), min(latest, other.latest)
         latest = min(latest, self._read_at)
         return Period(earliest, latest) if earliest <= latest else Period(latest=self._read_at)
@@ -154,16 +167,17 @@ class Clock:
             )
         elif last > revision:
             note += f"; the next {format_count(last - revision, 'revision')} may also be from before that time"
-        return Moment(revision, note)
+        history, current = self._history, self.period(revision)
+        if (unchanged_until := self.period(revision + 1).earliest) <= time:
+            current = Period(max(current.earliest, unchanged_until), max(current.latest, unchanged_until))
+        enclosed = last < self._newest and self._bump <= revision and covers(history.known, revision + 1, last + 1)
+        return Moment(revision, note, current, history.cluster_id, history.indexes.get(revision, 0), enclosed)
 
     def _dated(self) -> list[int]:
         """Return the revisions at which a bound changes."""
-        witnesses = (*self._nodes, self._api_server, self._backups)
-        dated = {revision for witness in witnesses for revision in witness.revisions}
-        dated.update(revision + 1 for revision in self._backups.revisions if revision < self._newest)
-        dated.update(
-            at for revision in self._shipments.revisions for at in (revision, revision + 1) if at < self._newest
-        )
+        dated = {revision for witness in (*self._nodes, self._api_server) for revision in witness.revisions}
+        sampled = (*self._shipments.positions, *self._backups.positions)
+        dated.update(at for revision in sampled for at in (revision, revision + 1) if at < self._newest)
         return sorted({self._newest, *dated})
 
     def _last_by(self, time: float) -> int:

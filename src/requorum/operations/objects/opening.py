@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from requorum.backups.archive.points import Mark
 from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError, UsageError
 from requorum.etcdfiles.faults import EtcdFileError
@@ -18,14 +19,17 @@ from requorum.etcdfiles.replay.past import versions
 from requorum.evidence import source_ids
 from requorum.history import reading
 from requorum.history.model import Deletion, History
+from requorum.history.objects.catalog import Catalog
+from requorum.history.objects.times import Clock
 from requorum.history.reading import Files
 from requorum.hosts import activity
 from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
+from requorum.kubernetes.storage import encryption
 from requorum.messages.phrases import format_count
 from requorum.messages.reasons import Reason
 from requorum.operations.hosts import HostSelection
-from requorum.operations.objects import cluster_sources, kept, stored_sources
+from requorum.operations.objects import cluster_sources, dating, kept, stored_sources
 from requorum.operations.objects.stored_sources import NEWEST, Reach
 from requorum.operations.support.inputs import NamedInputs, exists, is_remote
 from requorum.operations.support.inputs import reading as input_errors
@@ -66,6 +70,8 @@ class Opened:
     read_at: float = math.inf
     shipped: tuple[tuple[int, float, float], ...] = ()
     note: str = ""
+    wal_dir: Path | None = None
+    marks: tuple[Mark, ...] = ()
 
 
 @contextlib.contextmanager
@@ -133,8 +139,18 @@ class Opener:
         )
         if found.note:
             self._inputs.where.tell(f"note: {found.note}")
+        shipped = dating.samples(history, [mark for mark in found.marks if mark.shipped])
         return Opened(
-            found.label, history, source == LIVE, bool(found.wal_dir), found.db, read_at, found.shipped, found.note
+            found.label,
+            history,
+            source == LIVE,
+            bool(found.wal_dir),
+            found.db,
+            read_at,
+            shipped,
+            found.note,
+            found.wal_dir,
+            found.marks,
         )
 
     def preserve(self, opened: Opened, deletions: Iterable[Deletion]) -> tuple[str, tuple[str, ...]]:
@@ -163,11 +179,28 @@ class Opener:
 
     def backup_times(self, opened: Opened) -> list[tuple[int, float]]:
         """Return the revision and the time of each stored backup of a source's timeline, if there is an inventory."""
+        return [(mark.revision, mark.began) for mark in self._stored_marks(opened, None)]
+
+    def clock(self, opened: Opened, catalog: Catalog, around: float | None = None) -> Clock:
+        """Return the times of a source's revisions. They use everything that the stores show ``around`` a Unix time."""
+        history = opened.history
+        marks = [*opened.marks, *(() if around is None else self._stored_marks(opened, around))]
+        return Clock(
+            catalog,
+            opened.read_at,
+            lambda: dating.samples(history, self._stored_marks(opened, None) if around is None else ()),
+            dating.samples(history, [mark for mark in marks if mark.shipped]),
+            dating.samples(history, [mark for mark in marks if not mark.shipped]),
+        )
+
+    def _stored_marks(self, opened: Opened, around: float | None) -> list[Mark]:
+        """Return the stores' marks of a source's timeline. The WAL is checked only if a time depends on them."""
         cluster = self._names.cluster if opened.history.cluster_id and self._names.used_hosts else None
         if not (cluster and opened.db and opened.history.complete_from):
             return []
-        facts = dbfile.read_facts(str(opened.db))
-        return stored_sources.times_of(opened.history.cluster_id, facts, self._inputs.where, cluster, self._files)
+        self._names.used_stores = True
+        marks = stored_sources.marks_of(opened.history.cluster_id, self._inputs.where, cluster, self._files, around)
+        return dating.on_timeline(marks, dbfile.read_facts(str(opened.db)), None if around is None else opened.wal_dir)
 
     def _report_unused(self) -> None:
         """Name the options that no source needed."""
@@ -207,7 +240,9 @@ class Opener:
                 return found
         if stored_sources.NAME.fullmatch(source):
             self._names.used_stores = True
-            return stored_sources.fetch(source, self._inputs.where, self._names.cluster, self._files, reach)
+            config = self._inputs.encryption_config
+            keyring = encryption.load(config) if config else None
+            return stored_sources.fetch(source, self._inputs.where, self._names.cluster, self._files, reach, keyring)
         close = difflib.get_close_matches(source, [LIVE, "latest", *names], n=3)
         hint = (
             f"did you mean {' or '.join(close)}?"

@@ -49,7 +49,7 @@ def history(
         opened = sources.open(source, reach=Reach(since=since))
         past, catalog = opened.history, Catalog(opened.history, keyring)
         snapshot, notes = _preserve(sources, opened, catalog)
-        keys, clock = select(selector, catalog).keys, _clock(sources, opened, catalog)
+        keys, clock = select(selector, catalog).keys, sources.clock(opened, catalog, since)
         first = 0 if since is None else clock.first_since(since)
         found = bursts.find(catalog, [item for item in past.deletions() if item.key in keys]) if deleted else []
         # Names and versions are read from the files, so the lists must be made before those are closed.
@@ -96,7 +96,7 @@ def extract(
         catalog, newest = Catalog(opened.history, keyring), opened.history.revision
         notes = [*_preserve(sources, opened, catalog)[1]]
         if at_time is not None and (deleted or not opened.note or "@" in source):
-            moment = _clock(sources, opened, catalog).moment(at_time)
+            moment = sources.clock(opened, catalog, at_time).moment(at_time)
             at, notes = moment.revision, [*notes, moment.note]
         if at and at > newest:
             raise UsageError(f"{opened.label} ends at revision {newest}, before {at}", hint="use a newer source")
@@ -133,17 +133,24 @@ def extract(
 
 
 def moment(candidates: Sequence[str], inputs: Inputs, time: float) -> times.Moment:
-    """Return the revision at a Unix time, from the first source that can be read. Raises RequorumError."""
-    failures = []
+    """Return the latest revision that any of some sources dates to a Unix time. Raises RequorumError."""
+    best: times.Moment | None = None
+    failures: list[RequorumError] = []
     for source in candidates:
-        with opener(inputs) as sources:
-            try:
+        opened = None
+        try:
+            with opener(inputs) as sources:
                 opened = sources.open(source)
-            except RequorumError as err:
-                failures.append(err)
-                continue
-            return _clock(sources, opened, Catalog(opened.history, _keyring(inputs))).moment(time)
-    raise failures[-1]
+                found = sources.clock(opened, Catalog(opened.history, _keyring(inputs)), time).moment(time)
+        except RequorumError as err:
+            failures.insert(len(failures) if opened else 0, err)  # a source that was read explains more
+        else:
+            best = found if best is None or found.is_after(best) else best
+        if (opened and opened.live) or (best and best.enclosed):  # a stopped member may lag, but these have it all
+            break
+    if best is None:
+        raise failures[-1]
+    return best
 
 
 def _preserve(sources: Opener, opened: Opened, catalog: Catalog) -> tuple[str, tuple[str, ...]]:
@@ -151,10 +158,6 @@ def _preserve(sources: Opener, opened: Opened, catalog: Catalog) -> tuple[str, t
     deletions = opened.history.deletions() if opened.live else []
     wanted = (item for item in deletions if not (item.expired or bursts.is_routine(catalog, item.key)))
     return sources.preserve(opened, wanted)
-
-
-def _clock(sources: Opener, opened: Opened, catalog: Catalog) -> times.Clock:
-    return times.Clock(catalog, opened.read_at, lambda: sources.backup_times(opened), opened.shipped)
 
 
 def _keyring(inputs: Inputs) -> encryption.Keyring | None:

@@ -1,22 +1,28 @@
 """Fetch a stored backup. The cluster's hosts are contacted only if they hold a store."""
 
+import contextlib
 import re
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from requorum.backups.archive import points
+from requorum.backups.archive.points import Mark
 from requorum.backups.identity import parse_id
 from requorum.backups.manifest import format_time
-from requorum.backups.selection import LATEST
+from requorum.backups.selection import LATEST, Backup
+from requorum.datafiles import copies
 from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError, UsageError
-from requorum.etcdfiles.mvcc.dbfile import DbFacts
+from requorum.etcdfiles.mvcc import rewind
 from requorum.evidence.store_search import StoreSearch
-from requorum.evidence.stores import BACKUP_NAME, archive_path, cluster_in
+from requorum.evidence.stores import BACKUP_NAME, cluster_in
 from requorum.history import reading
 from requorum.history.reading import Files
 from requorum.hosts.connection import LocalConnection
+from requorum.kubernetes.storage.encryption import Keyring
 from requorum.operations import recovery_stores
 from requorum.operations.hosts import ClusterAccess, HostSelection
+from requorum.operations.objects import dating
 from requorum.run import archive_points, backup_names
 from requorum.run.archive_points import Chosen
 from requorum.survey.snapshots import stored
@@ -31,7 +37,7 @@ UNMISTAKABLE = re.compile(r"latest|\d{8}T.*")
 class Reach:
     """What a query needs of the past: the state at a Unix ``time`` or at a ``revision``, or the changes ``since``.
 
-    With ``required``, it is an error if the WAL archive does not cover ``time``.
+    With ``required``, the data must end at ``time``, because the caller will not date it.
     """
 
     time: float | None = None
@@ -44,7 +50,12 @@ NEWEST = Reach()
 
 
 def fetch(
-    source: str, where: HostSelection, cluster: ClusterAccess | None, fetcher: DataFiles, reach: Reach = NEWEST
+    source: str,
+    where: HostSelection,
+    cluster: ClusterAccess | None,
+    fetcher: DataFiles,
+    reach: Reach = NEWEST,
+    keyring: Keyring | None = None,
 ) -> Files:
     """Download ``[NAME/]latest`` or ``[NAME/]ID``. Raises UsageError unless that selects one backup.
 
@@ -52,23 +63,23 @@ def fetch(
     """
     search = recovery_stores.search_to_name(cluster.inventory if cluster else None, where.stores, where.cluster)
     name, _, wanted = source.rpartition("/")
-    if wanted == LATEST and (chosen := _in_the_past(replace(search, name=name or search.name), fetcher, reach)):
-        return _with_archive(chosen, fetcher, exact=reach.time is not None)
+    if wanted == LATEST and (past := _in_the_past(replace(search, name=name or search.name), fetcher, reach, keyring)):
+        return past
     named = backup_names.resolve(fetcher, search, source)
     listed = StoredBackups(replace(search, name=cluster_in(named.path)), fetcher)
     if wanted == LATEST and (chosen := archive_points.end_after(listed, named.path)):
-        found = _with_archive(chosen, fetcher)
+        found = _with_archive(chosen, listed, fetcher)
         if (time := reach.time or reach.since) is not None:
             text = f"only the newest backup and the entries after it are read, because the WAL archive lacks {format_time(time)}"
             advice = f"read another part with `{LATEST}@TIME`"
             where.tell(f"note: {text}; {archive_points.coverage(listed)}; {advice}")
     else:
-        found = replace(reading.files_of_backup(fetcher, LocalConnection(), named.path), label=f"backup {named.path}")
+        found = _backup_alone(named.path, fetcher)
     return replace(found, problems=(*found.problems, *(caveat.text for caveat in named.caveats)))
 
 
-def _in_the_past(search: StoreSearch, fetcher: DataFiles, reach: Reach) -> Chosen | None:
-    """Return the part of the WAL archive that covers ``reach``, or None to use the newest backup."""
+def _in_the_past(search: StoreSearch, fetcher: DataFiles, reach: Reach, keyring: Keyring | None) -> Files | None:
+    """Return the stored data that covers ``reach``, or None to use the newest backup."""
     if reach == NEWEST:
         return None
     stores, time = fetcher.stores(search.stores), reach.time or reach.since
@@ -80,54 +91,71 @@ def _in_the_past(search: StoreSearch, fetcher: DataFiles, reach: Reach) -> Chose
         stores.load_around(search.name, time)
     listed = StoredBackups(search, fetcher)
     ours = [backup for backup in listed.backups if backup.manifest.same_cluster(listed.backups[0].manifest)]
-    if time is None:
-        return archive_points.around_revision(listed, ours, reach.revision or 0)
-    chosen = archive_points.at_time(listed, ours, time)
     if reach.time is None:
-        if not (chosen and (end := archive_points.end_after(listed, chosen.backup))):
-            return None
-        newest = stored.path_of(ours[0])
-        if listed.span_after(newest) is listed.span_after(end.backup):
-            return end
-        return replace(end, hole=end.hole or f"later changes follow the backup {newest}; omit the time to read those")
-    if chosen is None and reach.required:
+        revision = reach.revision or 0
+        chosen = archive_points.around_revision(listed, ours, revision) if time is None else _since(listed, ours, time)
+        return _with_archive(chosen, listed, fetcher) if chosen else None
+    if dated := dating.in_stores(listed, ours, fetcher, reach.time, keyring, partial=not reach.required):
+        found = _files_at(dated, fetcher, cut=reach.required)
+        unread = [f"cannot read {store.subject}: {store.text}" for store in listed.failures if dated.gap]
+        return replace(found, problems=(*found.problems, *filter(None, (dated.gap, dated.unread)), *unread))
+    if reach.required:
         raise UsageError(
-            f"the WAL archive does not cover {format_time(time)}",
+            f"the WAL archive does not cover {format_time(reach.time)}",
             hint=archive_points.coverage(listed) or "there is none; run `requorum backup list` to see the backups",
         )
-    return chosen
+    return None
 
 
-def _with_archive(chosen: Chosen, fetcher: DataFiles, *, exact: bool = False) -> Files:
-    found = reading.files_of_backup(fetcher, LocalConnection(), chosen.backup)
-    path = archive_path(chosen.backup, chosen.index)
-    content = fetcher.contents(LocalConnection(), path)[path]
-    archived = content.archived
-    assert archived
-    problem = archived.problem or chosen.hole
-    if exact and archived.last < chosen.index:
-        raise RequorumError(
-            f"cannot reach entry {chosen.index} of the WAL archive: {problem}", hint="choose an earlier time"
-        )
-    return replace(
-        found,
-        label=f"backup {chosen.backup} and the WAL archive",
-        wal_dir=Path(content.layout.wal_dir) if content.has_wal else None,
-        problems=(f"the WAL archive ends at entry {archived.last}: {problem}",) if problem else (),
-        shipped=tuple((header.revision, header.complete_at, header.read_at) for header in archived.headers),
-        note=chosen.note,
-    )
+def _since(listed: StoredBackups, ours: list[Backup], time: float) -> Chosen | None:
+    """Return the last backup before ``time`` with all its entries, unless they end before the later changes."""
+    point = archive_points.at_time(listed, ours, time)
+    if not (point and (end := archive_points.end_after(listed, stored.path_of(point.base)))):
+        return None
+    newest = stored.path_of(ours[0])
+    if listed.span_after(newest) is listed.span_after(end.backup):
+        return end
+    if not point.covered and end.index <= point.index:
+        return None
+    return replace(end, hole=end.hole or f"later changes follow the backup {newest}; omit the time to read those")
 
 
-def times_of(
-    cluster_id: int, db: DbFacts, where: HostSelection, cluster: ClusterAccess, fetcher: DataFiles
-) -> list[tuple[int, float]]:
-    """Return the revision and the start time of each backup that ``db`` continues. Unreadable stores are skipped."""
-    found = []
-    for backup in StoredBackups(recovery_stores.search_for(cluster.inventory, where.stores), fetcher).backups:
-        manifest = backup.manifest
-        # A manual restore can keep the cluster ID, but it resets the index. An entry adds at most one revision.
-        is_continued = 0 <= db.revision - manifest.revision <= db.consistent_index - manifest.index
-        if parse_id(manifest.cluster_id) == cluster_id and is_continued:
-            found.append((manifest.revision, backup.taken))
-    return found
+def _files_at(dated: dating.Dated, fetcher: DataFiles, *, cut: bool) -> Files:
+    """Fetch the state at a time. Without ``cut``, a backup that has later writes is returned whole, with no note."""
+    if dated.index:
+        return replace(reading.files_of_archive(fetcher, dated.path, dated.index, exact=True), note=dated.moment.note)
+    found = _backup_alone(dated.path, fetcher)
+    if dated.cut_at:
+        if not cut:
+            return found
+        file = fetcher.workspace().new_file()
+        rewind.write(str(found.db), dated.cut_at, file)
+        file.flush()
+        found = replace(found, db=Path(copies.path_of(file)))
+    return replace(found, note=dated.moment.note)
+
+
+def _backup_alone(path: str, fetcher: DataFiles) -> Files:
+    return replace(reading.files_of_backup(fetcher, LocalConnection(), path), label=f"backup {path}")
+
+
+def _with_archive(chosen: Chosen, listed: StoredBackups, fetcher: DataFiles) -> Files:
+    found = reading.files_of_archive(fetcher, chosen.backup, chosen.index, hole=chosen.hole)
+    base = (points.mark_of_backup(backup) for backup in listed.backups if stored.path_of(backup) == chosen.backup)
+    return replace(found, marks=(*base, *found.marks))
+
+
+def marks_of(
+    cluster_id: int, where: HostSelection, cluster: ClusterAccess, fetcher: DataFiles, time: float | None
+) -> list[Mark]:
+    """Return the marks of a cluster ID's backups, and of its shipments around any ``time``. Skip unreadable stores."""
+    search = recovery_stores.search_for(cluster.inventory, where.stores)
+    if time is not None:
+        fetcher.stores(search.stores).load_around(search.name, time)
+    listed = StoredBackups(search, fetcher)
+    marks = [points.mark_of_backup(it) for it in listed.backups if parse_id(it.manifest.cluster_id) == cluster_id]
+    for span in listed.spans:  # one that follows a hole restores nothing, but still dates the members' entries
+        if time is not None and parse_id(span.series.cluster_id) == cluster_id:
+            with contextlib.suppress(RequorumError):
+                marks += points.marks_around(span, time, listed.stores.headers)
+    return marks
