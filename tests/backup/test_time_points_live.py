@@ -93,3 +93,14 @@ def test_a_time_before_authentication_was_enabled(start):
     site.call("auth/enable")
     site.kill()
     assert not plan_at(site, moment).auth_enabled
+
+
+def test_the_way_past_an_unread_store_keeps_the_archive(start):
+    site = start()
+    site.rounds(2)
+    site.wipe()
+    site.inventory.write_text(
+        site.inventory.read_text().replace(f"[{site.store}]", f"[{site.store}, {site.root}/away]")
+    )
+    refusal = site("restore", "latest", "--yes", "--confirm", "prod-00000000", code=4).err
+    assert f"restore latest --store {site.store}" in " ".join(refusal.split())

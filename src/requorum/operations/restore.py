@@ -3,6 +3,7 @@
 import glob
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from pathlib import Path
 
@@ -91,7 +92,8 @@ def restore(
         at_time=at_time,
     )
     if operator.yes:
-        restore_backup.require_latest_known(snapshot, planned)
+        point = str(at or "") if at_time is None else datetime.fromtimestamp(at_time, UTC).isoformat()
+        restore_backup.require_latest_known(snapshot, planned, point)
     if operator.yes or not operator.attended:  # no prompt will say this
         for line in procedure.statement(planned.plan).split("\n"):
             world.where.tell(line)

@@ -16,7 +16,7 @@ from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import BACKUP_NAME, cluster_in
 from requorum.messages.hint import Hint, join_hints
 from requorum.messages.long_lists import abridged
-from requorum.messages.reasons import Reason
+from requorum.messages.reasons import Reason, reasons_of
 from requorum.messages.suggestion import suggest
 from requorum.operations import recovery_stores
 from requorum.operations import survey as surveys
@@ -128,20 +128,29 @@ def choose_at(
     return (Choice(path=dated.path, search=search, caveats=caveats, archived=archived), dated), coverage
 
 
-def require_latest_known(text: str, planned: PlanReport) -> None:
-    """Raise Refused if ``text`` is ``latest``, and a store that could not be listed may have a newer backup."""
-    source, unread = planned.plan.source, [store for store in planned.survey.stores.failures if not store.listed]
-    if unread and source and source.db_origin == "stored-backup" and text.rpartition("/")[2] == LATEST:
-        problems = "; ".join(f"cannot read the backup store {store.subject}: {store.text}" for store in unread)
-        raise Refused(
-            f"a backup that was not read may be newer than {source.db}: {problems}",
-            code="store-not-read",
-            changed=UNCHANGED,
-            hint=Hint(
-                "rerun the command once the store can be read, or go on without it by naming the backup: ",
-                suggest("restore", source.db.partition("/")[2]),
-            ),
-        )
+def require_latest_known(text: str, planned: PlanReport, at: str = "") -> None:
+    """Raise Refused if a store that could not be listed may have newer data than the backup that requorum chose.
+
+    That applies to ``latest``, and to a time that the other stores do not cover. ``at`` is the value of ``--at``.
+    """
+    plan, unread = planned.plan, [store for store in planned.survey.stores.failures if not store.listed]
+    in_gap = not text and any(reason.code == "wal-archive-gap" for reason in reasons_of(plan))
+    source, is_latest = plan.source, text.rpartition("/")[2] == LATEST
+    if not (unread and source and source.db_origin == "stored-backup" and (is_latest or in_gap)):
+        return
+    command = suggest("restore", source.db.partition("/")[2])
+    if plan.restore and plan.restore.at and plan.stores:  # an ID would restore the backup alone, without the archive
+        command = suggest("restore", *filter(None, [text]), *(("--at", at) if at else ()))
+        for readable in plan.stores.stores:
+            if all(readable.url != store.subject for store in unread):
+                command = command.with_options("--store", readable.url)
+    problems = "; ".join(f"cannot read the backup store {store.subject}: {store.text}" for store in unread)
+    raise Refused(
+        f"a backup that was not read may be newer than {source.db}: {problems}",
+        code="store-not-read",
+        changed=UNCHANGED,
+        hint=Hint("rerun the command once the store can be read, or go on without it: ", command),
+    )
 
 
 def _by_id(listed: StoredBackups, name: str, *, anywhere: bool) -> str:
