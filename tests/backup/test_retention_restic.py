@@ -23,7 +23,7 @@ from requorum.backups.manifest import format_time
 from requorum.inventory.backups import Retention
 from requorum.rehearsal import debian
 from tests.backup import stored
-from tests.backup.stored import DAY, NOW, history_of
+from tests.backup.stored import DAY, NOW
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 POLICIES = {
@@ -95,8 +95,7 @@ def test_a_year_of_pruning(tmp_path, jumps):
                 stored.loaded(store),
                 prune_plan.Request(cluster="demo", keep=POLICIES[name], is_ours=bool),
             )
-            now = NOW - (age - error) * DAY + 60
-            plan = prune_plan.plan(history_of(copies, now), request, now)
+            plan = prune_plan.plan(copies, request, NOW - (age - error) * DAY + 60)
             due, theirs = {copy.entry.id for copy in plan.due}, restic.keeps(copies, true_times, POLICIES[name])
             extra = {copy.entry.id for copy in copies} - due - theirs
             misdated = {backup for backup in due & theirs if dates[backup] != true_times[backup]}

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from requorum.backups import catalog, retention, selection, unfinished
 from requorum.backups.archive import upkeep
-from requorum.backups.archive.layout import Period, Series
+from requorum.backups.archive.layout import Period, Series, Span
 from requorum.backups.archive.upkeep import Expiry
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import Manifest
@@ -49,7 +49,12 @@ class PrunePlan:
     archive: Expiry = field(default_factory=Expiry)
 
 
-def plan(history: History, request: Request, now: float, diverged: Sequence[Series] = ()) -> PrunePlan:
+def plan(copies: Sequence[StoredBackup], request: Request, now: float, spans: Sequence[Span] = ()) -> PrunePlan:
+    """Plan without timeline records. This is the released form of :func:`plan_for`."""
+    return plan_for(History(copies, spans, (), now), request, now)
+
+
+def plan_for(history: History, request: Request, now: float, diverged: Sequence[Series] = ()) -> PrunePlan:
     """Plan the pruning of one cluster's directory in one store. Raises Refused.
 
     ``diverged`` is described in :meth:`History.before_wipes`.

@@ -39,15 +39,15 @@ def publish(
     *,
     size: int = 0,
     archives: Mapping[str, Iterable[bytes]] | None = None,
-    admit: Callable[[Store], Admitted] = lambda _: Admitted(),
+    admit: Callable[[Store], Admitted | str] = lambda _: Admitted(),
     finish: Callable[[Manifest], Records] = lambda manifest: (manifest, None),
 ) -> Published:
     """Upload a snapshot while it is read, encrypted to ``manifest.recipients``. ``directory`` is a spool.
 
     - ``size``: the snapshot's approximate size, for the progress bar.
     - ``archives``: the tar archives to include, by role.
-    - ``admit``: called before a store is written to. It returns the backup's place in that store's history, or raises
-      RequorumError to exclude the store.
+    - ``admit``: called before a store is written to. It returns the backup's place in that store's history, or only
+      its ``reset_time``. It raises RequorumError to exclude the store.
     - ``finish``: receives the manifest with its files while the uploads continue, and returns the records to write.
 
     A store's error is returned. Any other error is raised, and leaves no complete backup.
@@ -95,7 +95,7 @@ def _while_needed(blocks: Iterable[bytes], uploads: Sequence[Task[RequorumError 
 class _Backup:
     """The state that the uploads share. Once ``decided`` is set, ``records`` is None only if packing failed."""
 
-    def __init__(self, draft: Manifest, size: int, admit: Callable[[Store], Admitted]) -> None:
+    def __init__(self, draft: Manifest, size: int, admit: Callable[[Store], Admitted | str]) -> None:
         self._draft, self._size, self._admit = draft, size, admit
         self.files: list[PackedFile] = []
         self.records: Records | None = None
@@ -105,7 +105,8 @@ class _Backup:
     def upload(self, store: Store) -> RequorumError | None:
         entry = catalog.Entry(store=store, cluster=self._draft.cluster, id=self._draft.id, objects={})
         try:
-            place = self._admit(store)
+            admitted = self._admit(store)
+            place = Admitted(reset_time=admitted) if isinstance(admitted, str) else admitted
             ensure_readme(store)
             with activity.transferring(f"upload to {store.url}", self._size) as advance:
                 for file in self.files:

@@ -213,7 +213,7 @@ class World:
         for store in self.present:
             now = self.clock()
             with contextlib.suppress(prune_plan.Refused):
-                plan = prune_plan.plan(read_history([store.listing()], self.unrecorded[store], now), request, now)
+                plan = prune_plan.plan_for(read_history([store.listing()], self.unrecorded[store], now), request, now)
                 for copy in plan.due:
                     assert (store, copy.entry.id) not in self.protected, "the last backup before a wipe was pruned"
                     list(unfinished.delete_files(copy))

@@ -54,9 +54,16 @@ def observe_now(cluster: str, source: Member) -> Live:
 
 
 def require_own(
+    store: Store, ours: Manifest, source: Member, *, running: bool = True, new_cluster: bool = False
+) -> str:
+    """Return the ``reset_time`` for a new backup. This is the released form of :func:`admit`."""
+    return admit(store, observe(ours, source, running=running), None, new_cluster=new_cluster).reset_time
+
+
+def admit(
     store: Store,
     live: Live,
-    access: ClusterAccess,
+    access: ClusterAccess | None,
     *,
     new_cluster: bool = False,
     listing: Listing | None = None,
@@ -65,10 +72,11 @@ def require_own(
 
     Unless ``new_cluster`` is set, raises Refused if the cluster has diverged from that history.
     """
-    listing, configured = listing or list_recent(store, live.state.cluster), access.inventory.backups.stores
+    listing = listing or list_recent(store, live.state.cluster)
+    configured = access.inventory.backups.stores if access else ()
     others = [settings for settings in configured if settings.url != store.url]
     try:
-        if not (new_cluster or listing.complete) and 0 < len(others) < len(configured):
+        if access and not (new_cluster or listing.complete) and 0 < len(others) < len(configured):
             _require_others_agree(others, live, access)
         return recording.admit(store, listing, live, new_cluster=new_cluster)
     except Diverged as err:

@@ -216,7 +216,7 @@ class _Attempt:
     def _admit(self, store: Store) -> Admitted:
         live = admission.observe(self._draft, self._source)
         try:
-            return admission.require_own(store, live, self._access, new_cluster=self._options.new_cluster)
+            return admission.admit(store, live, self._access, new_cluster=self._options.new_cluster)
         except base.Denied:
             if self._options.new_cluster:
                 return Admitted(reset_time=self._draft.time)

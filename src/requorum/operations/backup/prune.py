@@ -182,7 +182,7 @@ def _prune(store: Store, request: Request, dry_run: bool) -> PrunedStore:
         listing = list_whole(store, request.cluster)
         history = read_history([listing], own_runs.rolled_back())
         diverged = layout.diverged_series(store, listing.objects)
-        plan = prune_plan.plan(history, request, time.time(), diverged)
+        plan = prune_plan.plan_for(history, request, time.time(), diverged)
         if (plan.due or plan.archive.due) and plan.anchor:
             prune_checks.require_intact(plan.anchor, record=not dry_run)
     except Refused as err:

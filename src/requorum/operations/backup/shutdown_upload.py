@@ -137,7 +137,7 @@ class ShutdownUpload:
         def check() -> None:
             with open_stores([settings], self._access.connections, quick=True) as (store,):
                 live = admission.observe(manifest, source, running=False)
-                self._places[store.url] = admission.require_own(store, live, self._access)
+                self._places[store.url] = admission.admit(store, live, self._access)
                 ids = [entry.id for entry in catalog.list_entries(store, manifest.cluster) if entry.complete]
                 self._warnings += empty_stores.observe(store, manifest.cluster, ids)
 

@@ -161,7 +161,7 @@ class Archiver:
         return found
 
     def _admit(self) -> None:
-        admission.require_own(self._store, self._observe(), self._access, listing=self._view.listing)
+        admission.admit(self._store, self._observe(), self._access, listing=self._view.listing)
 
     def _observe(self) -> Live:
         member = members.query(self._members[0].client)
