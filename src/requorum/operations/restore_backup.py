@@ -116,8 +116,8 @@ def choose_at(
     if match[2] == LATEST:
         disks = Disks.of(surveys.survey_hosts(access, (), powered_off, in_full=False).members)
         backups = _one_cluster(listed, disks) if text or listed.spans else listed.owned(disks)
-        if stored.rivals(backups):  # without an archive, that must not stop a restore from the members' own files
-            return None, ""
+        if stored.rivals(listed.history.current(backups)):
+            return None, ""  # without an archive, that must not stop a restore from the members' own files
     else:
         backups = [backup for backup in listed.backups if selection.matches(backup.id, match[2])]
     coverage = archive_points.coverage(listed)
