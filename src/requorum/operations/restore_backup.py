@@ -144,12 +144,15 @@ def require_latest_known(text: str, planned: PlanReport, at: str = "") -> None:
         for readable in plan.stores.stores:
             if all(readable.url != store.subject for store in unread):
                 command = command.with_options("--store", readable.url)
+    # Stores at different endpoints can have one URL, so `--store` cannot always leave one out.
+    can_select = not plan.stores or {it.url for it in plan.stores.stores} - {it.subject for it in unread}
+    way_on = command if can_select else "omit `--yes`, and confirm at the prompt"
     problems = "; ".join(f"cannot read the backup store {store.subject}: {store.text}" for store in unread)
     raise Refused(
         f"a backup that was not read may be newer than {source.db}: {problems}",
         code="store-not-read",
         changed=UNCHANGED,
-        hint=Hint("rerun the command once the store can be read, or go on without it: ", command),
+        hint=Hint("rerun the command once the store can be read, or go on without it: ", way_on),
     )
 
 
