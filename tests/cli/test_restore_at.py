@@ -350,7 +350,7 @@ def test_fork_that_reuses_revisions_is_compared_with_the_snapshot(shop, requorum
     for key in ("/plain/0", SECRET, "/plain/2"):
         put(live, key)
     preview = "restore", live.saved, "-i", live.inventory, "--dry-run"
-    assert "The number may rise" in " ".join(requorum(*preview, code=0).out.split())
+    assert "The data has diverged" in " ".join(requorum(*preview, code=0).out.split())
     lost = requorum.json(*preview)["lost_writes"]
     assert [item["name"] for item in lost["objects"]] == ["tls"]
 
