@@ -7,6 +7,8 @@ from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from pathlib import Path
 
+from requorum.backups.manifest import format_time
+from requorum.backups.selection import LATEST
 from requorum.datafiles import layouts
 from requorum.datafiles.files import files_of, label
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
@@ -25,6 +27,7 @@ from requorum.messages.reasons import Reason, add_warnings
 from requorum.messages.suggestion import suggest
 from requorum.operations import after_recovery, hosts, recover, recovery_stores, restore_backup
 from requorum.operations import plan as plans
+from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.objects import kept
 from requorum.operations.operator import Operator
@@ -331,6 +334,12 @@ def _plan_at_time(access: ClusterAccess, request: _Request, time: float) -> Plan
             if locked:
                 err.hint = advice
                 raise
+            # A UsageError says that the members' data has no such time. Data that was not read may have it.
+            if dated.gap and not isinstance(err, UsageError) and _has_db(access, request):
+                from_stores = suggest("restore", LATEST, "--at", format_time(time))
+                err.hint = join_hints([err.advice, Hint("to use the stores' older data instead, run ", from_stores)])
+                raise
+            access.where.tell(f"note: the members' data is not used: {err.message}")
     # In a tie, the archive wins because it takes the users back too, and a backup loses because the members need no key.
     prefers_archive = dated.index and not dated.unread
     if own and (locked or (own.is_after(dated.moment) if prefers_archive else not dated.moment.is_after(own))):
@@ -341,6 +350,11 @@ def _plan_at_time(access: ClusterAccess, request: _Request, time: float) -> Plan
                 raise
             access.where.tell(f"note: the stores are used instead: {err.message}")
     return plan(choice, dated.cut_at, dated.moment.note, coverage, dated.unread)
+
+
+def _has_db(access: ClusterAccess, request: _Request) -> bool:
+    members = surveys.survey_hosts(access, (), request.powered_off, in_full=False).members
+    return any(member.status or member.sound_db for member in members)
 
 
 def _single_file(access: ClusterAccess, text: str) -> str:
