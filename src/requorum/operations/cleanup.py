@@ -315,9 +315,9 @@ def _approve(context: Context, current: Sequence[DataExtent], options: _Options)
     served = {extent.member.name: extent.cluster_id for extent in current if extent.serving}
     asked = other_clusters.served_by(context) if served and journal.plan.powered_off else {}
     other_clusters.require_one(served | asked, NOT_REMOVED)
-    if (silent := [name for name, cluster_id in asked.items() if not cluster_id]) and not options.delete_newer_data:
-        raise _silent_refusal(approved, silent)
     newer = newer_data.find(context, current, later)
+    if (silent := [name for name, cluster_id in asked.items() if not cluster_id]) and not options.delete_newer_data:
+        raise _silent_refusal(approved, silent, newer)
     if newer is not None and not options.delete_newer_data:
         raise _newer_refusal(approved, newer)
     return replace(approved, newer=newer)
@@ -466,11 +466,12 @@ def _require_old_data_restored(context: Context) -> None:
                 )
 
 
-def _silent_refusal(approved: _Approved, names: Sequence[str]) -> Refused:
+def _silent_refusal(approved: _Approved, names: Sequence[str], newer: NewerData | None) -> Refused:
     run = approved.context.plan.run
+    also = f"; {_newer_refusal(approved, newer).message}" if newer else ""  # the same flag overrides both
     return Refused(
         f"a second cluster may be serving: run {run} left out {join_names(names)}, where a server now listens but "
-        "does not give its status",
+        f"does not give its status{also}",
         code="two-clusters",
         changed=NOT_REMOVED,
         hint=Hint(
