@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import time
 
 import pyrage
 import pytest
@@ -55,6 +56,22 @@ def test_a_wiped_cluster_is_refused_until_it_is_accepted(start):
     site.wipe()
     assert site.restorable()[0] == site.keys()
     assert site.restorable(base, at=last.revision)[0] == real
+
+
+def test_accepting_a_cluster_also_settles_the_default_store(start):
+    site = start()
+    site.write(40)
+    site.back_up(stores=(str(site.requorum.state / "backups"),))
+    site.writes = []
+    come_back_empty(site)
+    site.rounds(1)
+    assert "backup-not-on-disks" in dangers(site)
+    site.back_up(new_cluster=True)
+    assert dangers(site) == set()
+    time.sleep(1)  # the names of shipments count seconds
+    site.rounds(1)
+    site.wipe()
+    assert site.restorable()[0] == site.keys()
 
 
 def test_archiving_goes_on_when_the_data_is_back(start):

@@ -88,10 +88,10 @@ def series_with(backup: Backup, timeline: str, shipped: Sequence[Shipped]) -> li
     Archivers that start together each begin a series. So does one of an earlier release that finds a wiped cluster.
     """
     own = [item for item in shipped if item.series.base == backup.id]
-    # If a new cluster was accepted in each store by itself, its timeline has another name in each.
-    names = {timeline, *(copy.manifest.timeline for copy in backup.copies if copy.manifest)}
-    names -= {backup.manifest.cluster_id} - {timeline}
-    same = [item for item in shipped if item.timeline in names and item.series.base != backup.id]
+    # A timeline can have another name in each store. A series under such a name counts if it outlasted the backup.
+    names = {copy.manifest.timeline for copy in backup.copies if copy.manifest}
+    same = [it for it in shipped if it.timeline == timeline or (it.timeline in names and it.until >= backup.date)]
+    same = [item for item in same if item.series.base != backup.id]
     others = [item for item in same if _began_before(item, backup) and not _passed_earlier(item, backup)]
     reaching = [item for item in (*own, *others) if item.spans[0].first <= backup.manifest.index + 1]
     checked = bool(backup.manifest.timeline)

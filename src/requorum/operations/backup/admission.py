@@ -1,10 +1,12 @@
 """Compare a serving cluster with a store's history, and refuse to add to a history that it does not continue."""
 
+import contextlib
 from collections.abc import Sequence
 from dataclasses import replace
 
 from requorum.backups.manifest import Manifest
 from requorum.backups.stores.base import Store
+from requorum.backups.stores.opening import open_stores
 from requorum.backups.timelines import continuity, recording
 from requorum.backups.timelines.continuity import Live
 from requorum.backups.timelines.history import read_history
@@ -14,6 +16,7 @@ from requorum.errors import Refused, RequorumError
 from requorum.inventory.backups import StoreSettings
 from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
+from requorum.operations import recovery_stores
 from requorum.operations.backup import describe, members, own_runs, wal_requests
 from requorum.operations.backup.members import Member
 from requorum.operations.hosts import ClusterAccess
@@ -83,6 +86,15 @@ def admit(
         stored = f"the newest backup of {live.state.cluster}, {err.backup}," if err.backup else "the WAL archive"
         text = f"{store.url}: {stored} seems to be of another cluster: {err}"
         raise Refused(text, code="store-other-cluster", hint=HINT) from None
+
+
+def accept_in_default_store(live: Live) -> None:
+    """Accept a new cluster in the default store too. Surveys read that store even after backups have moved elsewhere."""
+    with contextlib.suppress(RequorumError, RuntimeError), open_stores([recovery_stores.default_store()]) as (store,):
+        listing = list_recent(store, live.state.cluster)
+        latest = read_history([listing]).latest
+        if latest and continuity.has_same_addresses(live.state, latest.manifest):
+            recording.admit(store, listing, live, new_cluster=True)
 
 
 def _require_others_agree(others: Sequence[StoreSettings], live: Live, access: ClusterAccess) -> None:

@@ -174,6 +174,8 @@ class _Attempt:
         clearing.result()
         if all(published.errors):
             return self._not_stored(stores, published.errors)
+        if options.new_cluster and not options.stores and self._access.inventory.backups.stores:
+            admission.accept_in_default_store(admission.observe(draft, self._source))
         uploads = _uploads(stores, published.errors, draft)
         if (lacking := published.manifest.lacking) and options.include_secrets and not collected.result().problems:
             text = f"the backup lacks the files of {join_names(lacking)}; a restore looks for them in other backups"
