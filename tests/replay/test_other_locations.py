@@ -168,3 +168,12 @@ def test_removed_members_db_is_a_base_although_the_wal_has_lost_its_start(scene,
     for data in (scene.disk(etcd.moments["end"], db=False), scene.disk(etcd.moments["shared"], "m2")):
         purge(data, etcd.moments["purged"].index)
     assert scene.rebuilds(etcd.moments["end"]).loss.unproven
+
+
+def test_backups_do_not_crowd_out_the_db_of_a_set_aside_wal(scene, plain):
+    shutil.rmtree(scene.disk(plain["end"], db=False) / "member/wal")
+    add_stray_db(scene.copy(plain["end"], "m1/data.bak"), plain["late"], "member/snap/db")
+    scene.backup(plain["early"])
+    scene.snapshots.append(shutil.copy(scene.snapshots[0], str(scene.root / "second.db")))
+    replays = [source for source in scene.assess().verdict.sources if source.revision == plain["end"].revision]
+    assert any("data.bak" in source.db for source in replays)

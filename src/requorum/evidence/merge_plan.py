@@ -93,7 +93,12 @@ def plan_replays(timeline: Timeline, fitted: Sequence[tuple[Base, BaseFit]]) -> 
         ),
         reverse=True,
     )
-    plans = [plan for plan, _, fit in candidates if fit.confirmed][:MAX_REPLAYS]
+    confirmed = [plan for plan, _, fit in candidates if fit.confirmed]
+    plans = confirmed[:MAX_REPLAYS]
+    if confirmed and isinstance(timeline.head, WalCopy):
+        # Backups must not crowd out the db that was set aside with this WAL. It would come first without its last writes.
+        newest = max(confirmed, key=lambda plan: plan.from_index)
+        plans += [] if newest in plans else [newest]
     from_empty = _furthest_plan(timeline, ()) if isinstance(timeline.head, WalCopy) else None
     reached = max([0, *(plan.to_index for plan in plans), *(fit.index for _, fit in fitted if fit.confirmed)])
     if from_empty and from_empty.to_index > reached:
