@@ -370,3 +370,17 @@ def test_copied_backup_does_not_supersede_a_later_one_of_a_cluster_that_was_once
     scene.backup(etcd.moments["earlier"])
     later = scene.backup(etcd.moments["later"], days_old=3)
     assert scene.assess().verdict.sources[0].id == later
+
+
+def test_a_lost_race_does_not_hide_the_bump(scene, tmp_path_factory, etcd_dir):
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        etcd.puts("old", 20)
+        etcd.save("origin")
+        etcd.restore("origin", bump=12345)
+        etcd.puts("new", 5)
+        etcd.txn("/new/3", etcd.keys["/new/3"][1] - 1, request_range={"key": "Lw=="})
+        etcd.update("/new/1", "updated")
+        etcd.save("end")
+    scene.disk(etcd.moments["end"], db=False)
+    replay = f"{scene.backup(etcd.moments['origin'])} + WAL since restore"
+    assert scene.rebuilds(etcd.moments["end"], source=replay).restore_bump == 12345

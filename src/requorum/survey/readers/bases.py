@@ -100,11 +100,12 @@ def infer_bump(db: str, encoded: tuple[bytes, ...]) -> int:
     except (EtcdFileError, BadPage, WireError):
         return 0
 
-    def agreement(bump: int) -> int:
+    def agreement(bump: int) -> tuple[int, int]:
         references = overlap.count_references(
-            applied_index.store_of(applied_index.after_bump(facts, bump), scan), entries
+            applied_index.store_of(applied_index.after_bump(facts, bump), scan), entries, bump
         )
-        return references.to_replay - references.to_future - references.misplaced
+        # A client that lost a race expects an earlier revision, so it suggests a bump that is too low.
+        return references.to_replay - references.to_future - references.misplaced, -references.newer
 
     offsets = overlap.revision_offsets(applied_index.store_of(facts, scan), entries)
     bumps = [offset + facts.revision - facts.last_revision for offset in offsets if offset >= MIN_INFERRED_BUMP]
