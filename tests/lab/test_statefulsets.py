@@ -16,6 +16,7 @@ from lab import management, minio, network
 from lab.lab import ROOT
 from lab.programs import run
 from lab.releases import Release
+from lab.workloads import SCRIPTED_IMAGE
 from requorum import __version__
 from requorum.rehearsal.wreck import fingerprint
 
@@ -213,7 +214,7 @@ def test_a_stop_hook_that_may_erase_the_data_is_not_run(install):
 
 
 def test_the_advice_for_an_erasing_stop_hook_keeps_every_write(install):
-    site = install(hosts=1, replicas=1, stopHook=["sh", "-c", "rm -r /var/lib/etcd/*"])
+    site = install(hosts=1, replicas=1, image=SCRIPTED_IMAGE, stopHook=["bash", "-c", "rm -r /var/lib/etcd/*"])
     site.selection += ("--store", site.folder / "store")
     site.json("backup", "create")
     site.write()
