@@ -10,7 +10,7 @@ from requorum.operations.backup import heartbeat
 from requorum.operations.hosts import HostSelection
 from requorum.rehearsal import cluster
 from tests.cli.conftest import requorum, starts_etcd
-from tests.cli.process import wait_until, warning_codes
+from tests.cli.process import finding_codes, wait_until, warning_codes
 from tests.cli.test_alarms import made, put
 from tests.cli.test_shutdown_startup import run_confirmed, running, with_writes
 
@@ -54,7 +54,8 @@ def test_backup_of_a_reinstalled_kubernetes_does_not_count(requorum, live, minio
     assert "newest verified backup: " in requorum("check", *options, code=3).out
     assert created in requorum.json("check", "--ready", *options)["losses"]["with every disk gone"]
     put(live.first, "/registry/namespaces/kube-system", '{"metadata": {"uid": "new"}}')
-    assert backup_warnings(requorum.json("check", *options, code=3)) == ["backup-overdue"]
+    report = requorum.json("check", *options, code=1, answers=True)
+    assert (finding_codes(report, "danger"), backup_warnings(report)) == (["cluster-diverged"], ["backup-overdue"])
 
 
 def test_shutdown_stores_an_encrypted_backup_but_not_over_another_cluster(requorum, live, store, tmp_path):
