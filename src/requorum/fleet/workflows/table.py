@@ -69,8 +69,9 @@ def of_rows(scope: Scope, command: str, rows: Iterable[FleetRow], notes: Iterabl
     codes = [row.exit_code for row in ordered if row.exit_code]
     ordered.sort(key=lambda row: not (row.down or row.state == "unfinished"))
     if any(row.archive_problem and row.archive != "unknown" for row in rows):
-        service = "archive --follow` as a service" if scope.engine.name == "local" else "schedule`"
-        notes = [*notes, f"if no archiver is running, run `requorum fleet {service}"]
+        is_local = scope.engine.name == "local"
+        service = "`requorum fleet archive --follow` as a service" if is_local else "`requorum fleet schedule`"
+        notes = [*notes, f"if no archiver is running, run {service}"]
     return FleetReport(
         fleet=scope.fleet.name,
         command=command,
