@@ -258,14 +258,20 @@ def test_next_agent_waits_for_a_disconnected_agent(tmp_path: Path) -> None:
     first, second = Agent(tmp_path), Agent(tmp_path)
     lock, marker = str(tmp_path / "busy"), tmp_path / "mark"
     assert first.call(flock.acquire, lock) is None
-    first.send(commands.run, ["/bin/sh", "-c", f"sleep 1; touch {marker}"], seconds=10)
+    os.mkfifo(gate := tmp_path / "gate")
+    script = tmp_path / "job"
+    script.write_text(f"read line < {gate}; touch {marker}")
+    first.send(commands.run, ["/bin/sh", str(script)], seconds=120)
     first.disconnect()
     notices: list[str] = []
-    flock.wait("m1", lambda: second.call(flock.acquire, lock, 0.1), notices.append)
+    with gate.open("w") as held:  # the script has started, and ends when this is closed
+        flock.wait(
+            "m1", lambda: second.call(flock.acquire, lock, 0.1), lambda text: (notices.append(text), held.close())
+        )
     assert marker.exists(), "the second agent did not wait"
     (notice,) = notices
     assert "m1: waiting until" in notice
-    assert f"touch {marker}" in notice
+    assert str(script) in notice
     assert re.search(r"pid \d+, running for \d+ s\); run `kill \d+` on m1", notice)
     first.end()
     second.end()
