@@ -160,7 +160,8 @@ def _is_from(history: History, run: Run, newest: Manifest, ours: Manifest) -> bo
     source = history.backup(run.record.fork.backup)
     if source and (source.manifest.same_cluster(newest) or has_same_addresses(source.manifest, newest)):
         return True
-    return ours.same_cluster(newest)
+    # The restored backup may be too old to have been read, and from before the cluster was replaced.
+    return ours.same_cluster(newest) or (bool(run.record.fork.backup) and has_same_addresses(ours, newest))
 
 
 def _other_identity(ours: Manifest, theirs: Manifest) -> str:
