@@ -67,6 +67,11 @@ def test_latest_has_every_shipped_write_of_the_live_timeline(share):
     assert [*filter(None, map(failure_of, SEEDS[share::SHARES]))] == []
 
 
+@pytest.mark.parametrize("seed", [700028, 700206])
+def test_rare_histories(seed):
+    assert failure_of(seed) == ""
+
+
 def test_dates_and_revisions_alone_are_not_enough():
     def without_records(listings, *known):
         return latest_state([replace(listing, records=[]) for listing in listings], *known)

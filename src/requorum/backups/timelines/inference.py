@@ -7,6 +7,7 @@ start again when a cluster is wiped or restored.
 import bisect
 import functools
 import itertools
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -160,7 +161,11 @@ def _unrecorded_resets(backups: Sequence[Backup], lineage: Lineage) -> dict[str,
     """Return the times at which the cluster was replaced within what the records take for one timeline."""
     times: dict[str, set[float]] = {}
     for backup in backups:
-        times.setdefault(lineage.timeline_of(backup), set()).add(backup.reset)
+        timeline = lineage.timeline_of(backup)
+        resets = times.setdefault(timeline, set())
+        # Writers that take the first backups after a run each give their own time for the same reset.
+        by_run = timeline in lineage.began and lineage.began[timeline].record.run
+        resets.add(-math.inf if by_run and backup.manifest.timeline else backup.reset)
     return {timeline: sorted(resets)[1:] for timeline, resets in times.items()}
 
 
