@@ -64,7 +64,7 @@ WARNINGS: Mapping[str, str] = {
     "wal-archive-gap": "The WAL archive lacks entries, or has a damaged object, so some times cannot be restored.",
     "wal-archive-not-read": "The WAL archive could not be opened, and may have newer writes than the run uses.",
     "wal-archive-not-used": "A backup is restored alone, although the WAL archive has later writes.",
-    "wal-archive-old-settings": "The archiver cannot read its changed settings, and goes on with the earlier ones.",
+    "wal-archive-old-settings": "The archiver cannot read its changed settings, and keeps the earlier ones.",
     "wal-archive-not-merged": "The WAL archive's small objects could not be merged, so listing it will get slower.",
     "wal-archive-not-checked": "The WAL archive was not replayed, so it is not proven to restore.",
     "clock-skew": "The archiver's clock differs from a member's, or was set back.",

@@ -477,7 +477,7 @@ def _silent_refusal(approved: _Approved, names: Sequence[str], newer: NewerData 
         hint=Hint(
             "run ",
             suggest("check"),
-            " to see what serves there; to delete the data anyway, run ",
+            " to see which cluster that is; to delete the data anyway, run ",
             _cleanup_command(run, approved.without).with_options(DELETE_NEWER_FLAG),
         ),
     )

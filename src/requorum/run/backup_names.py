@@ -115,7 +115,7 @@ def latest(files: DataFiles, listed: StoredBackups, ours: Sequence[Backup]) -> N
 
 
 def _given_up(listed: StoredBackups, ours: Sequence[Backup], runs: Sequence[Journal]) -> list[Reason]:
-    """Warn if the backup with the last date is passed over, because of a rollback or a wipe."""
+    """Warn if the backup with the last date is skipped, because of a rollback or a wipe."""
     history, newest = listed.history, max(ours, key=lambda backup: backup.date, default=None)
     if newest is None or not history.is_given_up(newest) or history.is_given_up(ours[0]):
         return []

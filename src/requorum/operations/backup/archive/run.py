@@ -166,7 +166,7 @@ def _follow_until_changed(
                 if [job.settings for job in current] != [job.settings for job in jobs]:
                     return current
             except RequorumError as err:  # a half-edited file must not stop the archive
-                text = f"the archiver goes on with its earlier settings: {err.message}"
+                text = f"the archiver keeps its earlier settings: {err.message}"
                 warnings = [Reason(code="wal-archive-old-settings", text=text)]
             seconds = time.monotonic() - began
             due = began + max(every, 10 * seconds if seconds > _SLOW_SETTINGS_SECONDS else 0)
