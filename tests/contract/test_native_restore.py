@@ -44,13 +44,14 @@ def saved(request, tmp_path_factory):
     root, tools = tmp_path_factory.mktemp("saved"), etcds.directory_for(request.param)
     with single_etcd.running(root, tools, "bcrypt-cost: 4\nstrict-reconfig-check: false\n") as etcd:
         call = etcd.gateway.call
+        # Raft drops a membership change that follows another at once, so the writes come between them.
+        added = call("/v3/cluster/member/add", {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True})
         for number in range(60):
             etcd.put(f"/key/{number % 40}", "x" * 100 * number)
         call("/v3/kv/compaction", {"revision": 20, "physical": True})
         call("/v3/lease/grant", {"ID": 7, "TTL": 3600})
         etcd.put("/leased", lease=7)
         revision = int(call("/v3/kv/deleterange", {"key": b64("/key/1")})["header"]["revision"])
-        added = call("/v3/cluster/member/add", {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True})
         call("/v3/cluster/member/remove", {"ID": added["member"]["ID"]})
         call("/v3/auth/user/add", {"name": "root", "password": "secret"})
         call("/v3/auth/role/add", {"name": "root"})
