@@ -58,6 +58,20 @@ def test_a_wiped_cluster_is_refused_until_it_is_accepted(start):
     assert site.restorable(base, at=last.revision)[0] == real
 
 
+@pytest.mark.parametrize("wiped", [True, False])
+def test_a_restore_protects_the_last_backup_only_after_a_wipe(start, wiped):
+    site = start()
+    site.write(3)
+    first = site.back_up().id
+    site.write(3)
+    last = site.back_up().id
+    if wiped:
+        come_back_empty(site)
+    site("restore", first, *site.yes(), code=(0, 3))
+    site("backup", "prune", "--keep-last=1")
+    assert [(site.store / "prod" / name).exists() for name in (first, last)] == [False, wiped]
+
+
 def test_accepting_a_cluster_also_settles_the_default_store(start):
     site = start()
     site.write(40)

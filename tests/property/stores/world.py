@@ -168,7 +168,11 @@ class World:
             time=format_time(self.clock()),
             run=built.id,
             first_revision=revision,
+            after_loss=disks_lost or self.diverged,
         )
+        for store in self.stores if self.diverged else ():
+            if not (store.away or self.unrecorded[store]):
+                self.protected.add((store, read_history([store.listing()]).latest.id))
         self.runs.append(continuity.Run(record=record))
         self.undo = [] if disks_lost else [*self.undo, self.live]
         self.live, self.hidden = built, None

@@ -121,8 +121,12 @@ class History:
 
         ``diverged`` has the series that an archiver began because the cluster had diverged, without a record.
         """
-        resets = [it.record for it in self.lineage.began.values() if it.record.cause in ("wipe", "new-cluster")]
-        groups = [self.on_timeline(record.parent) for record in resets]
+        records = [event.record for event in self.lineage.began.values()]
+        ended = [record.parent for record in records if record.cause in ("wipe", "new-cluster")]
+        # If the operator restored at once, no writer saw the wipe, and only the run's record shows it.
+        lost = [self.backup(record.last_backup) for record in records if record.after_loss]
+        ended += [self.lineage.timeline_of(backup) for backup in lost if backup]
+        groups = [self.on_timeline(timeline) for timeline in ended]
         groups += [inference.before_series(series, self.backups) for series in diverged]
         last = []
         for group in groups:

@@ -141,7 +141,7 @@ def _unrecorded(listing: Listing, history: History, runs: Sequence[Run], serving
 def _with_parent(record: Record, history: History) -> Record:
     source = history.backup(record.fork.backup)
     parent = history.lineage.timeline_of(source) if source else history.lineage.accepted(record.parent)
-    return replace(record, parent=parent)
+    return replace(record, parent=parent, last_backup=history.latest.id if history.latest else "")
 
 
 class _Recorder:

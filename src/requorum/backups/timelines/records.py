@@ -56,6 +56,7 @@ class Record:
     - ``follows``: the timelines that came before this one. They give an order that needs no clock.
     - ``earlier``: the IDs of the backups, and of the archive's bases, that the store had then.
     - ``last_backup``: the store's latest backup then.
+    - ``after_loss``: whether the disks may have lost the run's data before it, as in a wipe that no writer saw.
     """
 
     schema: str = SCHEMA
@@ -70,6 +71,7 @@ class Record:
     follows: tuple[str, ...] = ()
     earlier: tuple[str, ...] = ()
     last_backup: str = ""
+    after_loss: bool = False
 
     @property
     def cluster_id(self) -> str:

@@ -54,6 +54,7 @@ def run_of(journal: "Journal") -> Run:
         time=journal.last_activity,
         run=plan.run,
         first_revision=plan.least_revision,
+        after_loss=plan.restore.lineage.shared < source.revision if plan.restore else source.from_snapshot,
     )
     return Run(
         record=record,
