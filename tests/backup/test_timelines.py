@@ -88,6 +88,32 @@ def test_accepting_a_cluster_also_settles_the_default_store(start):
     assert site.restorable()[0] == site.keys()
 
 
+def test_a_new_store_waits_for_the_one_that_can_show_a_wipe(start):
+    site = start()
+    site.rounds(1)
+    come_back_empty(site)
+    site.store.rename(site.root / "away")
+    site.store.write_text("not a directory")
+    new = site.root / "new"
+    site.inventory.write_text(site.inventory.read_text().replace("stores: [", f"stores: [{new}, "))
+    assert "whether the cluster was wiped" in site("backup", "create", code=4).err
+    assert not [*new.glob("prod/*")]
+
+
+def test_pruning_keeps_the_backup_before_a_wipe_that_an_earlier_release_adopted(start):
+    site = start()
+    site.write(3)
+    real = site.back_up()
+    time.sleep(1)  # IDs count seconds
+    site.write(3)
+    adopted = site.back_up()
+    series = site.store / f"prod/wal/{adopted.id}-{adopted.cluster_id}"
+    series.mkdir(parents=True)
+    (series / "started.txt").write_text("m1 has another request than the archive in entry 44\n")
+    site("backup", "prune", "--keep-last=1")
+    assert (site.store / "prod" / real.id).exists()
+
+
 def test_archiving_goes_on_when_the_data_is_back(start):
     site = start()
     site.rounds(2)

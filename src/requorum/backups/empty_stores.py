@@ -46,6 +46,11 @@ def observe(store: Store, cluster: str, ids: Collection[str]) -> list[Reason]:
     return [Reason(code="backups-gone", subject=store.url, text=text)]
 
 
+def had_backups(store: Store, cluster: str) -> bool:
+    """Return whether this machine has seen backups of a cluster in a store."""
+    return os.path.exists(_record(store, cluster))
+
+
 def forget(store: Store, cluster: str) -> None:
     """Record that a store's backups were removed on purpose."""
     with contextlib.suppress(OSError):

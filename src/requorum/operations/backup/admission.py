@@ -4,6 +4,7 @@ import contextlib
 from collections.abc import Sequence
 from dataclasses import replace
 
+from requorum.backups import empty_stores
 from requorum.backups.manifest import Manifest
 from requorum.backups.stores.base import Store
 from requorum.backups.stores.opening import open_stores
@@ -80,7 +81,7 @@ def admit(
     others = [settings for settings in configured if settings.url != store.url]
     try:
         if access and not (new_cluster or listing.complete) and 0 < len(others) < len(configured):
-            _require_others_agree(others, live, access)
+            _require_others_agree(store, others, live, access)
         return recording.admit(store, listing, live, new_cluster=new_cluster)
     except Diverged as err:
         stored = f"the newest backup of {live.state.cluster}, {err.backup}," if err.backup else "the WAL archive"
@@ -97,12 +98,26 @@ def accept_in_default_store(live: Live) -> None:
             recording.admit(store, listing, live, new_cluster=True)
 
 
-def _require_others_agree(others: Sequence[StoreSettings], live: Live, access: ClusterAccess) -> None:
+def _require_others_agree(empty: Store, others: Sequence[StoreSettings], live: Live, access: ClusterAccess) -> None:
     """A store that is new or unmounted must not adopt a wiped cluster, whose backup could then become the latest."""
     from requorum.datafiles.stores import Client  # slow to import
 
+    name, unread = live.state.cluster, []
+    compared = False
     for settings in others:
-        history = read_history([Client(settings, access.connections).listing(live.state.cluster)], live.rolled_back)
+        client = Client(settings, access.connections)
+        history = read_history([client.listing(name)], live.rolled_back)
         is_ours = history.backups and continuity.has_same_addresses(live.state, history.backups[0].manifest)
         if is_ours and (reason := continuity.divergence(history, live, None)):
             raise Diverged(f"{reason} (that backup is in {settings.url})", history.backups[0].id)
+        compared |= bool(is_ours)
+        with open_stores([settings], access.connections) as (store,):
+            if client.problem and empty_stores.had_backups(store, name):
+                unread.append(f"{store.url}: {client.problem}")
+    if unread and not compared:
+        raise Refused(
+            f"{empty.url} has no backup of {name} yet, and the store that would show whether the cluster was wiped "
+            f"cannot be read: {unread[0]}",
+            code="store-not-read",
+            hint="repair that store; if it is gone and the cluster has its data, remove it from `backups.stores`",
+        )
