@@ -137,6 +137,7 @@ def test_a_rollback_is_recorded_when_the_store_is_back(start):
     assert "not recorded" in site("rollback", restored, *site.yes(), key=False, code=(0, 3)).err
     (site.root / "away").rename(site.store)
     shutil.rmtree(site.requorum.state / "runs")
+    assert site.restorable()[1].source.db == f"prod/{base}"
     site.rounds(1)
     assert causes(site) == {("start", "current"), ("restore", "rolled-back")}
     site.wipe()

@@ -105,7 +105,8 @@ def _stored_backups(access: ClusterAccess, survey: Survey) -> StoreEvidence:
     search = recovery_stores.search_for(access.inventory, access.where.stores)
     if not search.stores:
         return StoreEvidence()
-    return StoredBackups(search, files_of(access.connections), refresh=True).evidence(Disks.of(survey.members))
+    disks = Disks.of(survey.members)
+    return StoredBackups(search, files_of(access.connections), refresh=True).with_rollbacks_on(disks).evidence(disks)
 
 
 def _absent_store_findings(stored: StoreEvidence, backups: BackupFreshness | None) -> Iterator[Finding]:

@@ -236,7 +236,8 @@ def with_key_files(
     if not repairs.files:
         return judged, repairs
     if not survey.stores.searched:  # the run's own survey will list the stores
-        survey = replace(survey, stores=StoredBackups(search, data).evidence(Disks.of(survey.members)))
+        disks = Disks.of(survey.members)
+        survey = replace(survey, stores=StoredBackups(search, data).with_rollbacks_on(disks).evidence(disks))
     return surveys.assess(key_files.without_repaired(survey, repairs.files), survey.seen_revision), repairs
 
 

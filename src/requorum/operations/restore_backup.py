@@ -65,6 +65,7 @@ def choose(world: ClusterAccess, text: str, powered_off: Sequence[str]) -> Choic
     listed = StoredBackups(search, files, refresh=True)
     if match[2] == LATEST:
         disks = Disks.of(surveys.survey_hosts(world, (), powered_off, in_full=False).members)
+        listed = listed.with_rollbacks_on(disks)
         named = backup_names.latest(files, listed, _one_cluster(listed, disks))
         if not named.path:
             problems = [caveat.text for caveat in named.caveats[:3]]
@@ -115,6 +116,7 @@ def choose_at(
         return None, ""
     if match[2] == LATEST:
         disks = Disks.of(surveys.survey_hosts(access, (), powered_off, in_full=False).members)
+        listed = listed.with_rollbacks_on(disks)
         backups = _one_cluster(listed, disks) if text or listed.spans else listed.owned(disks)
         if stored.rivals(listed.history.current(backups)):
             return None, ""  # without an archive, that must not stop a restore from the members' own files

@@ -121,7 +121,9 @@ def _given_up(listed: StoredBackups, ours: Sequence[Backup], runs: Sequence[Jour
         return []
     event = history.lineage.rolled_back.get(history.lineage.timeline_of(newest))
     run = own_restores.rolled_back_clusters(runs).get(parse_id(newest.manifest.cluster_id), event and event.record.run)
-    cause = f"the rollback of run {run} set aside" if run else "a wipe had emptied"
+    cause = f"the rollback of run {run} set aside" if run else "a rollback set aside"
+    if not run and (not event or event.record.timeline != newest.manifest.cluster_id):
+        cause = "a wipe had emptied"
     path = stored.path_of(newest)
     return [
         Reason(

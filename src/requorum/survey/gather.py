@@ -57,6 +57,7 @@ from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import causes, data_dir, disk_layout
 from requorum.survey.snapshots import places
 from requorum.survey.snapshots.candidates import BackupReader
+from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.selection import Selection
 from requorum.survey.snapshots.supplied import Supplied, expand_supplied
 
@@ -121,7 +122,8 @@ def survey_hosts(
     members = acknowledged.with_acknowledged(members, connections)
     facts, host_evidence = measured.result()
     members = [*map(start_facts.with_facts, members, facts)]
-    selection = Selection(members, given, backups, own_run, listing.result(), places.on_this_machine(inventory))
+    stored = listed.with_rollbacks_on(Disks.of(members)) if (listed := listing.result()) else None
+    selection = Selection(members, given, backups, own_run, stored, places.on_this_machine(inventory))
     results = compare_with_backups(members, selection, source, files, in_full=in_full, find_restores=find_restores)
     return _assemble_survey(
         inventory.cluster, results, selection, in_full=in_full, binaries=binaries, hosts=host_evidence

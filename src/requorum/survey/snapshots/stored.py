@@ -40,6 +40,15 @@ class StoredBackups:
         self.backups, self.spans, self._copies = self.history.backups, self.history.spans, self.history.copies
         self.paths = self.stores.paths(search.name)
 
+    def with_rollbacks_on(self, disks: Disks) -> "StoredBackups":
+        """Allow for the rollbacks that only the hosts' journals show, because the store was away."""
+        undone = {run.rebuilt_cluster_id for run in _rolled_back_runs(disks)} - {0, *self.search.rolled_back}
+        if not undone:
+            return self
+        known = StoredBackups(replace(self.search, rolled_back=(*self.search.rolled_back, *undone)), self._files)
+        known._began = self._began
+        return known
+
     def span_after(self, path: str) -> Span | None:
         """Return the entries of the WAL archive that continue a backup, if any."""
         return next((self.history.span_after(it) for it in self.backups if path_of(it) == path), None)
@@ -65,11 +74,9 @@ class StoredBackups:
             return []
         owned = self.owned(disks)
         newest = max((path_of(backup) for backup in owned if backup.usable), default="")
-        undone = {run.rebuilt_cluster_id for run in _rolled_back_runs(disks)} - {0}
         listed = []
         for backup in owned:
-            is_undone = parse_id(backup.manifest.cluster_id) in undone
-            is_undone |= self.history.lineage.timeline_of(backup) in self.history.lineage.rolled_back
+            is_undone = self.history.lineage.timeline_of(backup) in self.history.lineage.rolled_back
             listed.append(replace(candidate_of(backup), role="rolled back" if is_undone else "backup"))
         return [*listed, *map(_candidate_without_header, self.bare_snapshots(newest))]
 
@@ -77,12 +84,6 @@ class StoredBackups:
         """Return the backups of the timelines that the latest one outranks, unless the disks may be on one of those."""
         owned = self.owned(disks)
         current = {backup.id for backup in self.history.current(owned)}
-        if any(
-            run.rebuilt_cluster_id == parse_id(it.manifest.cluster_id)
-            for it in owned[:1]
-            for run in _rolled_back_runs(disks)
-        ):
-            return set()  # the store has not learned of that rollback yet
         return {path_of(it) for it in owned if it.id not in current and not disks.shares_ids(_header(it))}
 
     def bare_snapshots(self, after: str) -> list[str]:
