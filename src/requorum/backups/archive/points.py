@@ -9,9 +9,9 @@ from requorum.backups.archive.bounds import Bounds, Sample
 from requorum.backups.archive.layout import Period, Piece, Span
 from requorum.backups.archive.shipments import Header
 from requorum.backups.catalog import Altered
-from requorum.backups.identity import parse_id
 from requorum.backups.manifest import format_time
 from requorum.backups.selection import Backup
+from requorum.backups.timelines import inference
 
 BACKUP_LATENCY_SECONDS = 30.0
 """The longest time from the start of a backup to its snapshot."""
@@ -142,16 +142,9 @@ def at_time(
     found += [_last_in([it], None, time, headers) for it in backups if it.usable and it.id not in bases]
     if not (candidates := [point for point in found if point]):
         return None
-    # A cluster that was rolled back counts only until it was last seen, because the time of the rollback is unknown.
-    # An older cluster's archive that goes on afterward also shows a rollback.
-    running = {it.manifest.cluster_id for it in backups if it.taken > time}
-    running |= {period.span.series.cluster_id for period in periods if period.until + 1 > time}
     resumed = any(point.covered for point in candidates)
-    candidates = [
-        point
-        for point in candidates
-        if point.covered or _cluster(point) in running or not (resumed or parse_id(_cluster(point)) in rolled_back)
-    ] or candidates
+    ended = inference.ended_by(time, backups, periods, rolled_back, resumed=resumed)
+    candidates = [point for point in candidates if point.covered or _cluster(point) not in ended] or candidates
     newest = max(candidates, key=lambda point: (point.began, point.read))
     # A wipe keeps the cluster ID, so indexes are compared only between spans and backups that overlap in time.
     peers = [point for point in candidates if _cluster(point) == _cluster(newest) and point.last_seen >= newest.began]

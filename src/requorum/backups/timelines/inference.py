@@ -1,4 +1,4 @@
-"""Infer what no timeline record says, as in a store that an earlier release wrote. Only :mod:`history` uses this.
+"""Infer what no timeline record says, as in a store that an earlier release wrote.
 
 No single witness is trusted. A writer's clock can be wrong, a copied store has new modification times, and revisions
 start again when a cluster is wiped or restored.
@@ -8,13 +8,13 @@ import bisect
 import functools
 import itertools
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
 from requorum.backups import catalog
-from requorum.backups.archive.layout import Series, Span
-from requorum.backups.identity import Progress
+from requorum.backups.archive.layout import Period, Series, Span
+from requorum.backups.identity import Progress, parse_id
 from requorum.backups.selection import SKEW, Backup, taken_together
 from requorum.backups.timelines.lineage import Lineage
 
@@ -70,6 +70,20 @@ def allow_for_unrecorded_rollbacks(lineage: Lineage, backups: Sequence[Backup], 
             is_later = not backup.manifest.timeline and backup.id not in event.earlier and backup.date > ended
             if is_later and timeline in event.follows and not lineage.is_given_up(timeline):
                 lineage.forget_order(name, timeline)
+
+
+def ended_by(
+    time: float, backups: Sequence[Backup], periods: Sequence[Period], rolled_back: Collection[int], *, resumed: bool
+) -> set[str]:
+    """Return the IDs of the clusters that were given up by a Unix time. ``resumed`` is set if an archive covers it.
+
+    A cluster that was rolled back counts only until it was last seen, because a late record does not date the rollback.
+    Another cluster's archive that goes on afterward also shows a rollback.
+    """
+    known = {it.manifest.cluster_id for it in (*backups, *(base for period in periods for base in period.bases))}
+    running = {it.manifest.cluster_id for it in backups if it.taken > time}
+    running |= {period.span.series.cluster_id for period in periods if period.until + 1 > time}
+    return {name for name in known - running if resumed or parse_id(name) in rolled_back}
 
 
 def was_reset_since(backup: Backup, others: Sequence[Backup]) -> bool:
