@@ -8,6 +8,7 @@ CLUSTER/ID/verified-ID.json          one for each check
 CLUSTER/ID/arrived-TIME              in a copy: when the original was stored
 CLUSTER/ID/pinned                    keeps the backup from being deleted
 CLUSTER/ID/manifest.json             written last, deleted first
+CLUSTER/ID/*.sig                     see signatures.py
 CLUSTER/timelines/                   see timelines.records
 CLUSTER/wal/                         see archive.layout
 """
@@ -32,6 +33,8 @@ from requorum.backups.manifest import (
     parse_verification,
     timestamp,
 )
+from requorum.backups.stores import signed
+from requorum.backups.stores.base import Altered as Altered
 from requorum.backups.stores.base import Archived, Denied, Missing, Store, StoredObject, StoreError, take
 from requorum.hosts import activity
 from requorum.hosts.parallel import parallel_map
@@ -51,17 +54,26 @@ _VERIFICATION = re.compile(rf"verified-{_ID}\.json")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entry:
-    """The directory of one backup, as a listing shows it. ``objects`` is keyed by file name."""
+    """The directory of one backup, as a listing shows it. ``objects`` is keyed by file name.
+
+    ``named`` is set if the operator has asked for this backup, so that its records are read without a signature.
+    """
 
     store: Store
     cluster: str
     id: str
     objects: dict[str, StoredObject]
+    named: bool = False
 
     @property
     def complete(self) -> bool:
         """Whether the upload finished."""
         return MANIFEST in self.objects
+
+    @property
+    def unsigned(self) -> bool:
+        """Whether its manifest lacks the valid signature that the operator requires."""
+        return self.complete and self.objects[MANIFEST].unsigned
 
     @property
     def pinned(self) -> bool:
@@ -217,9 +229,11 @@ def _unreadable(entry: Entry, err: StoreError) -> StoredBackup:
 
 def load(entry: Entry) -> StoredBackup:
     """Read a backup's records, and compare them with the listing. Raises StoreError if the store fails."""
+    if entry.unsigned and not entry.named:
+        return StoredBackup(entry=entry, manifest=None, problem="the manifest has no valid signature")
     try:
         raw = read_record(entry, MANIFEST) if entry.complete else None
-    except Archived as err:
+    except (Archived, Altered) as err:
         return _unreadable(entry, err)
     if raw is None:  # a prune may have deleted it since the listing
         rest = replace(entry, objects={name: stored for name, stored in entry.objects.items() if name != MANIFEST})
@@ -236,6 +250,13 @@ def load(entry: Entry) -> StoredBackup:
         problem=_problem(entry, manifest.files, checks),
         unreadable_check=unreadable,
     )
+
+
+def load_named(copies: Sequence[StoredBackup]) -> list[StoredBackup]:
+    """Read the records of a backup that the operator has named, if no copy of it is signed. Raises StoreError."""
+    if any(copy.manifest for copy in copies):
+        return [*copies]
+    return [load(replace(copy.entry, named=True)) if copy.entry.unsigned else copy for copy in copies]
 
 
 def write_manifest(entry: Entry, manifest: Manifest) -> None:
@@ -277,7 +298,7 @@ def _read_checks(entry: Entry, manifest: Manifest) -> tuple[tuple[Verification, 
     for name in sorted(names, key=lambda name: (_check_time(name), entry.objects[name].modified)):
         try:
             check = parse_verification(read_record(entry, name) or b"", manifest)
-        except (ValueError, Archived, Denied):
+        except (ValueError, Archived, Denied, Altered):
             unreadable = True
             continue
         checks.append(check)
@@ -317,14 +338,11 @@ def _write(entry: Entry, name: str, record: object) -> None:
 
 def read_record(entry: Entry, name: str) -> bytes | None:
     """Return a record's bytes, or None if it is gone. Stop reading once it is too large to be valid."""
+    store = signed.unchecked(entry.store) if entry.named else entry.store
     try:
-        return take(entry.store.get(entry.key(name)), MAX_RECORD_BYTES)
+        return take(store.get(entry.key(name)), MAX_RECORD_BYTES)
     except Missing:
         return None
-
-
-class Altered(StoreError):
-    """A stored file differs from its description in the manifest."""
 
 
 def checked_chunks(backup: StoredBackup, file: BackupFile) -> Iterator[bytes]:

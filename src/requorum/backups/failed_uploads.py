@@ -36,7 +36,7 @@ def is_outstanding(store: Store, cluster: str) -> bool:
     except OSError:
         return False
     try:
-        complete = [entry for entry in catalog.list_entries(store, cluster) if entry.complete]
+        complete = [entry for entry in catalog.list_entries(store, cluster) if entry.complete and not entry.unsigned]
     except StoreError:
         return True
     return not any(failed < entry.date <= time.time() + SKEW for entry in complete)

@@ -20,6 +20,7 @@ from requorum.backups.selection import SKEW, Backup
 from requorum.backups.stores.base import Archived, Denied, Missing, Store, take
 from requorum.backups.timelines.history import History
 from requorum.backups.timelines.listing import Listing
+from requorum.messages import unsigned
 from requorum.serialization import decoding
 
 MAX_MANIFESTS = 25
@@ -55,6 +56,7 @@ class StoreFreshness:
       ``archive_lag_seconds`` counts from then. ``archive_recipients`` are those of its last shipment, if it has any.
     - ``latest``: the ID of the backup that ``latest`` names in this store.
     - ``diverged``: why the serving cluster does not continue this store's history, if it does not.
+    - ``unsigned``: the directories with objects that have no valid signature.
     """
 
     store: str
@@ -72,6 +74,7 @@ class StoreFreshness:
     archive_recipients: tuple[str, ...] = ()
     latest: str = ""
     diverged: str = ""
+    unsigned: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,7 +119,7 @@ def scan(
     complete = listing.complete
     latest = next((backup for backup in history.backups if backup.usable and is_ours(backup.manifest)), None)
     archived_at = _archived_at(history, latest) if latest else 0.0
-    past = [entry for entry in complete if catalog.id_time(entry.id) <= now + SKEW]
+    past = [entry for entry in listing.trusted if catalog.id_time(entry.id) <= now + SKEW]
     recorded = latest.id if latest and latest.manifest.timeline else ""
     newest = verified = None
     failed, foreign, reads, key_opened_at = [], 0, 0, ""
@@ -144,7 +147,8 @@ def scan(
         verified=verified,
         failed=dict(failed),
         foreign=foreign,
-        future=len(complete) - len(past),
+        future=len(listing.trusted) - len(past),
+        unsigned=unsigned.directories(history.unsigned),
         key_opened_at=key_opened_at,
         archived_at=format_time(archived_at) if archived_at else "",
         archive_lag_seconds=max(int(now - archived_at), 0) if archived_at else None,

@@ -13,7 +13,10 @@ from requorum.backups.retention import PruneReason
 from requorum.backups.selection import Backup
 from requorum.backups.timelines.history import History
 from requorum.errors import Refused
+from requorum.evidence.stores import is_in_backup
 from requorum.inventory.backups import Retention
+from requorum.messages import unsigned
+from requorum.messages.long_lists import abridged
 
 CLUSTER_HINT = "name any backup of the cluster to prune with `--cluster-of ID`; `requorum backup list` shows the IDs"
 
@@ -76,7 +79,7 @@ def plan_for(history: History, request: Request, now: float, diverged: Sequence[
     _keep(reasons, before_wipes, "before-reset")
     for copy in copies:
         if copy.entry.complete:
-            reasons.setdefault(copy.entry.id, ("unreadable",))
+            reasons.setdefault(copy.entry.id, ("unsigned" if copy.entry.unsigned else "unreadable",))
     incomplete = [copy.entry for copy in copies if not copy.entry.complete and unfinished.own_files(copy.entry)]
     _require_good_upload(incomplete, ours, decision.newest, request, now)
     shared = len(ours) < len(readable)  # nothing tells whose upload it was
@@ -89,7 +92,7 @@ def plan_for(history: History, request: Request, now: float, diverged: Sequence[
     if due and not decision.anchor:
         raise Refused("every recent backup is damaged", code="prune-unsafe", hint="run `requorum backup create`")
     kept = [backup for backup in ours if reasons[backup.id][0] not in _DUE]
-    if any(reason == ("unreadable",) for reason in reasons.values()):
+    if any(reason in (("unreadable",), ("unsigned",)) for reason in reasons.values()):
         spans = ()  # that backup may be the base of any entries
     always = [Period(span, (backup,)) for backup in (*latest, *before_wipes) for span in history.spans_with(backup)]
     others = [backup for backup in readable if backup not in ours]
@@ -102,6 +105,13 @@ def _keep(reasons: dict[str, tuple[PruneReason, ...]], backups: Sequence[Backup]
 
 
 def _require_readable_records(history: History) -> None:
+    # A genuine record or shipment that has lost its signature may be the only reason to keep a backup.
+    if keys := [key for key in history.unsigned if not is_in_backup(key)]:
+        raise Refused(
+            f"objects in {abridged(unsigned.directories(keys))} have no valid signature, and may need any backup",
+            code="prune-unsafe",
+            hint=unsigned.ADVICE,
+        )
     if history.problems:
         raise Refused(
             f"a timeline record cannot be read, so any backup may be the last one before a wipe: {history.problems[0]}",

@@ -20,9 +20,13 @@ Each backup is a directory `CLUSTER/ID`. The ID starts with the time in UTC.
 | `SHA256SUMS` | The checksums of the stored files |
 | `verified-*.json` | The result of each check. Prefer `"method": "restore"` with `"passed": true` |
 | `arrived-*` | In a copy from another store: when that store received the backup |
+| `*.sig` | The SSH signature of the file whose name it starts with, if signing is set up |
 | `pinned` | If it exists, requorum does not delete the backup |
 
 The name of an encrypted file ends in `.age`.
+
+Anyone who can write to this store can change these instructions. To check a signature, follow
+the page "Signatures" in requorum's manual, with a public key that you kept elsewhere.
 
 `CLUSTER/wal`, if it exists, is the WAL archive: the writes since the backups, always encrypted.
 Each of its directories continues the backup whose ID starts its name. A file's name has its

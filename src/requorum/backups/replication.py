@@ -1,26 +1,28 @@
 """Decide which backups another store may receive, and copy their files, timelines and WAL archive.
 
 The sources are only read. A copy's manifest is written last, after its files were read back, so an interrupted copy is
-an incomplete backup that the next run finishes.
+an incomplete backup that the next run finishes. Signatures are copied before their objects, so no key is needed.
 """
 
 import contextlib
 import functools
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from requorum.backups import catalog, publish, selection
+from requorum.backups import catalog, publish, selection, signatures
 from requorum.backups.archive import layout, shipments
 from requorum.backups.archive.layout import Piece, Series, Span
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.selection import Backup
-from requorum.backups.stores.base import Missing, Store, StoreError, put_retrying
+from requorum.backups.stores import signed
+from requorum.backups.stores.base import Missing, Store, StoreError, put_retrying, take
 from requorum.backups.timelines.history import History
 from requorum.backups.timelines.listing import Listing
 from requorum.errors import Refused
 
 UNCHANGED = "nothing was copied"
 _RELISTS = 3
+_MAX_SIGNATURE_BYTES = 4096
 
 
 def of_same_cluster(
@@ -60,8 +62,27 @@ def copy_records(sources: Mapping[Store, Listing], present: Listing, destination
     """Copy the timeline records, before any backup that they put in order. Raises StoreError."""
     have = {stored.key for stored in present.records if not stored.problem}
     wanted = {it.key: it.raw for listing in sources.values() for it in listing.records if not it.problem}
+    copy_signatures(sources, wanted.keys() - have, present, destination)
     for key in sorted(wanted.keys() - have):
-        put_retrying(destination, key, functools.partial(list, [wanted[key]]))
+        put_retrying(signed.unchecked(destination), key, functools.partial(list, [wanted[key]]))
+
+
+def copy_signatures(
+    sources: Mapping[Store, Listing], keys: Iterable[str], present: Listing, destination: Store
+) -> bool:
+    """Copy the signatures that some objects lack in the destination. Return whether there were any."""
+    have, subjects = {stored.key for stored in present.objects}, {*keys}
+    listed = {stored.key: store for store, listing in sources.items() for stored in listing.objects}
+    lacking = [key for key in listed.keys() - have if signatures.subject_of(key) in subjects]
+    for key in lacking:
+        with contextlib.suppress(Missing):  # it was deleted with its object
+            _copy_signature(listed[key], key, destination)
+    return bool(lacking)
+
+
+def _copy_signature(source: Store, key: str, destination: Store) -> None:
+    content = take(source.get(key), _MAX_SIGNATURE_BYTES)
+    put_retrying(destination, key, lambda: [content])
 
 
 def copy_archive(
@@ -98,7 +119,11 @@ def _copy_series(
         if piece.last < first or piece.key in copied or any(_covers(span, piece) for span in present):
             continue
         try:
-            put_retrying(destination, piece.key, functools.partial(shipments.checked_chunks, store, piece))
+            for key in piece.signatures:
+                _copy_signature(store, key, destination)
+            put_retrying(
+                signed.unchecked(destination), piece.key, functools.partial(shipments.checked_chunks, store, piece)
+            )
         except (Missing, catalog.Altered) as err:
             errors[piece.key] = err
             continue
@@ -121,7 +146,8 @@ def copy_files(source: StoredBackup, destination: Store, *, pinned: bool) -> Non
     """Copy a backup's files and records to ``destination``. Raises StoreError."""
     assert source.manifest
     entry = Entry(store=destination, cluster=source.entry.cluster, id=source.entry.id, objects={})
-    names = [*filter(catalog.is_verification, sorted(source.entry.objects)), catalog.MANIFEST]
+    trusted = sorted(name for name, stored in source.entry.objects.items() if not stored.unsigned)
+    names = [*filter(catalog.is_verification, trusted), catalog.MANIFEST]
     records = {name: catalog.read_record(source.entry, name) for name in names}  # with any fields of a newer requorum
     publish.ensure_readme(destination)
     for file in source.manifest.files:
@@ -131,7 +157,10 @@ def copy_files(source: StoredBackup, destination: Store, *, pinned: bool) -> Non
     catalog.write_arrival(entry, source.entry)
     if pinned:
         catalog.write_pin(entry)
+    for name in source.entry.objects:
+        if signatures.subject_of(name) in records:
+            _copy_signature(source.entry.store, entry.key(name), destination)
     for name, raw in records.items():
         if raw is None:
             raise Missing(f"{source.entry.store.url}: {source.entry.id} was deleted during the copy")
-        destination.put(entry.key(name), [raw])
+        signed.unchecked(destination).put(entry.key(name), [raw])

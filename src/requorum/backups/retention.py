@@ -35,6 +35,7 @@ PruneReason = Literal[
     "host-files",
     "archive",
     "unreadable",
+    "unsigned",
     "other-cluster",
     "incomplete",
     "changed",

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 
-from requorum.backups import catalog
+from requorum.backups import catalog, signatures
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.selection import SKEW, Backup
 
@@ -52,4 +52,5 @@ def _is_uploaded(name: str) -> bool:
 
 
 def _final_name(name: str) -> str:
-    return match[1] if (match := _PARTIAL.fullmatch(name)) else name
+    name = match[1] if (match := _PARTIAL.fullmatch(name)) else name
+    return signatures.subject_of(name) or name

@@ -2,7 +2,7 @@
 
 import contextlib
 
-from requorum.backups import catalog
+from requorum.backups import catalog, signatures
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.stores.base import StoreError
@@ -16,8 +16,9 @@ def record(entry: Entry, check: Verification) -> bool:
     after = before
     with contextlib.suppress(StoreError):
         if not (after := catalog.refresh(entry)).complete:
-            for name in filter(catalog.is_verification, after.objects.keys() - before.objects.keys()):
-                entry.store.delete(entry.key(name))
+            for name in after.objects.keys() - before.objects.keys():
+                if catalog.is_verification(signatures.subject_of(name) or name):
+                    entry.store.delete(entry.key(name))
     return after.complete
 
 

@@ -59,12 +59,16 @@ class DataFiles:
     """The files of one cluster, its stores and its age identities. Any thread may use it.
 
     Everything that it brings to this machine is private, and is removed when it closes.
+
+    ``allowed_unsigned`` has the stored backups that may be opened without a valid signature. With None, the caller
+    asks for such a backup only if the operator has named it.
     """
 
     def __init__(self, identities: Sequence[Path] = ()) -> None:
         require_file_names(identities)
         self.identities = tuple(map(Path, identities))
         self.connections: Connections | None = None
+        self.allowed_unsigned: set[str] | None = None
         self._mirrors: Mapping[str, Mirror] = {}
         self._backups: dict[tuple[str, str], _Backup] = {}
         self._clients: dict[StoreSettings, Client] = {}
@@ -130,6 +134,9 @@ class DataFiles:
         """Return some stores, and download from them from now on. With ``refresh``, they are listed again."""
         from requorum.datafiles.stores import Client, Stores  # slow to import
 
+        # An older plan, or one from a host, names no signers. Those that this command has learned still apply.
+        signing = next((store.signing for store in self._clients if store.signing), None)
+        settings = [replace(store, signing=signing or store.signing) for store in settings]
         clients = [self._clients.setdefault(store, Client(store, self.connections)) for store in settings]
         for client in clients if refresh else ():
             client.forget()
@@ -230,7 +237,8 @@ class DataFiles:
                 self._cleanup.callback(cleanup.close)
                 try:
                     if origin_of(path) == "stored-backup":
-                        contents = [self.stores([*self._clients]).download(path, self.identities, work)]
+                        named = self.allowed_unsigned is None or path in self.allowed_unsigned
+                        contents = [self.stores([*self._clients]).download(path, self.identities, work, named=named)]
                     elif origin_of(path) == "archive":
                         archive = parse_archive_path(path)
                         contents = [self.stores([*self._clients]).download_archive(*archive, self.identities, work)]

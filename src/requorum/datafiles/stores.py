@@ -32,6 +32,7 @@ from requorum.evidence.packing import Packing
 from requorum.evidence.stores import StoreProblem
 from requorum.hosts.connection import Connections
 from requorum.hosts.parallel import call_with_timeout, parallel_map
+from requorum.inventory import signers
 from requorum.inventory.backups import StoreSettings
 from requorum.runtime.state import state_directory
 
@@ -66,6 +67,11 @@ class Client:
     abandoned: bool = False
     stalled: bool = False
     listed: bool = True
+
+    @property
+    def has_signers(self) -> bool:
+        """Whether the store's objects need signatures. Raises UsageError."""
+        return signers.with_environment(self.settings.signing) is not None
 
     def ask(self, request: Callable[[Store], T]) -> T | None:
         """Return the result of a request, or record the problem and return None."""
@@ -105,12 +111,14 @@ class Client:
             if not self.abandoned:
                 listing.loaded[entry.id] = catalog.load(entry)
 
-        objects = _list_objects(store, name)
+        listing.objects = objects = _list_objects(store, name)
         listed, listing.pieces = catalog.entries_in(store, objects), layout.pieces_in(objects)
         listing.entries = [entry for entry in listed if entry.complete or entry.snapshot_name]
         listing.records = records.read_all(store, objects)
-        listing.loaded |= {entry.id: catalog.load(entry) for entry in listing.entries if not entry.complete}
-        entries = listing.complete
+        listing.loaded |= {
+            entry.id: catalog.load(entry) for entry in listing.entries if entry.unsigned or not entry.complete
+        }
+        entries = listing.trusted
         likely = (*listing.likely_latest(NEWEST // 2), *entries[:NEWEST], *entries[:: -(len(entries) // SAMPLES + 1)])
         parallel_map(load, {entry.id: entry for entry in likely}.values(), limit=catalog.PARALLEL_READS)
 
@@ -142,13 +150,14 @@ class Stores:
     """Some stores, which are asked in parallel."""
 
     def __init__(self, clients: Sequence[Client]) -> None:
-        self._clients = clients
+        self.has_signers = any(client.has_signers for client in clients)
+        self._clients = [client for client in clients if client.has_signers == self.has_signers]
 
-    def download(self, path: str, identities: Sequence[Path], workspace: Workspace) -> "Content":
-        """Download and unpack the backup ``NAME/ID``. Raises CannotUnpack."""
+    def download(self, path: str, identities: Sequence[Path], workspace: Workspace, *, named: bool = True) -> "Content":
+        """Download and unpack the backup ``NAME/ID``. Only a ``named`` one may be unsigned. Raises CannotUnpack."""
         from requorum.datafiles.unpacking import backup, layers  # imported late, because few surveys download
 
-        file, written, origin = _fetch(self._clients, path, identities, workspace)
+        file, written, origin = _fetch(self._clients, path, identities, workspace, named=named)
         content = backup.arrange(layers.Unpacker(workspace, identities).unpack(file), written, workspace)[0]
         packing = replace(
             content.packing,
@@ -156,6 +165,7 @@ class Stores:
             cluster_id=origin.cluster_id,
             request_id=origin.request_id,
             taken=origin.taken,
+            unsigned=origin.unsigned,
         )
         return replace(content, packing=packing)
 
@@ -214,7 +224,7 @@ class Stores:
     def load_around(self, name: str, time: float) -> None:
         """Also read the manifests of the last backups before a Unix time, which may be too old for the listing."""
         for client in self._clients:
-            earlier = [entry for entry in client.listing(name).entries if catalog.id_time(entry.id) <= time]
+            earlier = [entry for entry in client.listing(name).trusted if catalog.id_time(entry.id) <= time]
             parallel_map(client.copy_of, [*map(path_of, earlier[:SAMPLES])], limit=catalog.PARALLEL_READS)
 
     def secrets(self, path: str, identities: Sequence[Path], workspace: Workspace) -> "dict[str, Saved]":
@@ -237,10 +247,14 @@ class Stores:
         """Also read the manifests of the older backups that have keys, one of which may be a host's last copy."""
         for client in self._clients:
             entries = [
-                it for it in client.listing(name).entries if any(key.startswith("secrets.") for key in it.objects)
+                it for it in client.listing(name).trusted if any(key.startswith("secrets.") for key in it.objects)
             ]
             paths = [*map(path_of, entries[:MAX_WITH_SECRETS])]
             parallel_map(client.copy_of, paths, limit=catalog.PARALLEL_READS)
+
+    def vouches_for(self, path: str) -> bool:
+        """Return whether the backup ``NAME/ID`` has a valid signature, or needs none."""
+        return not self.has_signers or any((copy := it.copy_of(path)) and copy.manifest for it in self._clients)
 
     def paths(self, name: str) -> set[str]:
         """Return the paths of all of a cluster's backups."""
@@ -276,7 +290,13 @@ def path_of(entry: Entry) -> str:
 
 
 def _fetch(
-    clients: Sequence[Client], path: str, identities: Sequence[Path], workspace: Workspace, role: str = "snapshot"
+    clients: Sequence[Client],
+    path: str,
+    identities: Sequence[Path],
+    workspace: Workspace,
+    role: str = "snapshot",
+    *,
+    named: bool = False,
 ) -> tuple[IO[bytes], float, Packing]:
     """Download the first intact copy of a file, and return it with the backup's time and origin. Raises CannotUnpack.
 
@@ -288,6 +308,11 @@ def _fetch(
     clients = sorted(clients, key=lambda client: (bool(client.problem), client.settings.url[0] != "/"))
     found = parallel_map(lambda client: client.copy_of(path), clients)
     copies = [(client, copy) for client, copy in zip(clients, found, strict=True) if copy]
+    # With signers, a copy without a manifest may be forged, so it never stands in for one that is signed.
+    if copies and clients[0].has_signers and (not named or any(copy.manifest for _, copy in copies)):
+        copies = [(client, copy) for client, copy in copies if copy.manifest]
+        if not copies:
+            raise CannotUnpack("archive-damaged", "the backup has no valid signature", "use another backup")
     if role != "snapshot":  # only a manifest names such a file
         copies = [(client, copy) for client, copy in copies if _described(copy, role)]
     damage = [f"{client.settings.url}: {copy.snapshot_problem}" for client, copy in copies if copy.snapshot_problem]
@@ -312,7 +337,7 @@ def _fetch(
         else:
             if manifest is None:
                 url = f"{client.settings.url}/{entry.key(entry.snapshot_name)}"
-                return file, catalog.id_time(entry.id), Packing(url=url)
+                return file, catalog.id_time(entry.id), Packing(url=url, unsigned=client.has_signers)
             url, written = f"{client.settings.url}/{entry.key(manifest.snapshot.name)}", timestamp(manifest.time)
             taken = int(min(written, entry.arrival))
             return (

@@ -18,6 +18,7 @@ class Packing:
     - ``url``: where a stored backup was downloaded from.
     - ``cluster_id``, ``request_id``: the hexadecimal IDs in a stored backup's manifest.
     - ``taken``: a stored backup's Unix time, by its writer's clock or its store's, whichever is earlier.
+    - ``unsigned``: whether signers are configured, and none of them vouches for the stored backup.
     - ``entry``: the name of the db in its archive, if any.
     - ``repairs``: the steps that undid a change in transfer. A checksum confirmed their result.
     - ``others``: the path and entry name of each further db or WAL in the archive.
@@ -37,3 +38,4 @@ class Packing:
     others: tuple[tuple[str, str], ...] = ()
     skipped: tuple[str, ...] = ()
     skipped_codes: tuple[UnknownCode, ...] = ()
+    unsigned: bool = False

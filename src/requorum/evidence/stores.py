@@ -129,6 +129,7 @@ class StoreEvidence:
     - ``others``: the newest backup with other peer URLs or, if there is none of this name, of each other name.
     - ``rivals``: the newest backup of each Kubernetes cluster, if several had these peer URLs.
     - ``archives``: the parts of the WAL archive that the survey needed.
+    - ``unsigned``: the directories with objects that are not used, because they have no valid signature.
     """
 
     searched: bool = False
@@ -141,3 +142,4 @@ class StoreEvidence:
     others: tuple[str, ...] = ()
     rivals: tuple[str, ...] = ()
     archives: tuple[ArchivedWal, ...] = ()
+    unsigned: tuple[str, ...] = ()

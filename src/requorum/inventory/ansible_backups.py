@@ -30,7 +30,9 @@ def read(inventory: AnsibleInventory, directory: Path) -> BackupSettings:
         one, other, *_ = first_host.values()
         problem = f"the value differs between {one} and {other}"
         errors.append(Invalid((ANSIBLE_VARIABLE,), problem, "define the variable only in group_vars/all"))
-        settings = replace(settings, stores=tuple(dict.fromkeys(store for each in first_host for store in each.stores)))
+        signing = next((each.signing for each in first_host if each.signing), None)
+        stores = (replace(store, signing=signing) for each in first_host for store in each.stores)
+        settings = replace(settings, stores=tuple(dict.fromkeys(stores)), signing=signing)
     if errors:
         return backup_section.with_problem(settings, f"{inventory.path}: {errors[0]}", errors[0].hint)
     return settings

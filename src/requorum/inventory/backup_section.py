@@ -10,8 +10,8 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TypeVar
 
-from requorum.inventory import backups, hooks, recipients
-from requorum.inventory.backups import ArchiveSettings, BackupSettings, Retention, StoreSettings
+from requorum.inventory import backups, hooks, recipients, signers
+from requorum.inventory.backups import ArchiveSettings, BackupSettings, Retention, Signing, StoreSettings
 from requorum.inventory.fields import Field, Invalid, WrongType
 
 T = TypeVar("T")
@@ -21,6 +21,7 @@ ANSIBLE_VARIABLE = "requorum_backups"
 UNUSABLE = "\0"
 """A stand-in that no setting accepts. Removing a value would select its default, such as AWS for ``endpoint``."""
 _KEYS = ("name", "stores", "every", "at", "keep", "recipients", "include_secrets", "heartbeat", "archive")
+_SIGNING_KEYS = ("signers", "signing_key")
 _OPTIONS = tuple(dict.fromkeys(key for scheme in backups.SCHEMES.values() for key in scheme.options))
 _COUNTS = ("last", "hourly", "daily", "weekly", "monthly", "yearly")
 _KEEP_ALL = "all"
@@ -43,14 +44,20 @@ def parse(section: Field, directory: Path) -> tuple[BackupSettings, list[Invalid
             errors.append(field.invalid(str(err)))
         return None
 
-    read(lambda field: field.allow(*_KEYS), section)
+    read(lambda field: field.allow(*_KEYS, *_SIGNING_KEYS), section)
     if not isinstance(section.value, dict):
         return BackupSettings(), errors
+    signing = None
+    if section.value.keys() & {*_SIGNING_KEYS}:
+        entries = read(_signer_entries, section["signers"]) or ()
+        keys = [key for it in entries for key in read(lambda field: signers.read(field.text(), directory), it) or ()]
+        path = read(lambda field: _path(field, directory), section["signing_key"]) or ""
+        signing = Signing(signers=tuple(dict.fromkeys(keys)), key=path)
     stores: dict[tuple[str, str], StoreSettings] = {}
     for entry in read(Field.entries, section["stores"]) or ():
         if store := read(lambda field: _store(field, directory), entry):
             sse, key_id = read(_server_side_encryption, entry) or ("", "")  # only writers need these
-            store = replace(store, keep=read(_store_keep, entry))
+            store = replace(store, keep=read(_store_keep, entry), signing=signing)
             if (store.url, store.endpoint) in stores:
                 errors.append(entry.invalid("the store is listed twice"))
             stores.setdefault((store.url, store.endpoint), replace(store, sse=sse, sse_kms_key_id=key_id))
@@ -69,6 +76,7 @@ def parse(section: Field, directory: Path) -> tuple[BackupSettings, list[Invalid
         include_secrets=read(Field.boolean, section["include_secrets"]) or False,
         heartbeat=read(_heartbeat, section["heartbeat"]) or (),
         archive=read(_archive, section["archive"]),
+        signing=signing,
     )
     if settings.archive and not settings.recipients:
         errors.append(section["archive"].invalid("the WAL archive is always encrypted", "add `recipients`"))
@@ -102,7 +110,10 @@ def to_entry(settings: BackupSettings) -> dict[str, object]:
         "archive": settings.archive
         and {"every": backups.format_period(settings.archive.every), "keep": _duration_entry(settings.archive.keep)},
     }
-    return {key: value for key, value in entry.items() if value}
+    section: dict[str, object] = {key: value for key, value in entry.items() if value}
+    if signing := settings.signing:
+        section |= {"signers": [*signing.signers]} | ({"signing_key": signing.key} if signing.key else {})
+    return section
 
 
 def _keep_entry(keep: Retention) -> dict[str, object]:
@@ -118,7 +129,7 @@ def _duration_entry(seconds: float) -> str:
 
 
 def _store_entry(store: StoreSettings) -> dict[str, object]:
-    entry = {key: value for key, value in asdict(store).items() if value not in ("", None)}
+    entry = {key: value for key, value in asdict(replace(store, signing=None)).items() if value not in ("", None)}
     if store.keep:
         entry["keep"] = _keep_entry(store.keep) or _KEEP_ALL
     return entry
@@ -149,6 +160,9 @@ def _is_secret(text: str) -> bool:
 
 
 def _secret_error(field: Field) -> Invalid:
+    if {*_SIGNING_KEYS} & {*field.keys}:
+        hint = "list public keys in `signers`, and the private key's path in `signing_key`"
+        return field.invalid("private keys are not allowed in the inventory", hint)
     return field.invalid(
         "credentials, private keys and URL queries are not allowed in the inventory",
         "list the public key, which `age-keygen -y FILE` prints"
@@ -167,7 +181,7 @@ def _store(entry: Field, directory: Path) -> StoreSettings:
         backups.parse_store(entry["url"].name(), directory),
         endpoint=entry["endpoint"].name().rstrip("/"),
         region=entry["region"].name(),
-        ca_file=entry["ca_file"].name() and os.path.abspath(directory / os.path.expanduser(entry["ca_file"].name())),
+        ca_file=_path(entry["ca_file"], directory),
         path_style=None if entry["path_style"].unset else entry["path_style"].boolean(),
         profile=entry["profile"].name(),
     )
@@ -180,6 +194,17 @@ def _store(entry: Field, directory: Path) -> StoreSettings:
                 f"the setting applies only to an {' or '.join(f'{name}://' for name in names)} store"
             )
     return store
+
+
+def _path(field: Field, directory: Path) -> str:
+    return field.name() and os.path.abspath(directory / os.path.expanduser(field.name()))
+
+
+def _signer_entries(field: Field) -> list[Field]:
+    entries = [field] if isinstance(field.value, str) and field.value else field.entries()
+    if not entries:
+        raise field.invalid("no signer is listed", "list the public key, which `ssh-keygen -y -f FILE` prints")
+    return entries
 
 
 def _server_side_encryption(entry: Field) -> tuple[str, str]:

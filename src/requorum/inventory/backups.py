@@ -62,11 +62,23 @@ class Retention:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Signing:
+    """The public keys whose signatures are trusted, and the path of this machine's private key, if it has one.
+
+    Without any signer, nothing is trusted. A mistake in the settings must not turn the checks off.
+    """
+
+    signers: tuple[str, ...] = ()
+    key: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class StoreSettings:
     """A store's location and options. Credentials are never part of them.
 
     ``url`` is an absolute directory, ``[USER@]HOST:/PATH`` or ``s3://BUCKET/PREFIX``. ``keep`` replaces the cluster's
-    retention policy in this store; one without rules keeps everything. The other fields apply to S3:
+    retention policy in this store; one without rules keeps everything. ``signing`` is the cluster's. The other fields
+    apply to S3:
 
     - ``path_style``: None selects path-style addressing if there is a custom endpoint.
     - ``sse``: the server-side encryption to request: "AES256", "aws:kms" or "aws:kms:dsse".
@@ -82,6 +94,7 @@ class StoreSettings:
     sse_kms_key_id: str = ""
     profile: str = ""
     keep: Retention | None = None
+    signing: Signing | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,6 +142,7 @@ class BackupSettings:
     heartbeat: tuple[str, ...] = ()
     problem: str = ""
     archive: ArchiveSettings | None = None
+    signing: Signing | None = None
 
     def keep_in(self, store: StoreSettings) -> Retention | None:
         """Return the policy for a store, or None if nothing is deleted from it."""

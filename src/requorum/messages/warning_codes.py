@@ -68,6 +68,8 @@ WARNINGS: Mapping[str, str] = {
     "wal-archive-not-merged": "The WAL archive's small objects could not be merged, so listing it will get slower.",
     "wal-archive-not-checked": "The WAL archive was not replayed, so it is not proven to restore.",
     "clock-skew": "The archiver's clock differs from a member's, or was set back.",
+    "objects-unsigned": "A store has objects without a valid signature. They are used only if you name them.",
+    "backup-unsigned": "The backup that you named has no valid signature.",
     "backup-skipped": "A stored backup could not be used, and may have newer data than the run uses.",
     "backup-other-cluster": "A stored backup has another cluster name, or is of another cluster.",
     "latest-uncertain": "Another stored backup has a later date or a higher revision than the one chosen as `latest`.",

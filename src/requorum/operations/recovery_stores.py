@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from requorum.errors import UsageError
 from requorum.evidence.store_search import StoreSearch
-from requorum.inventory.backups import StoreSettings, parse_store
+from requorum.inventory.backups import Signing, StoreSettings, parse_store
 from requorum.inventory.inventory import Inventory, other_clusters
 from requorum.runtime.state import default_store_directory
 
@@ -21,7 +21,7 @@ def search_for(inventory: Inventory, urls: Sequence[str]) -> StoreSearch:
     from requorum.run.state import journal as journals  # these are slow to import
     from requorum.run.state import own_restores
 
-    stores = known(inventory.backups.stores, urls)
+    stores = known(inventory.backups.stores, urls, inventory.backups.signing)
     return StoreSearch(
         name=inventory.backup_name,
         stores=stores,
@@ -44,13 +44,17 @@ def note_skipped(survey: "Survey", inventory: Inventory) -> "Survey":
     return replace(survey, stores=replace(survey.stores, skipped=True))
 
 
-def known(configured: Sequence[StoreSettings], urls: Sequence[str]) -> tuple[StoreSettings, ...]:
+def known(
+    configured: Sequence[StoreSettings], urls: Sequence[str], signing: Signing | None = None
+) -> tuple[StoreSettings, ...]:
     """Return the stores in ``urls``, the ``configured`` ones, and the default directory if it exists."""
     default = [default_store()] if os.path.isdir(default_store().url) else []
-    return tuple(dict.fromkeys((*named(configured, urls), *configured, *default)))
+    return _with_signing([*named(configured, urls), *configured, *default], configured, signing)
 
 
-def named(configured: Sequence[StoreSettings], urls: Sequence[str]) -> tuple[StoreSettings, ...]:
+def named(
+    configured: Sequence[StoreSettings], urls: Sequence[str], signing: Signing | None = None
+) -> tuple[StoreSettings, ...]:
     """Return the stores in ``urls``, with the options of any that are ``configured``. Raises UsageError."""
     try:
         stores = [parse_store(url, Path.cwd()) for url in urls]
@@ -63,9 +67,17 @@ def named(configured: Sequence[StoreSettings], urls: Sequence[str]) -> tuple[Sto
         is_alias = policies and store.url.startswith("/")  # another path must not escape a directory's own policy
         return by_url.get(store) or replace(store, keep=policies.get(os.path.realpath(store.url)) if is_alias else None)
 
-    return tuple(dict.fromkeys(map(with_options, stores)))
+    return _with_signing([*map(with_options, stores)], configured, signing)
 
 
-def default_store() -> StoreSettings:
+def _with_signing(
+    stores: Sequence[StoreSettings], configured: Sequence[StoreSettings], signing: Signing | None
+) -> tuple[StoreSettings, ...]:
+    """A cluster's signers apply to every store, however it was named."""
+    signing = signing or next((store.signing for store in configured if store.signing), None)
+    return tuple(dict.fromkeys(replace(store, signing=signing) for store in stores))
+
+
+def default_store(signing: Signing | None = None) -> StoreSettings:
     """Return the directory that backups go to if no store is configured."""
-    return StoreSettings(url=str(default_store_directory()))
+    return StoreSettings(url=str(default_store_directory()), signing=signing)

@@ -14,6 +14,7 @@ from requorum.datafiles.files import files_of
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import BACKUP_NAME, cluster_in
+from requorum.messages import unsigned
 from requorum.messages.hint import Hint, join_hints
 from requorum.messages.long_lists import abridged
 from requorum.messages.reasons import Reason, reasons_of
@@ -68,7 +69,7 @@ def choose(world: ClusterAccess, text: str, powered_off: Sequence[str]) -> Choic
         listed = listed.with_rollbacks_on(disks)
         named = backup_names.latest(files, listed, _one_cluster(listed, disks))
         if not named.path:
-            problems = [caveat.text for caveat in named.caveats[:3]]
+            problems = [caveat.text for caveat in (*named.caveats[:3], *unsigned.warnings(listed.history.unsigned))]
             raise _not_found(listed, f"found no usable backup of {search.name}", NoSource, problems)
     else:
         if world.where.stores and not backup_names.by_id(listed, match[2], anywhere=not match[1]):

@@ -18,6 +18,7 @@ _CARRIED_OVER: tuple[WarningCode, ...] = (
     "control-plane-not-stopped",
     "store-not-read",
     "backup-skipped",
+    "objects-unsigned",
     "wal-archive-gap",
     "backup-incomplete",
     "backup-other-cluster",

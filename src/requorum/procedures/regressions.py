@@ -21,6 +21,7 @@ _COMPARED_ELSEWHERE: tuple[WarningCode, ...] = (
     "member-stays-fenced",
     "store-not-read",
     "backup-skipped",
+    "objects-unsigned",
     "wal-archive-gap",
     "backup-other-cluster",
     "restart-loop",

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from requorum.errors import Refused
 from requorum.evidence.bases import skipped_warning
 from requorum.evidence.model import Survey
+from requorum.messages import unsigned
 from requorum.messages.long_lists import abridged
 from requorum.messages.reasons import Reason
 from requorum.procedures import gates
@@ -44,7 +45,8 @@ def require_hosts_listed(survey: Survey, verdict: Verdict, plan: Plan, listed: i
 
 
 def warnings(survey: Survey, source: Source) -> Iterator[Reason]:
-    """Yield a warning for each store or backup that may have writes that ``source`` lacks."""
+    """Yield a warning for each store or backup that may have writes that ``source`` lacks, or is unsigned."""
+    yield from (unsigned.named(it.path) for it in survey.snapshots if it.packing and it.packing.unsigned)
     if source.loss.proven_none:
         return
     for code, subject, text in stores.gaps(survey):

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from requorum.backups.freshness import BackupFreshness, DatedBackup, StoreFreshness
+from requorum.messages import unsigned
 from requorum.messages.long_lists import abridged
 from requorum.messages.phrases import format_count, format_duration
 from requorum.shell import shellwords
@@ -106,6 +107,8 @@ def _store_findings(store: StoreFreshness, *, behind: bool) -> Iterator[Finding]
     elif behind:
         text = f"{store.store} has no recent verified backup; run `requorum backup create` to see whether uploads fail"
         yield _warning("backup-store-behind", "backup-store", text)
+    if store.unsigned:
+        yield _warning("objects-unsigned", "backup-signatures", f"{store.store}: {unsigned.describe(store.unsigned)}")
     for backup_id, problem in store.failed.items():
         text = f"backup {backup_id} in {store.store} is unusable: {problem}; run `requorum backup create` to replace it"
         yield _warning("backup-unusable", "backup-damaged", text)

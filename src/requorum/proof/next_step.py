@@ -46,6 +46,7 @@ _REMEDIES: dict[tuple[str, ...], tuple[FindingCode, ...]] = {
     ("status",): ("run-unfinished", "fence-left", "lock-left"),
     ("restore", "latest", "--dry-run"): ("cluster-diverged",),
     ("maintain",): ("alarm-active", "quota-exceeded", "quota-nearly-full"),
+    ("backup", "sign", "--all", "--dry-run"): ("objects-unsigned",),
     ("backup", "create"): ("last-backup", "backup-overdue", "backup-store-behind", "backup-unusable"),
     ("backup", "archive"): ("wal-archive-stalled",),
     ("backup", "schedule", "--show"): ("wal-archive-other-key",),

@@ -19,7 +19,7 @@ __all__ = [
     "State",
 ]
 
-State = Literal["verified", "unverified", "damaged", "unreadable", "incomplete"]
+State = Literal["verified", "unverified", "damaged", "unreadable", "incomplete", "unsigned"]
 TimelineState = Literal["current", "replaced", "rolled-back", "undecided"]
 Relation = Literal["", "other-cluster", "abandoned"]
 

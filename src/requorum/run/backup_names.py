@@ -15,6 +15,7 @@ from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import cluster_in, id_in
 from requorum.hosts.location import Location
 from requorum.kubernetes.storage import cluster_uid
+from requorum.messages import unsigned
 from requorum.messages.long_lists import abridged
 from requorum.messages.reasons import Reason
 from requorum.run.state import journal as journals
@@ -51,18 +52,21 @@ def resolve(files: DataFiles, search: StoreSearch, text: str) -> Named:
         results = [Named(path) for listed in lists[:1] for path in by_id(listed, wanted, anywhere=not name)]
     problems = [search.problem] if search.problem else []
     problems += [f"cannot read {store.subject}: {store.text}" for store in stores.failures]
+    left_out = [it for listed in lists if wanted == LATEST for it in unsigned.warnings(listed.history.unsigned)]
     found = [result for result in results if result.path]
     if len(found) > 1:
         paths = abridged([result.path for result in found])
         raise UsageError(f"{text} matches {len(found)} backups ({paths})", hint="name one in full")
     if not found:
+        problems += [reason.text for reason in left_out]
         problems += [caveat.text for result in results for caveat in result.caveats][:3]
         hint = "run `requorum backup list` to see the backups, or add `--store URL` to look elsewhere"
         if text.isdigit():
             hint += "; a revision is not a source, but `requorum history live` lists the changes by revision"
         raise UsageError("; ".join([f"{text}: no such file on this machine, and no such backup", *problems]), hint=hint)
     unread = (Reason(code="backup-skipped", text=problem) for problem in problems)
-    return Named(found[0].path, (*found[0].caveats, *unread))
+    trust = [] if stores.vouches_for(found[0].path) else [unsigned.named(found[0].path)]
+    return Named(found[0].path, (*found[0].caveats, *unread, *left_out, *trust))
 
 
 def by_id(listed: StoredBackups, name: str, *, anywhere: bool) -> list[str]:

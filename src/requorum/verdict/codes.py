@@ -124,6 +124,7 @@ FINDINGS: Mapping[str, str] = {
     "store-not-read": "A backup store could not be read.",
     "wal-archive-gap": "An object of the WAL archive is missing or damaged, so its replay ends early.",
     "wal-archive-not-read": "The WAL archive could not be opened, and may have newer writes.",
+    "objects-unsigned": "A store has objects without a valid signature. They are used only if you name them.",
     "backup-skipped": "A stored backup has an unreadable manifest.",
     "backup-other-cluster": "Stored backups are not used, because they have another name or other peer URLs.",
     "backup-not-on-disks": "A stored backup has writes that the disks lack. The disks were reverted or wiped.",

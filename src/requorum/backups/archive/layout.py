@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from requorum.backups import catalog
+from requorum.backups import catalog, signatures
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Archived, Missing, Store, StoredObject, take
 
@@ -48,6 +48,7 @@ class Piece:
 
     The series has every write that was acknowledged before the Unix time ``until`` by entry ``last``. The cluster was
     then at ``revision``. ``since`` is the same time for the object's first shipment. A time of 0 is unknown.
+    ``signatures`` has the keys of its signatures.
     """
 
     series: Series
@@ -58,6 +59,7 @@ class Piece:
     until: float
     size: int = 0
     modified: float = 0.0
+    signatures: tuple[str, ...] = ()
 
     @property
     def key(self) -> str:
@@ -124,8 +126,12 @@ class Period:
 
 
 def pieces_in(objects: Iterable[StoredObject]) -> list[Piece]:
-    """Return the archive's objects in a listing, in the order of their entries. Foreign files are ignored."""
-    pieces = []
+    """Return the archive's objects in a listing, in the order of their entries. Foreign files are ignored.
+
+    So are unsigned objects, because even their names make claims.
+    """
+    pieces, objects = [], [stored for stored in objects if not stored.unsigned]
+    signed = signatures.by_subject(objects)
     for stored in objects:
         if (match := _KEY.fullmatch(stored.key)) and int(match[4]) <= int(match[5]) + 1:
             piece = Piece(
@@ -137,6 +143,7 @@ def pieces_in(objects: Iterable[StoredObject]) -> list[Piece]:
                 until=catalog.id_time(match[8]),
                 size=stored.size,
                 modified=stored.modified,
+                signatures=tuple(signed.get(stored.key, ())),
             )
             if piece.key == stored.key:
                 pieces.append(piece)

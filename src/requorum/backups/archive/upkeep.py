@@ -1,12 +1,13 @@
 """Keep the archive small: merge its small objects, and delete the entries that no retained backup needs.
 
-Merging needs no key and no lock.
+Merging needs no lock, and no key other than the signing key.
 
 Invariant: a merge deletes only objects whose entries are all in the object that it has just written.
 
 Invariant: objects are deleted only from the start of a series, so a prune never leaves a gap inside a period.
 """
 
+import functools
 import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -16,6 +17,7 @@ from requorum.backups.archive.layout import Period, Piece, Series, Span
 from requorum.backups.archive.shipments import Shipment
 from requorum.backups.catalog import Altered
 from requorum.backups.selection import Backup
+from requorum.backups.stores import signed
 from requorum.backups.stores.base import Missing, Store, put_retrying
 from requorum.hosts.parallel import parallel_map
 
@@ -57,6 +59,8 @@ def merge_intact(store: Store, group: Sequence[Piece]) -> list[Unmergeable]:
 
 def merge(store: Store, group: Sequence[Piece]) -> None:
     """Replace consecutive objects with one. Raises Unmergeable, or another StoreError."""
+    if any(piece.signatures for piece in group) and not signed.can_sign(store):
+        return  # the result would not be trusted
     merged = replace(
         group[0],
         last=max(piece.last for piece in group),
@@ -68,7 +72,13 @@ def merge(store: Store, group: Sequence[Piece]) -> None:
         put_retrying(store, merged.key, lambda: (shipment.encode() for shipment in _needed(store, group)))
     except Missing:
         return  # another archiver has merged them, or a prune has deleted them
-    parallel_map(store.delete, [piece.key for piece in group if piece.key != merged.key], limit=_PARALLEL_DELETES)
+    replaced = [piece for piece in group if piece.key != merged.key]
+    parallel_map(functools.partial(_delete, store), replaced, limit=_PARALLEL_DELETES)
+
+
+def _delete(store: Store, piece: Piece) -> None:
+    for key in (piece.key, *piece.signatures):
+        store.delete(key)
 
 
 def _needed(store: Store, group: Sequence[Piece]) -> Iterator[Shipment]:
@@ -146,7 +156,7 @@ def plan_expiry(
 def expire(store: Store, expiry: Expiry, diverged: Sequence[Series] = ()) -> None:
     """Delete the expired objects, oldest first, and merge the rest. Raises StoreError."""
     for start in range(0, len(expiry.due), _BATCH):
-        parallel_map(store.delete, [piece.key for piece in expiry.due[start : start + _BATCH]])
+        parallel_map(functools.partial(_delete, store), expiry.due[start : start + _BATCH])
     for series in {piece.series for piece in expiry.due} - {span.series for span in expiry.remaining}:
         if series not in diverged:  # nothing else shows that wipe
             store.delete(series.key(layout.STARTED))

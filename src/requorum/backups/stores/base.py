@@ -36,6 +36,10 @@ class Archived(StoreError):
     """The store has the object, but in a storage class from which it cannot be read."""
 
 
+class Altered(StoreError):
+    """An object differs from its digest or its signature."""
+
+
 class Denied(StoreError):
     """The store refused the request for lack of permission."""
 
@@ -46,11 +50,15 @@ class Transient(StoreError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredObject:
-    """An object in a store. ``modified`` is a Unix time by the store's own clock."""
+    """An object in a store. ``modified`` is a Unix time by the store's own clock.
+
+    ``unsigned`` is set if signers are configured, the object needs a signature, and it has no valid one.
+    """
 
     key: str
     size: int
     modified: float
+    unsigned: bool = False
 
 
 class Store(Protocol):

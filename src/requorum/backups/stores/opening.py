@@ -9,10 +9,12 @@ from pathlib import Path
 
 from requorum.backups.stores.base import QUICK_SECONDS, STALL_SECONDS, Store
 from requorum.backups.stores.directory import DirectoryStore
+from requorum.backups.stores.signed import SignedStore
 from requorum.backups.stores.ssh import SshStore
 from requorum.errors import UsageError
 from requorum.hosts.connection import Connections, SshConnection
 from requorum.hosts.ssh.address import Address
+from requorum.inventory import signers
 from requorum.inventory.backups import SCHEMES, STORE_FORMS, StoreSettings, scheme_of
 
 _REMOTE = re.compile(r"(?:([^/:]+)@)?(\w[^/:@]*|\[[\w:][\w:.%]*\]):(/.*)")
@@ -25,7 +27,8 @@ def open_stores(
     """Yield the stores in order, without any I/O. With ``quick``, a silent server fails within a few seconds."""
     stores = [_open(store, connections, QUICK_SECONDS if quick else STALL_SECONDS) for store in settings]
     try:
-        yield list(stores)
+        signings = [signers.with_environment(store.signing) for store in settings]
+        yield [SignedStore(store, it) if it else store for store, it in zip(stores, signings, strict=True)]
     finally:
         for store in stores:
             if isinstance(store, SshStore):

@@ -28,18 +28,26 @@ def read_history(listings: Iterable[Listing], rolled_back: Iterable[int] = (), n
     stored = [record for listing in listings for record in listing.records]
     stored += [StoredRecord(record=Record(timeline=f"{it:x}", cause="rollback"), date=now) for it in rolled_back if it]
     copies = [copy for listing in listings for copy in listing.loaded.values()]
-    return History(copies, layout.spans_of(piece for listing in listings for piece in listing.pieces), stored, now)
+    spans = layout.spans_of(piece for listing in listings for piece in listing.pieces)
+    return History(copies, spans, stored, now, [*dict.fromkeys(key for it in listings for key in it.unsigned)])
 
 
 class History:
     """A cluster's ``backups``, latest first, the ``spans`` of its WAL archive, and how they belong together.
 
-    ``problems`` describes the timeline records that no store has intact.
+    ``problems`` describes the timeline records that no store has intact. ``unsigned`` has the keys of the objects that
+    are left out for lack of a valid signature.
     """
 
     def __init__(
-        self, copies: Sequence[StoredBackup], spans: Sequence[Span], stored: Sequence[StoredRecord], now: float
+        self,
+        copies: Sequence[StoredBackup],
+        spans: Sequence[Span],
+        stored: Sequence[StoredRecord],
+        now: float,
+        unsigned: Sequence[str] = (),
     ) -> None:
+        self.unsigned = unsigned
         self.copies, self.spans, self.lineage = copies, spans, Lineage(stored)
         intact = {(it.record.timeline, it.record.cause) for it in stored if not it.problem}
         self.problems = [it.problem for it in stored if (it.record.timeline, it.record.cause) not in intact]

@@ -1,7 +1,7 @@
 """Read what one store has of one cluster. Only records are read, so no key is needed."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from requorum.backups import catalog
 from requorum.backups.archive import layout
@@ -35,6 +35,21 @@ class Listing:
         """The backups whose upload finished, by descending ID."""
         return [entry for entry in self.entries if entry.complete]
 
+    @property
+    def trusted(self) -> list[Entry]:
+        """The complete backups, without unsigned ones. Those must not crowd the others out of a partial reading."""
+        return [entry for entry in self.complete if not entry.unsigned]
+
+    @property
+    def unsigned(self) -> list[str]:
+        """The keys of the objects that would be used if they had a valid signature."""
+        objects = [replace(stored, unsigned=False) for stored in self.objects if stored.unsigned]
+        if not objects:
+            return []
+        keys = [stored.key for stored in objects if records.is_record(stored.key)]
+        keys += [piece.key for piece in layout.pieces_in(objects)]
+        return [*(it.key for entry in self.complete for it in entry.objects.values() if it.unsigned), *keys]
+
     def load(self, entries: Sequence[Entry]) -> "Listing":
         """Read the records of some backups. Raises StoreError."""
         self.loaded |= {copy.entry.id: copy for copy in catalog.load_all(entries)}
@@ -42,7 +57,7 @@ class Listing:
 
     def likely_latest(self, count: int = _RECENT) -> list[Entry]:
         """Return the few backups that the latest state can depend on. A store may have thousands."""
-        by_id = self.complete
+        by_id = self.trusted
         # A writer's clock may be wrong, and a copy of a store has new times.
         by_arrival = sorted(by_id, key=lambda entry: -entry.arrival)
         chosen = {entry.id for entry in (*by_id[:count], *by_arrival[:count])}

@@ -19,7 +19,7 @@ import msgspec
 
 from requorum.backups import manifest
 from requorum.backups.catalog import PARALLEL_READS
-from requorum.backups.stores.base import Archived, Denied, Missing, Store, StoredObject, put_retrying, take
+from requorum.backups.stores.base import Altered, Archived, Denied, Missing, Store, StoredObject, put_retrying, take
 from requorum.hosts.parallel import parallel_map
 
 SCHEMA = "requorum/Timeline/v1"
@@ -113,10 +113,15 @@ def write(store: Store, cluster: str, record: Record) -> StoredRecord:
     return StoredRecord(record=record, date=manifest.timestamp(record.time), key=key, raw=raw)
 
 
+def is_record(key: str) -> bool:
+    """Return whether an object has the name of a record."""
+    return bool(_KEY.fullmatch(key))
+
+
 def read_all(store: Store, objects: Iterable[StoredObject], known: Sequence[StoredRecord] = ()) -> list[StoredRecord]:
     """Read the records in a listing, except those that are ``known`` from an earlier one. Raises StoreError."""
     intact = {stored.key: stored for stored in known if not stored.problem}
-    listed = [stored for stored in objects if _KEY.fullmatch(stored.key)]
+    listed = [stored for stored in objects if is_record(stored.key) and not stored.unsigned]
     unread = [stored for stored in listed if stored.key not in intact]
     intact |= {it.key: it for it in parallel_map(lambda stored: _read(store, stored), unread, limit=PARALLEL_READS)}
     return [intact[stored.key] for stored in listed]
@@ -135,7 +140,7 @@ def _read(store: Store, stored: StoredObject) -> StoredRecord:
             raise ValueError("is invalid")
     except ValueError as err:
         problem = f"{store.url}: {stored.key} {err}"
-    except (Missing, Archived, Denied) as err:
+    except (Missing, Archived, Denied, Altered) as err:
         problem = err.message
     else:
         date = min(manifest.timestamp(record.time), stored.modified)

@@ -14,7 +14,7 @@ from requorum.backups.timelines.history import read_history
 from requorum.backups.timelines.listing import Listing, list_recent
 from requorum.backups.timelines.recording import Admitted, Diverged
 from requorum.errors import Refused, RequorumError
-from requorum.inventory.backups import StoreSettings
+from requorum.inventory.backups import Signing, StoreSettings
 from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
 from requorum.operations import recovery_stores
@@ -80,7 +80,7 @@ def admit(
     configured = access.inventory.backups.stores if access else ()
     others = [settings for settings in configured if settings.url != store.url]
     try:
-        if access and not (new_cluster or listing.complete) and 0 < len(others) < len(configured):
+        if access and not (new_cluster or listing.trusted) and 0 < len(others) < len(configured):
             _require_others_agree(store, others, live, access)
         return recording.admit(store, listing, live, new_cluster=new_cluster)
     except Diverged as err:
@@ -89,9 +89,12 @@ def admit(
         raise Refused(text, code="store-other-cluster", hint=HINT) from None
 
 
-def accept_in_default_store(live: Live) -> None:
+def accept_in_default_store(live: Live, signing: Signing | None = None) -> None:
     """Accept a new cluster in the default store too. Surveys read that store even after backups have moved elsewhere."""
-    with contextlib.suppress(RequorumError, RuntimeError), open_stores([recovery_stores.default_store()]) as (store,):
+    with (
+        contextlib.suppress(RequorumError, RuntimeError),
+        open_stores([recovery_stores.default_store(signing)]) as (store,),
+    ):
         listing = list_recent(store, live.state.cluster)
         latest = read_history([listing]).latest
         if latest and continuity.has_same_addresses(live.state, latest.manifest):

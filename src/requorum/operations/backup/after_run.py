@@ -81,7 +81,7 @@ def record_rollback(journal: journals.Journal, inventory: Inventory | None, at: 
 
 def suggest(plan: Plan, at: HostSelection) -> None:
     """Suggest a backup to an operator who has no inventory at hand, if the run searched any configured store."""
-    if plan.source and plan.stores and {*plan.stores.stores} - {recovery_stores.default_store()}:
+    if plan.source and plan.stores and {it.url for it in plan.stores.stores} - {recovery_stores.default_store().url}:
         at.tell("note: no backup was taken, because no inventory was given; run `requorum backup create -i INVENTORY`")
 
 

@@ -13,9 +13,8 @@ from requorum.backups.timelines.listing import list_whole
 from requorum.errors import NoSource, UsageError
 from requorum.messages.phrases import format_count, join_names
 from requorum.messages.reasons import Reason, with_warnings
-from requorum.operations import recovery_stores
 from requorum.operations.backup import listing
-from requorum.operations.backup.targets import Target
+from requorum.operations.backup.targets import Target, store_settings
 from requorum.reports.backup_change import BackupChange, ChangedCopy
 from requorum.shell import shellwords
 
@@ -31,7 +30,7 @@ def copy_backups(
     Refused if ``to`` has another cluster under this name, and StoreError if it cannot be listed.
     """
     access = target.access
-    settings = recovery_stores.named(access.inventory.backups.stores if access else (), [to])
+    settings = store_settings(access.inventory if access else None, [to])
     with open_stores(settings, access.connections if access else None) as (destination,):
         sources = tuple(store for store in target.stores if store.url != destination.url)
         if not sources:
@@ -42,6 +41,12 @@ def copy_backups(
         ids = {copy.entry.id for copy in copies}
         backups = [backup for backup in history.backups if backup.id in ids]
         verified = [backup for backup in backups if backup.copies[0].verified]
+        if not verified and copies[0].entry.unsigned:
+            raise NoSource(
+                f"{copies[0].entry.id} has no valid signature",
+                changed=replication.UNCHANGED,
+                hint=f"if it is yours, run `{shellwords.requorum('backup', 'sign', copies[0].entry.id)}` first",
+            )
         if not verified:
             needs_key = backups and backups[0].manifest.recipients and not (access and access.where.identities)
             command = "backup", "verify", copies[0].entry.id, *(("--identity", "FILE") if needs_key else ())
@@ -53,6 +58,8 @@ def copy_backups(
                 hint=f"run `{shellwords.requorum(*command)}` first",
             )
         there = list_whole(destination, target.cluster)
+        if replication.copy_signatures(listings, (stored.key for stored in there.objects), there, destination):
+            there = list_whole(destination, target.cluster)  # the originals were signed after an earlier copy
         present, both = there.loaded, listing.history_of({**listings, destination: there})
         theirs = listing.history_of({destination: there}).backups
         unverified = len(ids) - len(verified)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from requorum.backups import catalog, due, empty_stores, failed_uploads, packing, publish, spool
 from requorum.backups.create_options import CreateOptions
 from requorum.backups.manifest import Manifest, Verification
-from requorum.backups.stores import base
+from requorum.backups.stores import base, signed
 from requorum.backups.stores.base import Store
 from requorum.backups.stores.opening import open_stores
 from requorum.backups.timelines.recording import Admitted
@@ -61,6 +61,7 @@ def create(access: ClusterAccess, options: CreateOptions) -> BackupCreate:
     options = _with_settings(options, inventory.backups)
     settings = targets.store_settings(inventory, options.stores)
     with open_stores(settings, access.connections) as stores:
+        signed.require_keys(stores)
         try:
             found = members.find(access, options.member)
             report = _try_sources(access, options, found, stores)
@@ -175,7 +176,9 @@ class _Attempt:
         if all(published.errors):
             return self._not_stored(stores, published.errors)
         if options.new_cluster and not options.stores and self._access.inventory.backups.stores:
-            admission.accept_in_default_store(admission.observe(draft, self._source))
+            admission.accept_in_default_store(
+                admission.observe(draft, self._source), self._access.inventory.backups.signing
+            )
         uploads = _uploads(stores, published.errors, draft)
         if (lacking := published.manifest.lacking) and options.include_secrets and not collected.result().problems:
             text = f"the backup lacks the files of {join_names(lacking)}; a restore looks for them in other backups"

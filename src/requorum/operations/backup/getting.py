@@ -34,6 +34,8 @@ def get(target: Target, name: str, directory: Path, identities: Sequence[Path] =
     directory = Path(os.path.realpath(directory))
     _require_unused(directory)
     copies, warnings = listing.find_copies(target, name)
+    copies, doubts = listing.open_named(copies)
+    warnings += doubts
     failures: list[RequorumError] = []
     for copy in copies:
         entry = copy.entry

@@ -15,6 +15,7 @@ from requorum.backups.timelines.history import History, read_history
 from requorum.backups.timelines.listing import Listing, list_each
 from requorum.errors import NoSource, RequorumError, UsageError
 from requorum.hosts.parallel import parallel_map
+from requorum.messages import unsigned
 from requorum.messages.phrases import format_count
 from requorum.messages.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.operations import recovery_stores
@@ -56,7 +57,7 @@ def list_backups(target: Target) -> BackupList:
     for copy in (copy for copy in copies if copy.manifest is None):
         bare.setdefault(copy.entry.id, []).append(copy)
     backups += [_describe(sorted(group, key=lambda copy: not copy.entry.complete)) for group in bare.values()]
-    warnings += [*_doubts(history, ours), *_backup_warnings(backups)]
+    warnings += [*unsigned.warnings(history.unsigned), *_doubts(history, ours), *_backup_warnings(backups)]
     if ordered and ordered[0] not in ours:
         text = f"the newest backup named {target.cluster}, {ordered[0].id}, is of another cluster than the one on these hosts"
         warnings.append(Reason(code="backup-other-cluster", subject=ordered[0].id, text=text))
@@ -111,8 +112,9 @@ def show_backup(target: Target, name: str = LATEST) -> BackupShow:
     """Describe the backup that ``name`` selects. Raises UsageError or NoSource if there is none, or StoreError."""
     listings, stores, warnings = read_stores(target, name)
     copies, warnings = select(target, history_of(listings), warnings, name)
+    copies, doubts = open_named(copies)
     backup = _describe(copies)
-    warnings += _backup_warnings([backup])
+    warnings += [*doubts, *_backup_warnings([backup])]
     if backup.state == "incomplete":
         text = f"{backup.id} is incomplete: it has no manifest, and can be restored only if its snapshot was stored"
         warnings.append(Reason(code="backup-incomplete", subject=backup.id, text=text))
@@ -151,14 +153,23 @@ def select(
     own = ownership.own_backups(history, _owner(target, history.copies) if name in (LATEST, None) else None)
     ids = {backup.id for backup in own}
     copies = [copy for copy in history.copies if not copy.manifest or copy.entry.id in ids]
+    left_out = unsigned.warnings(history.unsigned) if name in (LATEST, None) else []
     try:
         selected = history.resolve(LATEST if name is None else name, own)
     except (NoSource, UsageError) as err:
-        message = "; ".join(filter(None, [f"{target.cluster}: {err.message}".removeprefix(": "), *texts(warnings)]))
+        message = "; ".join(
+            filter(None, [f"{target.cluster}: {err.message}".removeprefix(": "), *texts([*warnings, *left_out])])
+        )
         raise (StoreError if warnings else type(err))(message, hint=err.hint) from err
     if name == LATEST:
         warnings += _doubts(history, own)
-    return (copies if name is None else [*selected]), warnings
+    return (copies if name is None else [*selected]), warnings + left_out
+
+
+def open_named(copies: Sequence[StoredBackup]) -> tuple[list[StoredBackup], list[Reason]]:
+    """Read the records of a backup that the operator has named, and warn if it is unsigned. Raises StoreError."""
+    opened = catalog.load_named(copies)
+    return opened, [unsigned.named(f"{it.entry.cluster}/{it.entry.id}") for it in opened if it.entry.named][:1]
 
 
 def _owner(target: Target, backups: Sequence[object]) -> ownership.Owner | None:
@@ -222,6 +233,8 @@ def _describe(copies: Sequence[StoredBackup]) -> ListedBackup:
 
 
 def _state(copy: StoredBackup) -> State:
+    if copy.entry.unsigned:
+        return "unsigned"
     if copy.manifest is None:
         return "unreadable" if copy.entry.complete else "incomplete"
     return "damaged" if copy.problem else "verified" if copy.verified else "unverified"
@@ -269,7 +282,7 @@ def _backup_warnings(backups: Sequence[ListedBackup]) -> list[Reason]:
         Reason(code="backup-copy-damaged", subject=backup.id, text=f"{copy.store}: {backup.id}: {copy.problem}")
         for backup in backups
         for copy in backup.copies
-        if copy.problem and copy.state != "incomplete"
+        if copy.problem and copy.state not in ("incomplete", "unsigned")
     ]
     limit = time.time() + selection.SKEW
     if future := sum(timestamp(backup.manifest.time) > limit for backup in backups if backup.manifest):

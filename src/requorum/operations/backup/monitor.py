@@ -30,7 +30,7 @@ def read_stores(access: ClusterAccess, survey: Survey) -> BackupFreshness | None
     """Return the cluster's newest backups, or None if none are configured and the default store has none."""
     inventory, settings = access.inventory, access.inventory.backups
     report = BackupFreshness(
-        configured=bool(settings.stores or settings.every or settings.archive or settings.problem),
+        configured=bool(settings.stores or settings.every or settings.archive or settings.signing or settings.problem),
         max_archive_lag_seconds=backup_age.max_lag(settings.archive.every) if settings.archive else 0.0,
         max_age_seconds=backup_age.max_age(settings.every),
         recipients=shipments.recipient_names(settings.recipients),

@@ -3,6 +3,7 @@
 import contextlib
 
 from requorum.backups import catalog, empty_stores, packing, spool
+from requorum.backups.stores import signed
 from requorum.backups.stores.base import Store, StoreError, put_retrying
 from requorum.hosts.parallel import parallel_map
 from requorum.messages.reasons import Reason, with_warnings
@@ -17,13 +18,14 @@ _NAME = "write-test"
 def probe(target: Target) -> BackupProbe:
     """Write a small object to each store, and delete it. A store's failure is in the report.
 
-    Raises RequorumError if the settings are invalid, or if this machine cannot encrypt to the recipients.
+    Raises RequorumError if the settings are invalid, or if this machine cannot encrypt or sign.
     """
     recipients: tuple[str, ...] = ()
     if target.access:
         settings = target.access.inventory.backups
         require_valid_settings(settings)
         packing.require_encryptable(recipients := settings.recipients, secrets=settings.include_secrets)
+    signed.require_keys(target.stores)
     with (
         spool.open_spool(None) as directory,
         contextlib.closing(packing.PackedFile(directory, "", _NAME, recipients)) as file,

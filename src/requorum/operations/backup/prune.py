@@ -22,6 +22,7 @@ from requorum.errors import Refused, StoppedMidway, Unreachable, UsageError
 from requorum.evidence.model import known
 from requorum.hosts.parallel import parallel_map
 from requorum.inventory.backups import Retention, scheme_of
+from requorum.messages import unsigned
 from requorum.messages.phrases import format_count
 from requorum.messages.reasons import Reason, with_warnings
 from requorum.messages.warning_codes import WarningCode
@@ -32,10 +33,15 @@ from requorum.reports.backup_prune import BackupPrune, PrunedBackup, PrunedStore
 
 __all__ = ["prune", "prune_store"]
 
-_WARNINGS: dict[PruneReason, WarningCode] = {"future": "backup-in-future", "unreadable": "backup-copy-damaged"}
+_WARNINGS: dict[PruneReason, WarningCode] = {
+    "future": "backup-in-future",
+    "unreadable": "backup-copy-damaged",
+    "unsigned": "objects-unsigned",
+}
 _REMARKS: dict[PruneReason, str] = {
     "future": "dated in the future; check the clocks of this machine and of the machine that takes backups",
     "unreadable": "with a manifest or a check that cannot be read",
+    "unsigned": f"without a valid signature; {unsigned.ADVICE}",
     "other-cluster": "of another cluster with the same name",
     "before-reset": "from before the cluster was wiped or restored, or a clock was wrong",
     "before-gap": "from before a gap that is longer than the time to keep backups, in case a clock jumped",

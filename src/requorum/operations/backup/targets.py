@@ -52,9 +52,10 @@ def store_settings(inventory: Inventory | None, urls: Sequence[str] = ()) -> tup
     if inventory and not urls:
         require_valid_settings(inventory.backups)
     configured = inventory.backups.stores if inventory else ()
-    if named := recovery_stores.named(configured, urls):
+    signing = inventory.backups.signing if inventory else None
+    if named := recovery_stores.named(configured, urls, signing):
         return named
-    return configured or (recovery_stores.default_store(),)
+    return configured or (recovery_stores.default_store(signing),)
 
 
 @contextlib.contextmanager

@@ -7,15 +7,17 @@ from pathlib import Path
 from requorum.backups import catalog, freshness, selection, verification
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.stores.base import Store, StoreError
+from requorum.backups.stores.signed import CannotSign
 from requorum.backups.timelines.history import History
 from requorum.backups.timelines.listing import Listing, list_each
 from requorum.errors import NoSource, RequorumError, UsageError
+from requorum.messages import unsigned
 from requorum.messages.phrases import join_names
 from requorum.messages.reasons import Reason, with_warnings
 from requorum.messages.warning_codes import WarningCode
 from requorum.operations.backup import encryption_keys, ownership
 from requorum.operations.backup.archive import proof
-from requorum.operations.backup.listing import history_of
+from requorum.operations.backup.listing import history_of, open_named
 from requorum.operations.backup.targets import Target
 from requorum.operations.backup.verify_copy import check_copy
 from requorum.operations.hosts import HostSelection
@@ -40,13 +42,16 @@ def verify(
     Raises StoreError, NoSource or UsageError if no backup is found.
     """
     listings, failures = list_each(target.stores, target.cluster)
+    history = history_of(listings)
     try:
-        selected = _select(history_of(listings), name, target)
+        selected = _select(history, name, target)
     except (NoSource, UsageError):
         if failures:
             raise failures[0] from None
         raise
-    checker = _Checker(target, at, spool_dir)
+    checker = _Checker(target, at, spool_dir, unsigned.warnings(history.unsigned))
+    if name not in (None, selection.LATEST):
+        selected, checker.warnings = open_named(selected)
     for failure in failures:
         checker.warn("backup-copy-not-checked", f"a store was not checked: {failure.message}")
     for store in target.stores if not failures else ():
@@ -92,8 +97,12 @@ def _select(history: History, name: str | None, target: Target) -> list[StoredBa
     if name is not None and name != selection.LATEST:
         return list(history.resolve(name))
     complete = sorted(
-        (copy for copy in history.copies if copy.entry.complete), key=lambda copy: copy.entry.id, reverse=True
+        (copy for copy in history.copies if copy.entry.complete and not copy.entry.unsigned),
+        key=lambda copy: copy.entry.id,
+        reverse=True,
     )
+    if not complete and history.unsigned:
+        raise NoSource(f"the backups of {target.cluster} have no valid signature", hint=unsigned.ADVICE)
     if not complete:
         raise NoSource(
             f"no backup of {target.cluster or 'any cluster'} was found in "
@@ -146,9 +155,12 @@ class _Checker:
         except RequorumError as err:
             return replace(report, problem=err.message, hint=err.hint, code=err.code)
         try:
-            if not verification.record(entry, check):
-                return replace(report, result="removed")
-            report = replace(report, recorded=True)
+            try:
+                if not verification.record(entry, check):
+                    return replace(report, result="removed")
+                report = replace(report, recorded=True)
+            except CannotSign as err:  # whoever holds the age key need not hold a signing key too
+                self.warn("verification-not-recorded", f"the result for {entry.id} was not recorded: {err.message}")
             if manifest.recipients and check.passed and check.method == "restore":
                 freshness.record_key_proof(entry, manifest.recipients)
         except StoreError as err:

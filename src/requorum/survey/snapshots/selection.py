@@ -18,7 +18,7 @@ from requorum.etcdfiles import datadir
 from requorum.evidence import identity, source_ids
 from requorum.evidence.model import MemberEvidence, SnapshotEvidence
 from requorum.evidence.source_ids import NamedSnapshot
-from requorum.evidence.stores import ArchivedWal, StoreEvidence
+from requorum.evidence.stores import ArchivedWal, StoreEvidence, is_in_backup
 from requorum.hosts.location import Location
 from requorum.survey.snapshots import archives, candidates, found, shortlist
 from requorum.survey.snapshots.candidates import BackupReader, Candidate
@@ -59,6 +59,8 @@ class Selection:
         self.searched = found.describe(places)
         listed, self._problems = found.search(places, members, disks, reader, own_run)
         known = {*member_dbs, *self._read}
+        if stored and stored.stores.has_signers:  # a store may be in one of those places
+            listed = [candidate for candidate in listed if not is_in_backup(candidate.location.path)]
         self._found = self._without(listed, known)
         self._add_nearby(members, known)
         self._add(found.read_ahead(self._found, disks, reader))

@@ -19,6 +19,7 @@ from requorum.evidence.leftovers import LeftoverRun
 from requorum.evidence.model import DbEvidence, Peer, SnapshotEvidence, Unknown
 from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import BackupSummary, MissedBackup, StoreEvidence, StoreProblem, cluster_in, id_in
+from requorum.messages import unsigned
 from requorum.survey.readers.backups import ListedFile
 from requorum.survey.readers.wal import read_entries
 from requorum.survey.snapshots import candidates
@@ -88,6 +89,8 @@ class StoredBackups:
 
     def bare_snapshots(self, after: str) -> list[str]:
         """Return the backups after the path ``after`` that have a snapshot but no readable manifest, newest first."""
+        if self.stores.has_signers:
+            return []  # only a signed manifest vouches for a snapshot
         paths = {stores.path_of(copy.entry) for copy in self._copies if copy.entry.snapshot_name}
         return sorted((path for path in paths - set(map(path_of, self.backups)) if path > after), reverse=True)
 
@@ -180,7 +183,11 @@ class StoredBackups:
     def without_manifest(self, after: str) -> tuple[StoreProblem, ...]:
         """Return the backups after the path ``after`` whose manifests are unreadable in every store."""
         known = set(map(path_of, self.backups))
-        problems = {stores.path_of(copy.entry): copy.problem for copy in self._copies if copy.entry.complete}
+        problems = {
+            stores.path_of(copy.entry): copy.problem
+            for copy in self._copies
+            if copy.entry.complete or self.stores.has_signers
+        }
         unknown = sorted((path for path in problems if path > after and path not in known), reverse=True)
         return tuple(StoreProblem(subject=path, text=problems[path]) for path in unknown)
 
@@ -199,8 +206,9 @@ class StoredBackups:
         )
         ids = {backup.manifest.cluster_id for backup in related}
         highest = max([highest, *(span.revision for span in self.spans if span.series.cluster_id in ids)])
+        left_out = unsigned.directories(self.history.unsigned)
         if not self.search.automatic:
-            return StoreEvidence(searched=True, highest_revision=highest, failures=self.failures)
+            return StoreEvidence(searched=True, highest_revision=highest, failures=self.failures, unsigned=left_out)
         newest = next((backup for backup in owned if backup.usable), None)
         others = tuple(path_of(backup) for backup in self.backups[:1] if backup not in owned)
         if not self.paths and disks.revision <= 1:
@@ -213,6 +221,7 @@ class StoredBackups:
             failures=self.failures,
             damaged=self.without_manifest(path_of(newest) if newest else ""),
             others=others,
+            unsigned=left_out,
             rivals=tuple(map(path_of, rivals(self.history.current(owned)))),
         )
 

@@ -6,6 +6,7 @@ from typing import Literal
 from requorum.evidence import source_ids
 from requorum.evidence.model import Survey, Unknown
 from requorum.evidence.stores import ArchivedWal, MissedBackup, StoreProblem, archive_path, id_in
+from requorum.messages import unsigned
 from requorum.messages.long_lists import abridged
 from requorum.shell import shellwords
 from requorum.verdict.codes import Reason
@@ -14,7 +15,12 @@ from requorum.verdict.recovery.candidates import Candidate
 
 ACCEPT = "if this is a new cluster on purpose, run `requorum backup create --new-cluster` while it serves"
 _GapCode = Literal[
-    "store-not-read", "backup-skipped", "backup-other-cluster", "wal-archive-gap", "wal-archive-not-read"
+    "store-not-read",
+    "backup-skipped",
+    "backup-other-cluster",
+    "wal-archive-gap",
+    "wal-archive-not-read",
+    "objects-unsigned",
 ]
 
 
@@ -39,6 +45,8 @@ def gaps(survey: Survey) -> Iterator[tuple[_GapCode, str, str]]:
         yield "store-not-read", store.subject, f"cannot read the backup store, which may have newer data: {store.text}"
     for backup in _skipped(survey):
         yield "backup-skipped", backup.subject, f"the backup was skipped: {backup.text}"
+    if survey.stores.unsigned:
+        yield "objects-unsigned", "cluster", unsigned.describe(survey.stores.unsigned)
     for archive in survey.stores.archives:
         if archive.unread:
             yield "wal-archive-not-read", archive.backup, f"cannot open the WAL archive after it: {archive.problem}"

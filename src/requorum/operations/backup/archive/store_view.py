@@ -4,7 +4,7 @@ import time
 
 from requorum.backups import catalog, empty_stores
 from requorum.backups.selection import Backup
-from requorum.backups.stores.base import Missing, Store, put_retrying
+from requorum.backups.stores.base import Altered, Missing, Store, put_retrying
 from requorum.backups.timelines.history import read_history
 from requorum.backups.timelines.listing import Listing, list_recent
 from requorum.messages.reasons import Reason
@@ -49,6 +49,6 @@ class StoreView:
             return False
         try:
             next(self._store.get(self._last_put), b"")
-        except Missing:
+        except (Missing, Altered):
             return False
         return True
