@@ -47,6 +47,7 @@ COMMANDS = {
         "backup verify": ("backup", "Restore a stored backup in a temporary etcd."),
         "backup get": ("backup", "Download and decrypt a backup's files into a directory."),
         "backup copy": ("backup", "Copy verified backups to another store."),
+        "backup sign": ("backup", "Sign backups that are already stored."),
         "backup pin": ("backup", "Keep a backup, whatever the retention policy says."),
         "backup unpin": ("backup", "Let the retention policy apply to a backup again."),
         "backup delete": ("backup", "Delete one backup."),

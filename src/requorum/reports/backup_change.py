@@ -1,4 +1,4 @@
-"""The reports of ``requorum backup pin``, ``unpin``, ``delete``, ``copy``, ``get`` and ``probe``."""
+"""The reports of ``requorum backup pin``, ``unpin``, ``delete``, ``copy``, ``sign``, ``get`` and ``probe``."""
 
 from dataclasses import dataclass, field
 from typing import Literal
@@ -8,12 +8,15 @@ from requorum.messages.reasons import Reason
 
 __all__ = ["BackupChange", "BackupGet", "BackupProbe", "ChangedCopy", "Outcome", "ProbedStore"]
 
-Outcome = Literal["pinned", "unpinned", "deleted", "copied", "present", "failed"]
+Outcome = Literal["pinned", "unpinned", "deleted", "copied", "present", "failed", "signed", "unsigned"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChangedCopy:
-    """What happened to a backup in one store. It is "present" if there was no need to copy it there."""
+    """What happened to a backup in one store. It is "present" if there was no need to copy it there.
+
+    For ``backup sign``, ``id`` is an object's path in the store, and a dry run leaves it "unsigned".
+    """
 
     id: str
     store: str

@@ -1,4 +1,4 @@
-"""``requorum backup pin``, ``unpin``, ``delete`` and ``copy``: change which backups the stores keep."""
+"""``requorum backup pin``, ``unpin``, ``delete``, ``copy`` and ``sign``: change which backups the stores keep."""
 
 from __future__ import annotations
 
@@ -23,6 +23,8 @@ _LINES = {
     "unpinned": "unpinned {id} in {store}",
     "deleted": "deleted {id} from {store}",
     "copied": "copied {id} to {store}",
+    "signed": "signed {id} in {store}",
+    "unsigned": "would sign {id} in {store}",
     "present": "{id} is already in {store}",
 }
 
@@ -89,6 +91,40 @@ def copy(backup: str | None, to: str, where: HostSelection, stores: tuple[str, .
     return _run(where, stores, output, lambda target: copying.copy_backups(target, to, backup, show=show), shown=True)
 
 
+@click.command()
+@click.argument("names", nargs=-1, metavar="[BACKUP|PATH]...")
+@click.option("--all", "everything", is_flag=True, help="Sign every unsigned backup, shipment and record.")
+@click.option("--renew", is_flag=True, help="Sign what another signer has signed, so that you can remove that signer.")
+@click.option("--dry-run", is_flag=True, help="List what would be signed, and change nothing.")
+@_shared
+def sign(
+    names: tuple[str, ...],
+    everything: bool,
+    renew: bool,
+    dry_run: bool,
+    where: HostSelection,
+    stores: tuple[str, ...],
+    output: str,
+) -> int:
+    """Sign backups that are already stored, so that they are trusted.
+
+    BACKUP is a whole ID, or its last six characters. PATH is an object or a directory in the store, as --dry-run prints
+    it. Damaged objects are not signed. No check can show who made an object, so sign only what you know to be yours.
+
+    Exits with 3 if something was not signed, and 1 if nothing could be.
+    """
+    from requorum.operations.backup import signing
+
+    if bool(names) + everything + renew != 1:
+        raise errors.UsageError(
+            "use exactly one of BACKUP, --all and --renew",
+            hint="run `requorum backup sign --all --dry-run` to see what is unsigned",
+        )
+    if renew:
+        return _run(where, stores, output, lambda target: signing.renew(target, dry_run=dry_run))
+    return _run(where, stores, output, lambda target: signing.sign(target, names or None, dry_run=dry_run))
+
+
 def _run(
     where: HostSelection,
     stores: tuple[str, ...],
@@ -121,7 +157,7 @@ def _run(
         raise misses[0]
     results = [result for report in reports for result in report.copies]
     failed = [result for result in results if result.result == "failed"]
-    fatal = failed.pop() if len(failed) == len(results) else None
+    fatal = failed.pop() if failed and len(failed) == len(results) else None
     warnings = [warning for report in reports for warning in report.warnings]
     warnings += ["; ".join(filter(None, (result.problem, result.hint))) for result in failed]
     notes = [f"note: {note}" for report in reports for note in report.notes]
