@@ -15,6 +15,7 @@ import pytest
 from lab import certificates, minio, network, rootfs, ups
 from lab.options import subnet_prefix
 from tests.backup.recovery_site import new_key
+from tests.backup.signing import new_signer
 from tests.cli.secured import MARK
 
 from . import disk_damage
@@ -281,7 +282,7 @@ def lose_every_disk(world):
 def test_the_nodes_archive_their_wals(world, monkeypatch):
     install_unless_copied(world)
     settings, decrypt = archive_settings(world)
-    with s3_store(world, monkeypatch, **settings) as (_, keys):
+    with s3_store(world, monkeypatch, **settings, **new_signer(world.folder / "signing")) as (_, keys):
         report = schedule(world, "--on", "node1,node2", "--env-file", keys)
         assert (problems(report), column(report, "archiver")) == ([], ["active", "active"]), report["warnings"]
         with world.writing(200):

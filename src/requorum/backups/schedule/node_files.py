@@ -3,12 +3,13 @@
 from dataclasses import replace
 
 from requorum.backups.schedule.units import Paths
-from requorum.backups.stores import aws_config
-from requorum.inventory import backup_section, entries
+from requorum.backups.stores import aws_config, signed
+from requorum.inventory import backup_section, entries, signers
 from requorum.inventory.backups import BackupSettings, StoreSettings, scheme_of
 from requorum.inventory.inventory import BACKUPS_ONLY, SCHEMA, Host, Inventory
 from requorum.serialization import yaml_writer
 
+SIGNING_KEY = "signing.key"
 _HEADER = "# Written by `requorum backup schedule`. Never recover or restore with it: it lists only this host.\n"
 
 
@@ -27,13 +28,13 @@ def inventory_text(inventory: Inventory, node: Host) -> str:
 
 
 def build(inventory: Inventory, node: Host, paths: Paths) -> dict[str, str]:
-    """Return the text of a node's CA files and inventory, by file name. Raises RequorumError if a CA is unreadable."""
+    """Return the text of a node's inventory and the files that it names. Raises RequorumError if one is unreadable."""
     texts, backups = portable_stores(inventory, node, str(paths.settings))
     return texts | {paths.inventory.name: inventory_text(replace(inventory, backups=backups), node)}
 
 
 def portable_stores(inventory: Inventory, node: Host | None, directory: str) -> tuple[dict[str, str], BackupSettings]:
-    """Return the stores' CA files by name, and the settings for a node or pod that has them in ``directory``."""
+    """Return the CA files and the signing key by name, and the settings for a machine with them in ``directory``."""
     texts, stores = {}, []
     for number, configured in enumerate(inventory.backups.stores, 1):
         store = _as_seen_from(node, configured, inventory)
@@ -41,7 +42,10 @@ def portable_stores(inventory: Inventory, node: Host | None, directory: str) -> 
             texts[f"ca-{number}.pem"] = aws_config.read_certificates(store.ca_file) + "\n"
             store = replace(store, ca_file=f"{directory}/ca-{number}.pem")
         stores.append(store)
-    return texts, replace(inventory.backups, stores=tuple(dict.fromkeys(stores)))
+    if signing := signers.with_environment(inventory.backups.signing):
+        texts[SIGNING_KEY] = signed.load_key(signing).text
+        signing = replace(signing, key=f"{directory}/{SIGNING_KEY}")
+    return texts, replace(inventory.backups, stores=tuple(dict.fromkeys(stores)), signing=signing)
 
 
 def _as_seen_from(node: Host | None, store: StoreSettings, inventory: Inventory) -> StoreSettings:

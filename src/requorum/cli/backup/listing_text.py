@@ -13,7 +13,7 @@ from requorum.messages.phrases import format_count, format_duration, join_names
 from requorum.reports.backup_list import BackupList, BackupShow, ListedArchive, ListedBackup, ListedTimeline
 from requorum.shell import shellwords
 
-_STYLES = {"verified": "green", "damaged": "red", "unreadable": "red"}
+_STYLES = {"verified": "green", "damaged": "red", "unreadable": "red", "unsigned": "red"}
 _TIMELINES = 5
 _SUBJECTS = {"spool": "before the upload", "store": "from the store"}
 

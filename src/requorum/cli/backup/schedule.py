@@ -26,6 +26,9 @@ _OUTCOMES = {"running": "still running", "warnings": "finished with warnings"}
     shell_complete=completion.hosts,
     help="Use this etcd host, or 'all', instead of this machine. requorum is copied there if needed. Can be repeated.",
 )
+@click.option(
+    "--sign", is_flag=True, help="Create a signing key and name it in the inventory, unless that has signers."
+)
 @click.option("--show", is_flag=True, help="Show the installed timers and their last runs.")
 @click.option("--remove", is_flag=True, help="Remove the timers and their saved credentials. Backups are kept.")
 @click.option("--dry-run", is_flag=True, help="Print what would be installed or removed, and change nothing.")

@@ -146,6 +146,9 @@ def _backups(inventory: Inventory, pod: PodInventory, *, required: bool) -> dict
         )
     if len(stores) < len(settings.stores):
         pod.notes.append("a pod cannot use the inventory's directory stores; `--engine local` uses them")
+    if settings.signing:
+        key = f"{protocol.FILES_SECRET}/{pod.name}.signing-key"
+        settings = replace(settings, signing=replace(settings.signing, key=key))
     section = backup_section.to_entry(replace(settings, stores=tuple(dict.fromkeys(stores)), heartbeat=()))
     if required and settings.heartbeat:  # a monitor's URL is its credential
         section["heartbeat"] = f"{pod.name}.heartbeat"

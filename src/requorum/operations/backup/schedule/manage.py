@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from requorum.backups import packing
-from requorum.backups.schedule import environment, units
+from requorum.backups.schedule import environment, node_files, units
 from requorum.backups.schedule.units import Paths
 from requorum.errors import RequorumError, UsageError
 from requorum.evidence import codec
@@ -17,7 +17,7 @@ from requorum.hosts.parallel import parallel_map
 from requorum.inventory.inventory import Inventory
 from requorum.messages.reasons import Reason, add_warnings, with_warnings
 from requorum.operations import hosts
-from requorum.operations.backup.schedule import archive_health, cron_job, machines, plan, program, status
+from requorum.operations.backup.schedule import archive_health, cron_job, first_key, machines, plan, program, status
 from requorum.operations.backup.schedule.machines import Machine
 from requorum.operations.backup.schedule.plan import Installation, ScheduleOptions
 from requorum.operations.hosts import ClusterAccess, HostSelection
@@ -27,7 +27,7 @@ from requorum.reports.backup_schedule import BackupSchedule, Change, ScheduleFil
 __all__ = ["install", "remove", "show"]
 
 Result = tuple[Timer, list[Reason]]
-_OWN_FILES = "environment requorum.yaml ca-*.pem etcd-client.pem .*.part"
+_OWN_FILES = f"environment requorum.yaml ca-*.pem etcd-client.pem {node_files.SIGNING_KEY} .*.part"
 _STAMPS = Path("/var/lib/systemd/timers")
 
 
@@ -38,6 +38,8 @@ _REPORT = re.compile(r"^\{$.*?^\}$", re.MULTILINE | re.DOTALL)
 
 def install(at: HostSelection, options: ScheduleOptions) -> BackupSchedule:
     """Install or update the timers, and run each service once. Every machine is tested before any timer is changed."""
+    if options.sign:
+        first_key.set_up(at, dry_run=options.dry_run)
     if schedule := _cron_job(at, options.on):
         return schedule.install(at, options)
     with _open(at) as access:
@@ -52,6 +54,8 @@ def install(at: HostSelection, options: ScheduleOptions) -> BackupSchedule:
         act = _preview if options.dry_run else _install
         report = _on_each(inventory, chosen, lambda machine: act(plans[chosen.index(machine)]))
     notes = [*_notes(inventory, report), *dict.fromkeys(note for wanted in plans for note in wanted.notes)]
+    if not (options.sign or inventory.backups.signing):
+        notes.append("anyone who can write to a store can forge a backup; to sign the backups, add `--sign`")
     if options.dry_run:
         notes.append("a dry run does not test the stores; the real command does, before it changes a timer")
     return replace(report, dry_run=options.dry_run, notes=tuple(notes))

@@ -16,7 +16,7 @@ from requorum.deployments.systemd import exec_line
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.hosts import launchers
 from requorum.hosts.credentials import Credentials
-from requorum.inventory import owners
+from requorum.inventory import owners, signers
 from requorum.inventory.backups import BackupSettings, scheme_of
 from requorum.inventory.fields import CONTROL_CHARS
 from requorum.inventory.inventory import Host, Inventory
@@ -33,6 +33,7 @@ from requorum.shell import shellwords
 CREATE = ("backup", "create", "--if-due", "--prune", "--cluster", ALL)
 PROBE = ("backup", "probe", "--cluster", ALL)
 ARCHIVE = ("backup", "archive", "--follow", "--cluster", ALL)
+_SIGN = ("backup", "sign", "--all")
 _READ_ONLY = ("/etc/", "/usr/", "/boot/")
 
 
@@ -46,6 +47,7 @@ class ScheduleOptions:
     env_file: Path | None = None
     dry_run: bool = False
     image: str = ""
+    sign: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -132,7 +134,7 @@ def prepare(
             hint=f"choose other machines with `--on HOST`, or run `{shellwords.requorum(*CREATE)}` from cron",
         )
     paths = Paths(access.inventory.backup_name)
-    start, copy = _program(machine, options, paths, archives=bool(access.inventory.backups.archive))
+    start, copy = _program(machine, options, paths, access.inventory.backups)
 
     def build(paths: Paths, command: tuple[str, ...]) -> Installation:
         if machine.node:
@@ -169,14 +171,16 @@ def prepare(
 
 
 def _program(
-    machine: Machine, options: ScheduleOptions, paths: Paths, *, archives: bool
+    machine: Machine, options: ScheduleOptions, paths: Paths, settings: BackupSettings
 ) -> tuple[tuple[str, ...], program.Copy | None]:
     """Return the words that start requorum on a machine, and the copy that this needs, if any."""
+    # An earlier release lacks the command that came with a setting, and would reject that setting.
+    needed = _SIGN if settings.signing else ARCHIVE if settings.archive else None
     if options.program:
-        return (program.require_named(machine, options.program, ARCHIVE if archives else CREATE),), None
+        return (program.require_named(machine, options.program, needed or CREATE),), None
     if machine.connection.local:
         return program.running(), None
-    if (own := program.installed(machine)) and program.has_command(machine, own, ARCHIVE if archives else PROBE):
+    if (own := program.installed(machine)) and program.has_command(machine, own, needed or PROBE):
         return (own,), None
     copy = program.plan_copy(machine, paths)
     return (copy.program,), copy
@@ -216,6 +220,9 @@ def _for_bastion(
         beside_member=any(host.address.local for host in inventory.hosts),
     )
     variables = environment.inherited(os.environ, s3=_uses_s3(inventory), same_user=user.pw_uid == os.geteuid())
+    variables |= {
+        name: os.environ[name] for name in (signers.SIGNERS_VARIABLE, signers.KEY_VARIABLE) if name in os.environ
+    }
     return Installation(machine=machine, job=job, variables=variables | environment.etcd_login(_credentials(access)))
 
 
