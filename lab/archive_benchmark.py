@@ -25,10 +25,13 @@ from lab import minio
 from lab.create_benchmark import REPORTING_PEAK
 from lab.options import Options
 from lab.programs import LabError, run
+from requorum.backups import signatures
 from requorum.backups.archive import layout, shipments
 from requorum.backups.stores.directory import DirectoryStore
+from requorum.backups.stores.signed import SignedStore
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.protowire import bytes_field, int_field
+from requorum.inventory.backups import Signing
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
 from requorum.runtime.polling import attempts
@@ -102,8 +105,10 @@ def _site(size: int, *, s3: bool = False) -> Iterator[_Site]:
         members = cluster.write_configs(root, size, etcd_dir, "bench")
         (root / "key").write_text(f"{identity}\n")
         store = f"s3://{server.bucket()}" if server else root / "store"
+        (root / "signing").write_bytes(signatures.new_key())
+        signing = f"signers: [{signatures.SigningKey(root / 'signing').public}], signing_key: signing"
         with (root / "inventory.yaml").open("a") as inventory:
-            inventory.write(f"backups: {{stores: ['{store}'], recipients: [{identity.to_public()}]}}\n")
+            inventory.write(f"backups: {{stores: ['{store}'], recipients: [{identity.to_public()}], {signing}}}\n")
         env = {"PATH": os.defpath, "HOME": str(work), "REQUORUM_STATE_DIR": str(work / "state")}
         env |= {name: os.environ[name] for name in ("PYTHONPATH", "PYTHONPYCACHEPREFIX") if name in os.environ}
         stack.callback(cluster.kill_processes_under, root)
@@ -204,7 +209,9 @@ def _extend_archive(site: _Site, count: int) -> int:
 
     Sending them through etcd would take hours at the rate of the other measurements.
     """
-    store = DirectoryStore("store", site.root / "store")
+    key = site.root / "signing"
+    signing = Signing(signers=(signatures.SigningKey(key).public,), key=str(key))
+    store = SignedStore(DirectoryStore("store", site.root / "store"), signing)
     end = layout.spans_of(layout.pieces_in(store.objects()))[-1].end
     header = [*shipments.read(store, end)][-1].header
     index, revision, last = header.last, header.revision, header.last + count
