@@ -21,6 +21,7 @@ from requorum.backups.manifest import BackupHost
 from requorum.hosts.system import processes
 from requorum.hosts.system.ownership import Owner
 from tests.backup import recovery_site, stored
+from tests.backup.signing import new_signer
 from tests.cli.process import warning_codes
 from tests.rehearsal import killer
 
@@ -119,6 +120,19 @@ def test_recover_keeps_later_writes_and_replaces_only_what_does_not_match(secure
     assert state(site)[aside] == damaged[pki(member) / "peer-key.pem"]
     site.json("cleanup", report["run"], *site.yes)
     assert state(site) == before
+
+
+def test_an_unsigned_backup_supplies_no_keys(secured, tmp_path):
+    site, identity = secured()
+    (backup,) = (tmp_path / "store").glob("*/*Z-*")
+    signer = new_signer(tmp_path / "signing")
+    site.configure(stores=[tmp_path / "store"], **signer)
+    site.wipe()
+    erase(site)
+    preview = ("restore", backup.name, "--dry-run", *identity, *site.hosts)
+    assert "gets 4 files" not in site.requorum(*preview, code=4).out
+    site.requorum("backup", "sign", backup.name, *site.hosts, code=0)
+    assert "gets 4 files" in site.requorum(*preview, code=0).out
 
 
 def test_two_cas_are_never_mixed(secured):
