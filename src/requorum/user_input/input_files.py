@@ -2,12 +2,11 @@
 
 import codecs
 import contextlib
-import functools
 import os
 import select
 import stat
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from requorum.errors import UsageError
@@ -19,6 +18,8 @@ TOO_DEEP = f"nested deeper than the limit of {MAX_DEPTH} levels"
 LIMITS_HINT = "check that this is the intended file; docs/reference/limits.md lists the limits"
 WRITER_SECONDS = 10
 _PIPE_LOCK = threading.Lock()
+_SECRETS: dict[Path, bytes] = {}
+"""The contents of pipes, which can be read only once, and of files that another process read for this one."""
 _WIDE_ENCODINGS = {
     codecs.BOM_UTF32_LE: "UTF-32",  # first, because it starts with UTF-16's mark
     codecs.BOM_UTF32_BE: "UTF-32",
@@ -84,7 +85,11 @@ def read(path: Path, max_bytes: int = MAX_BYTES) -> bytes:
 def read_secret(path: Path, max_bytes: int) -> bytes:
     """Return the contents of a file or a pipe. Raises LimitError if there is too much, and OSError."""
     with _PIPE_LOCK:
-        raw = _read_start(path, max_bytes + 1) if path.is_file() else _read_pipe(path, max_bytes + 1)
+        if (raw := _SECRETS.get(path)) is None:
+            is_file = path.is_file()
+            raw = _read_start(path, max_bytes + 1)
+            if not is_file:
+                _SECRETS[path] = raw
     if len(raw) > max_bytes:
         raise LimitError(f"{path}: the file exceeds the limit of {max_bytes} bytes", hint=LIMITS_HINT)
     return raw
@@ -99,8 +104,10 @@ def _read_start(path: Path, size: int) -> bytes:
         return file.read(size)
 
 
-_read_pipe = functools.cache(_read_start)
-"""A reader that caches its result, because a pipe can be read only once."""
+def adopt_secrets(contents: Mapping[Path, bytes]) -> None:
+    """Make :func:`read_secret` return what another process has read from these paths."""
+    with _PIPE_LOCK:
+        _SECRETS.update(contents)
 
 
 def encoding_of(raw: bytes) -> str:

@@ -3,7 +3,7 @@
 import contextlib
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -69,6 +69,20 @@ def ask_for_passphrase(path: Path, ask: Callable[[str], str]) -> bool:
     except CannotUnpack:
         pass
     return True
+
+
+def read_ahead(paths: Sequence[Path]) -> dict[Path, bytes]:
+    """Return the contents of identities and their passphrase file, for processes that cannot open this one's pipes.
+
+    Regular files are included, because /dev/stdin can be one. :func:`load` reports those that cannot be read.
+    """
+    if paths and (source := os.environ.get(PASSPHRASE_VARIABLE)):
+        paths = [*paths, Path(source)]
+    contents = {}
+    for path in map(Path, paths):
+        with contextlib.suppress(CannotUnpack):
+            contents[path] = _read(path)
+    return contents
 
 
 def _unlock(path: Path, raw: bytes, passphrase: str) -> bool:

@@ -7,6 +7,7 @@ import signal
 import threading
 from collections.abc import Callable, Iterable, Iterator
 
+from requorum.datafiles.unpacking import identities
 from requorum.errors import RequorumError
 from requorum.fleet import results
 from requorum.fleet.engine import Task
@@ -33,7 +34,7 @@ def default_parallel(operation: Operation) -> int:
 class LocalEngine:
     """Runs up to ``parallel`` tasks at once, with up to ``logins`` concurrent ssh logins for each bastion.
 
-    The constructor asks for any passwords that ``where`` prompts for.
+    The constructor asks for any passwords that ``where`` prompts for, and reads its identities.
     """
 
     name = "local"
@@ -43,6 +44,7 @@ class LocalEngine:
     ) -> None:
         self.records = DirectoryRecords(directory_of(fleet))
         self._where = worker.without_prompts(where)
+        self._secrets = identities.read_ahead(where.identities)
         self._parallel = parallel and process_limit(parallel)
         self._logins = logins or SLOTS
 
@@ -84,7 +86,12 @@ class LocalEngine:
         """Start a task. Return a result only if that fails."""
         log_calls = logging.getLogger(worker.CALL_LOGGER).isEnabledFor(logging.DEBUG)
         assignment = worker.Assignment(
-            task=task, records=self.records, where=self._where, logins=self._logins, log_calls=log_calls
+            task=task,
+            records=self.records,
+            where=self._where,
+            logins=self._logins,
+            log_calls=log_calls,
+            secrets=self._secrets,
         )
         try:
             pool.start(assignment)

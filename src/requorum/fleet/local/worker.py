@@ -17,6 +17,7 @@ import traceback
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from multiprocessing.connection import Connection
+from pathlib import Path
 from typing import NoReturn
 
 from requorum.errors import INTERRUPTED, RequorumError, UsageError
@@ -31,6 +32,7 @@ from requorum.operations.credentials import EtcdAuth, resolve
 from requorum.operations.hosts import HostSelection
 from requorum.reports.fleet import ClusterResult
 from requorum.runtime import private_dirs
+from requorum.user_input import input_files
 
 CALL_LOGGER = "requorum.calls"
 GRACE_SECONDS = 2.0
@@ -43,13 +45,14 @@ _MAX_TIMER_SECONDS = 1e8  # the limit of setitimer on macOS
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Assignment:
-    """The only message to a worker. ``where`` can contain passwords."""
+    """The only message to a worker. ``where`` can contain passwords, and ``secrets`` has the contents of key files."""
 
     task: Task
     records: DirectoryRecords
     where: HostSelection = field(repr=False)
     logins: int
     log_calls: bool
+    secrets: dict[Path, bytes] = field(default_factory=dict, repr=False)
 
     @property
     def abortable(self) -> bool:
@@ -121,6 +124,7 @@ class _Worker:
         self._exiting = threading.Lock()
 
     def run(self) -> NoReturn:
+        input_files.adopt_secrets(self._assignment.secrets)
         SHARED_SLOTS.limit = self._assignment.logins
         if self._assignment.log_calls:
             logging.getLogger(CALL_LOGGER).addHandler(_CallForwarder(self._send))
