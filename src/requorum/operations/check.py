@@ -19,7 +19,7 @@ from requorum.inventory import hooks
 from requorum.messages.phrases import join_names
 from requorum.operations import ready, recovery_stores
 from requorum.operations import survey as surveys
-from requorum.operations.backup import monitor
+from requorum.operations.backup import monitor, v2_keys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.support import cron, ups
 from requorum.operations.support.blockers import Blockers
@@ -90,6 +90,7 @@ def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revisio
             *_absent_store_findings(stored, backups.result()),
             *_trend_findings(world, assessment.survey, proof),
             *_memory_findings(world, assessment.survey),
+            *v2_keys.findings(world, assessment.survey),
             *_kubernetes_certificates(world, assessment.survey),
         ],
         differ,

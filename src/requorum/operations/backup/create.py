@@ -161,6 +161,7 @@ class _Attempt:
         ):
             clearing = Task(lambda: clear_hosts(self._access, self._found.running, options.spool_dir), daemon=True)
             collected = Task(self._collect, daemon=True)
+            v2_search = Task(self._report_v2_keys, daemon=True)
             roles = ("config", "secrets") if options.include_secrets else ("config",)
             published = publish.publish(
                 blocks,
@@ -173,6 +174,7 @@ class _Attempt:
                 finish=lambda manifest: self._finish(replace(manifest, hosts=collected.result().hosts), snapshot),
             )
         clearing.result()
+        v2_search.result()
         if all(published.errors):
             return self._not_stored(stores, published.errors)
         if options.new_cluster and not options.stores and self._access.inventory.backups.stores:
@@ -232,6 +234,13 @@ class _Attempt:
         from requorum.operations.backup import host_files  # imported while the snapshot is being saved
 
         return host_files.collect(self._access, include_secrets=self._options.include_secrets)
+
+    def _report_v2_keys(self) -> None:
+        from requorum.operations.backup import v2_keys  # imported while the snapshot is being saved
+
+        warnings, notes = v2_keys.backup_reasons(self._access, self._source)
+        self._warnings.extend(warnings)
+        self._notes.extend(notes)
 
     def _examine(self, facts: DbFacts, pages: Task[dict[Member, str]]) -> Agreement:
         source, chosen = self._source, bool(self._options.member)
