@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import math
 import sys
@@ -145,8 +144,19 @@ def parse_time(_ctx: click.Context, _param: click.Parameter, text: str | None) -
 
 def parse_point(ctx: click.Context, param: click.Parameter, text: str | None) -> int | float | None:
     """Convert an option's value to a revision, which is an int, or to a Unix time, which is a float."""
-    with contextlib.suppress(ValueError):
-        return None if text is None else int(text)
+    if text is None:
+        return None
+    from requorum.user_input import times
+
+    try:
+        if (revision := times.parse_revision(text)) is not None:
+            return revision
+    except ValueError as err:
+        raise click.BadParameter(str(err)) from None
+    if times.BACKUP_ID.fullmatch(text) and not ctx.resilient_parsing:
+        # The snapshot is from just after that time, so the state at that time can come from an earlier backup.
+        advice = "to use the backup itself, name it as the source and omit `--at`"
+        click.echo(f"note: {text} is read as the time at which that backup began; {advice}", err=True)
     try:
         return float(parse_time(ctx, param, text) or 0)
     except click.BadParameter as err:

@@ -8,13 +8,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from requorum.inventory.fields import CONTROL_CHARS
-from requorum.user_input import times_and_names
+from requorum.user_input import durations, time_zones, times_and_names
 
 URL_CREDENTIALS = re.compile(r"://[^/]*@|://[^/:]*:.*@|^[^/:@]*:(?!/).*@|://.*\?.*=", re.DOTALL)
 """A pattern for a password or a query in a URL. An AWS secret key can contain slashes."""
 SECOND_KEY = re.compile(r"[\s,;](?:age1[0-9a-z]{20}|ssh-[a-z0-9]+\s+AAAA)", re.IGNORECASE)
 """A pattern for a public key that follows another. After an ssh key, it would be taken for that key's comment."""
-_SYSTEM_ZONES = "/usr/share/zoneinfo"
 _SSH = re.compile(r"((?:\w[\w.@-]*@)?(?:\w[\w.-]*|\[[0-9A-Fa-f:.]+\])):(/.*)")
 
 
@@ -209,24 +208,24 @@ def parse_archive_interval(text: str) -> float:
 
 def time_zone(name: str) -> datetime.tzinfo:
     """Return "UTC" or an IANA time zone. Raises KeyError, ValueError or OSError if this machine lacks it."""
-    import zoneinfo  # slow to import
-
-    if _SYSTEM_ZONES not in zoneinfo.TZPATH:  # the Python in the deb and rpm looks only in its own directory
-        zoneinfo.reset_tzpath([*zoneinfo.TZPATH, _SYSTEM_ZONES])
-    return datetime.UTC if name == "UTC" else zoneinfo.ZoneInfo(name)
+    return time_zones.time_zone(name)
 
 
 def parse_time_of_day(text: str) -> TimeOfDay:
-    """Parse a time such as ``03:30`` or ``03:30 Europe/Berlin``. Raises ValueError."""
-    if not (
-        match := re.fullmatch(r"([01]?[0-9]|2[0-3]):([0-5][0-9])(?: +([A-Za-z][\w/+-]{0,60}))?", text.strip(), re.ASCII)
-    ):
+    """Parse a time such as ``03:30``, ``03:30 +08:00`` or ``03:30 Europe/Berlin``. Raises ValueError."""
+    clock = r"([01]?[0-9]|2[0-3]):([0-5][0-9])(?::00)?"
+    offset = r"(?: UTC| GMT| |(?=\+))([-+][0-9:]{1,5})"  # without a space, 03:00-04:00 may be a range
+    match = re.fullmatch(rf"{clock}(?:Z|{offset}| ([A-Za-z][\w/+-]{{0,60}}))?", durations.normalize(text), re.ASCII)
+    if not match:
         raise ValueError(
             f"invalid time of day {text[:80]!r}; use a quoted value such as '03:30' or '03:30 Europe/Berlin'"
         )
-    zone = match[3] if match[3] and match[3].upper() not in ("UTC", "Z") else "UTC"
+    minutes = int(match[1]) * 60 + int(match[2])
+    if match[3]:  # systemd's timers take no offset
+        return TimeOfDay((minutes - time_zones.parse_offset(match[3]) // datetime.timedelta(minutes=1)) % (24 * 60))
+    zone = match[4] if match[4] and match[4].upper() not in ("UTC", "Z") else "UTC"
     try:
-        return TimeOfDay(int(match[1]) * 60 + int(match[2]), str(time_zone(zone)))
+        return TimeOfDay(minutes, str(time_zone(zone)))
     except (KeyError, ValueError, OSError):
         raise ValueError(
             f"this machine knows no time zone {zone!r}; use a name such as Europe/Berlin, or install tzdata"
@@ -236,7 +235,7 @@ def parse_time_of_day(text: str) -> TimeOfDay:
 def parse_retention_period(text: str) -> float:
     """Convert the time to keep backups to seconds. Raises ValueError, also for ``m``, which restic reads as months."""
     seconds = parse_period(text)
-    if "m" in text:
+    if re.search("m(?![A-Za-z])", durations.normalize(text)):
         raise ValueError(f"{text!r} could mean minutes or months; use a value such as 12h, 30d or 1y")
     return seconds
 

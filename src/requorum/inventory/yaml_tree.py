@@ -210,8 +210,17 @@ def parse_native(text: str) -> Node | None:
         try:
             return parse_1_2(text)
         except Malformed as second:
-            raise _odd_space(text) or (second if second.line >= first.line else first) from None
+            error = second if second.line >= first.line else first
+            raise _odd_space(text) or _unquoted_at_sign(text, error.line) or error from None
     return parse_1_2(text) if _MISREAD_BY_1_1.search(text) else tree
+
+
+def _unquoted_at_sign(text: str, number: int) -> Malformed | None:
+    """Return an error for a value such as @daily on line ``number``. YAML reserves its first character."""
+    line = "".join(text.split("\n")[number - 1 : number])
+    if re.search(r":\s+@", line.partition("#")[0]):
+        return Malformed("invalid YAML: put a value that starts with @ in quotes, as in '@daily'", number)
+    return None
 
 
 def _odd_space(text: str) -> Malformed | None:
