@@ -7,17 +7,23 @@ from dataclasses import replace
 import pytest
 
 from lab import certificates
+from lab.programs import run
 from requorum.backups import host_archive, publish
 from requorum.backups.host_archive import Saved
 from requorum.backups.manifest import BackupHost
 from requorum.datafiles.files import DataFiles
-from requorum.errors import UsageError
+from requorum.deployments import key_paths
+from requorum.deployments.controlplane.programs import API_SERVER, Launch
+from requorum.errors import Refused, UsageError
 from requorum.evidence.host import HostEvidence
+from requorum.evidence.key_files import HostKeys
 from requorum.evidence.store_search import StoreSearch
-from requorum.hosts.connection import Connections
+from requorum.hosts.connection import Connections, LocalConnection
 from requorum.hosts.ssh.address import HERE, Address
 from requorum.inventory.backups import StoreSettings
 from requorum.operations.support import saved_keys
+from requorum.procedures import key_files
+from requorum.survey.member import key_facts
 from tests.backup import stored
 from tests.backup.recovery_site import new_key
 
@@ -92,3 +98,61 @@ def test_without_saved_keys_an_unread_host_matters_only_to_replace_keys(site):
     with pytest.raises(UsageError) as raised:
         site.find(replace_roots=True)
     assert "host1" in raised.value.hint
+
+
+def written(site, repairs):
+    return {file.path.removeprefix(f"{site.root}/") for file in repairs.files}
+
+
+@pytest.mark.parametrize("first", ["ca", "certificate", "bad block"])
+def test_a_lost_bundle_cannot_add_a_ca(site, pki, first):
+    """The survivor's copy in the backup is genuine."""
+    bundle = site.root / "host1/ca.pem"
+    start = {
+        "ca": "",
+        "certificate": (pki / "ours/member-m.pem").read_text(),
+        "bad block": "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
+    }
+    bundle.write_text(start[first] + bundle.read_text() + (pki / "other/ca.pem").read_text())
+    site.back_up()
+    bundle.unlink()
+    with pytest.raises(Refused, match=r"ca\.pem on host2 differs"):
+        site.find()
+
+
+def test_a_retired_ca_comes_back_only_on_request(site, pki):
+    ours, other = ((pki / name / "ca.pem").read_text() for name in ("ours", "other"))
+    first, second = (site.root / name / "ca.pem" for name in site.addresses)
+    for bundle in (first, second):
+        bundle.write_text(ours + other)
+    site.back_up()
+    second.write_text(ours)
+    (site.root / "host1/member-m.pem").unlink()
+    assert written(site, site.find()) == {"host1/member-m.pem"}
+    first.unlink()
+    repairs = site.find(restoring=True, replace_roots=True)
+    assert (written(site, repairs), repairs.problems) == ({"host1/member-m.pem", "host1/ca.pem", "host2/ca.pem"}, ())
+    second.write_text(f"{other}# reordered\n{ours}")
+    assert written(site, site.find()) == {"host1/member-m.pem", "host1/ca.pem"}
+
+
+def test_a_bundle_from_before_a_new_ca_comes_back_with_a_warning(site, pki):
+    site.back_up()
+    (site.root / "host1/ca.pem").unlink()
+    (site.root / "host2/ca.pem").write_text("".join(path.read_text() for path in sorted(pki.glob("*/ca.pem"))))
+    repairs = site.find()
+    assert (written(site, repairs), [it.key for it in repairs.problems]) == (
+        {"host1/ca.pem"},
+        [("keys-differ", "host1")],
+    )
+
+
+def test_a_lost_bundle_cannot_add_a_service_account_key(pki):
+    ours, other = (run(["openssl", "pkey", "-pubout", "-in", path]).encode() for path in pki.glob("*/ca-key.pem"))
+    launch = Launch(argv=(API_SERVER, "--service-account-key-file=/sa.pub"))
+    paths = key_paths.of_control_plane(LocalConnection(), [(API_SERVER, launch)], "")
+    survivor = HostKeys(host="a", clock=0, paths=paths, present=key_facts.parse_all({"/sa.pub": ours}))
+    for saved, expected in ((ours, ["/sa.pub"]), (ours + b"\n" + other, [])):
+        bare = replace(survivor, host="b", present={}, saved=key_facts.parse_all({"/sa.pub": saved}))
+        choice = key_files.choose([survivor, bare], restoring=False, replace_roots=False)
+        assert (choice.paths["b"], bool(choice.warnings)) == (expected, not expected)

@@ -24,6 +24,7 @@ DIRECTORIES = ("/etc/kubernetes/pki", "/etc/kubernetes/pki/etcd", "/etc/kubernet
 SUFFIXES = (".crt", ".key", ".pem", ".pub")
 _ENCRYPTION = "encryption-provider-config"
 _KEY_FLAG = re.compile(rf".*(?:(?:ca|cert|key)-?file|client-certificate|client-key)|{_ENCRYPTION}")
+_TRUST_FLAG = re.compile(r".*ca-?file|service-account-key-file")
 _CONFIG_FLAG = re.compile(r".*config(?:-file)?")
 _FIELD = re.compile(r"""(?m)(?:^|[{,])[ \t-]*+["']?(\w[\w-]*)["']?:[ \t]*["']?([^\s"',{}#]+)""")
 _KEY_FIELDS = (
@@ -45,6 +46,7 @@ class KeyPaths:
     - ``extra``: kubelet's files and the static tokens. They are saved if they exist, but no run depends on them.
     - ``root``: the prefix through which the control plane's files are read, if only a process was found.
     - ``in_container``: the program and path of each file in a container at which no host path is mounted.
+    - ``trusted``: the setting and path of each bundle of CAs or service account keys that a program trusts.
     - ``problems``: why the paths may be incomplete.
     """
 
@@ -60,11 +62,16 @@ class KeyPaths:
     in_container: tuple[tuple[str, str], ...] = ()
     extra: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()
+    trusted: tuple[tuple[str, str], ...] = ()
 
     @property
     def needed(self) -> tuple[str, ...]:
         """The files without which something on the host cannot start."""
         return tuple(dict.fromkeys((*self.etcd, *self.kubernetes)))
+
+    def settings_trusting(self, path: str) -> list[str]:
+        """Return the settings that make a program trust every key in ``path``."""
+        return [setting for setting, named in self.trusted if named == path]
 
     def allows(self, path: str) -> bool:
         """Return whether ``path`` is a certificate or key that a run may write."""
@@ -76,11 +83,32 @@ def find(host: Connection, config: MemberConfig | None) -> KeyPaths:
     """Return a host's paths. ``config`` is its member's. Raises RequorumError or OSError if the host fails."""
     named = (*config.certificates, *config.private_keys, config.ca, config.cert, config.key) if config else ()
     stems = [os.path.splitext(path)[0] for path in config.certificates] if config else []
+    control_plane = of_control_plane(host, *read_launches(host))
     return replace(
-        of_control_plane(host, *read_launches(host)),
+        control_plane,
+        trusted=control_plane.trusted + (_trusted_by_etcd(config) if config else ()),
         etcd=tuple(dict.fromkeys(os.path.normpath(path) for path in named if path)),
         ca_keys=tuple(os.path.normpath(stem + suffix) for stem in stems for suffix in (".key", "-key.pem")),
     )
+
+
+def _trusted_by_etcd(config: MemberConfig) -> tuple[tuple[str, str], ...]:
+    paths = {"etcdctl --cacert": config.ca}
+    presented = [config.cert, config.server_certificate]
+    if config.certificates[1:2] == (config.server_certificate,):  # only the clients' CA is listed before it
+        paths["etcd --trusted-ca-file"] = config.certificates[0]
+    if config.peer:
+        paths["etcd --peer-trusted-ca-file"] = config.peer.ca
+        presented.append(config.peer.cert)
+    # A self-signed certificate that is its own CA may differ from host to host.
+    return tuple((name, os.path.normpath(path)) for name, path in paths.items() if path and path not in presented)
+
+
+def _trusted_by_control_plane(launches: list[tuple[str, Launch]]) -> Iterator[tuple[str, str]]:
+    for program, launch in launches:
+        for name, value in launch.flags:
+            if program != programs.KUBELET and _TRUST_FLAG.fullmatch(name) and (path := launch.host_path(value)):
+                yield f"{program} --{name}", path
 
 
 def read_launches(host: Connection) -> tuple[list[tuple[str, Launch]], str]:
@@ -133,6 +161,7 @@ def of_control_plane(host: Connection, launches: list[tuple[str, Launch]], root:
         serving=server.host_path(server.flag("tls-cert-file")),
         address=server.flag("advertise-address"),
         root=root,
+        trusted=tuple(_trusted_by_control_plane(launches)),
         in_container=tuple(dict.fromkeys(in_container)),
         problems=tuple(dict.fromkeys(problems)),
     )

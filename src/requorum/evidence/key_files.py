@@ -16,7 +16,9 @@ Kind = Literal["ca", "certificate", "key", "encryption", "empty", "other", "unre
 class KeyFacts:
     """The content of one file.
 
-    - ``keys``: a digest of each public key in it, or of each secret in an EncryptionConfiguration.
+    - ``keys``: a digest of each certificate's public key, of a key file's first key, or of each secret in an
+      EncryptionConfiguration.
+    - ``bundle``: a digest of the public key in each PEM block of any type, or of the block if it cannot be parsed.
     - ``issuer``: for a saved certificate, the digest of the key of the saved CA that signed it, if there is one.
     """
 
@@ -25,6 +27,7 @@ class KeyFacts:
     keys: tuple[str, ...] = ()
     issuer: str = ""
     certificate: Certificate | None = None
+    bundle: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,6 +1,7 @@
 """Decide which certificates and keys a recovery or restore puts back from a backup.
 
 Files belong to a *trust root*: a CA with what it issued, the service account key pair, or the EncryptionConfiguration.
+A bundle belongs to every root in it.
 
 Invariants:
 
@@ -9,6 +10,7 @@ Invariants:
    host, or, on request, on all of them.
 3. A usable file is otherwise replaced only if it does not match the certificate or key that is put back beside it.
 4. A file that could not be read is never replaced.
+5. A bundle adds no key to those that the surviving hosts trust for the same purpose, except on request.
 """
 
 import re
@@ -68,17 +70,11 @@ def choose(hosts: Sequence[HostKeys], *, restoring: bool, replace_roots: bool) -
 
     Raises Refused if a member would be left without usable certificates.
     """
-    others = {
-        _root_of(host, path): f"{path} on {host.host}"
-        for host in hosts
-        for path in sorted(host.saved, reverse=True)
-        if _is_other_root(host, path)
-    }
+    others = _other_roots(hosts)
     changed = set(others)
-    needed = {_root_of(host, path) for host in hosts for path in lacking(host) if path in host.saved}
+    of_etcd = _etcd_roots(hosts)
     # The data does not depend on etcd's own CA, so one that works is never replaced.
-    of_etcd = {_root_of(host, path) for host in hosts for path in _etcd_paths(host)}
-    replaced = changed - (of_etcd - needed) if replace_roots else set()
+    replaced = changed - (of_etcd - _needed_roots(hosts, changed)) if replace_roots else set()
     paths = {host.host: _choose_for(host, changed - replaced, replaced) for host in hosts}
     withheld = {root: others[root] for root in changed - replaced}
     problems = [problem for host in hosts for problem in _problems(host, paths[host.host], withheld)]
@@ -87,6 +83,7 @@ def choose(hosts: Sequence[HostKeys], *, restoring: bool, replace_roots: bool) -
     warnings = [Reason(code="key-file-unusable", subject=item.host, text=f"{item}; {item.remedy}") for item in problems]
     if restoring:
         warnings += _other_root_warnings(hosts, changed - replaced - of_etcd)
+    warnings += _smaller_bundle_warnings(hosts, paths, replaced)
     warnings += _replaced_ca_warnings(hosts, paths)
     return Choice(paths, tuple(warnings))
 
@@ -125,21 +122,90 @@ def root_paths(host: HostKeys) -> list[str]:
     ]
 
 
-def _is_other_root(host: HostKeys, path: str) -> bool:
-    """Return whether the backup has a trust root at ``path``, and the host has another."""
+def _roots_of(host: HostKeys, path: str) -> set[str]:
+    """Return every root that a saved file belongs to."""
+    return {_root_of(host, path), *host.saved[path].bundle}
+
+
+def _etcd_roots(hosts: Sequence[HostKeys]) -> set[str]:
+    """Return etcd's own roots. A CA of Kubernetes does not become one by being appended to etcd's bundle."""
+    roots: set[str] = set()
+    of_kubernetes = {_root_of(host, path) for host in hosts for path in host.paths.kubernetes if path in host.saved}
+    for host in hosts:
+        for path in _etcd_paths(host):
+            roots.add(_root_of(host, path))
+            roots |= _roots_of(host, path) - of_kubernetes
+    return roots
+
+
+def _needed_roots(hosts: Sequence[HostKeys], changed: set[str]) -> set[str]:
+    """Return the ``changed`` roots without which a lost file cannot be put back."""
+    needed: set[str] = set()
+    for host in hosts:
+        for path in host.saved.keys() & lacking(host):
+            needed |= _roots_of(host, path) & changed
+    for host in hosts:
+        for path in _etcd_paths(host):
+            if _roots_of(host, path) & needed:  # a bundle is written whole
+                needed |= _roots_of(host, path) & changed
+    return needed
+
+
+def _other_roots(hosts: Sequence[HostKeys]) -> dict[str, str]:
+    """Map each saved root that the hosts do not share to the place of a file that lacks it."""
+    others: dict[str, str] = {}
+    for host in hosts:
+        for path in sorted(host.saved, reverse=True):
+            others |= dict.fromkeys(_added_roots(host, path), f"{path} on {host.host}")
+            # A backup has a copy for each host. The survivors' copies may match while this one does not.
+            for place, trusted in _surviving_bundles(hosts, host, path):
+                others |= dict.fromkeys(host.saved[path].bundle - trusted, place)
+    return others
+
+
+def _surviving_bundles(hosts: Sequence[HostKeys], host: HostKeys, path: str) -> Iterator[tuple[str, set[str]]]:
+    """If ``host`` has lost the bundle at ``path``, yield the place and keys of its counterpart on each other host."""
+    if not _is_lost(host, path):
+        return
+    for setting in host.paths.settings_trusting(path):
+        for other in hosts:
+            paths = [named for name, named in other.paths.trusted if name == setting]
+            # A setting may be repeated. Only a host that has all of those files shows what is trusted.
+            if paths and all(named in other.present and other.present[named].keys for named in paths):
+                keys = {key for named in paths for key in other.present[named].bundle}
+                yield f"{join_names(paths)} on {other.host}", keys
+
+
+def _added_roots(host: HostKeys, path: str) -> frozenset[str]:
+    """Return the roots that the backup has at ``path``, and that the host's own file there lacks."""
     saved, present = host.saved[path], host.present.get(path)
     if present is None or present.kind in ("empty", "unread"):
-        return False
+        return frozenset()
     if path == host.paths.encryption:
-        return present.sha256 != saved.sha256 and (present.kind == "other" or present.keys != saved.keys)
-    return bool(present.keys) and (_root_of(host, path),) == saved.keys[:1] and saved.keys[0] not in present.keys
+        differs = present.sha256 != saved.sha256 and (present.kind == "other" or present.keys != saved.keys)
+        return frozenset([_ENCRYPTION] if differs else [])
+    # The host's settings come first, because a backup can make a bundle look like an ordinary certificate.
+    is_root = bool(host.paths.settings_trusting(path)) or (_root_of(host, path),) == saved.keys[:1]
+    return saved.bundle - present.bundle if is_root and present.keys else frozenset()
+
+
+def _is_other_root(host: HostKeys, path: str) -> bool:
+    """Return whether the backup has a trust root at ``path`` that the host's own file lacks."""
+    return bool(_added_roots(host, path))
+
+
+def _is_withheld(host: HostKeys, path: str, withheld: set[str], replaced: set[str]) -> bool:
+    # A replaced CA of Kubernetes must come with what it issued, even if its bundle also has etcd's CA.
+    if _root_of(host, path) in replaced and path not in _etcd_paths(host):
+        return False
+    return bool(_roots_of(host, path) & withheld)
 
 
 def _choose_for(host: HostKeys, withheld: set[str], replaced: set[str]) -> list[str]:
-    offered = [path for path in sorted(host.saved) if _root_of(host, path) not in withheld]
+    offered = [path for path in sorted(host.saved) if not _is_withheld(host, path, withheld, replaced)]
     offered = [path for path in offered if host.saved[path].kind != "empty"]
     chosen = {path for path in offered if _is_lost(host, path)} if lacking(host) else set()
-    chosen |= {path for path in offered if _root_of(host, path) in replaced}
+    chosen |= {path for path in offered if _roots_of(host, path) & replaced}
     pairs = {host.saved[path].keys[0] for path in chosen if host.saved[path].kind in ("certificate", "key")}
     for path in offered:
         saved, present = host.saved[path], host.present.get(path)
@@ -187,7 +253,7 @@ class _Problem:
 
 def _problems(host: HostKeys, chosen: Sequence[str], withheld: Mapping[str, str]) -> Iterator[_Problem]:
     """Yield a host's problems. ``withheld`` has the place of a differing file for each root that is not put back."""
-    replaced = {host.present[path].keys[0] for path in chosen if _is_other_root(host, path) and host.present[path].keys}
+    replaced = {host.present[path].keys[0] for path in chosen if _drops_own_root(host, path)}
     for path, present in host.present.items():
         if present.kind == "key" and present.keys[0] in replaced and path not in chosen:
             yield _Problem(host.host, path, "is the key of a CA that is replaced", blocks=False, stray=True)
@@ -196,11 +262,18 @@ def _problems(host: HostKeys, chosen: Sequence[str], withheld: Mapping[str, str]
         if path in chosen:
             if why := _why_invalid(host, path):
                 yield _Problem(host.host, path, f"must be reissued, because the backup's {why}", blocks)
-        elif _is_lost(host, path) and path in host.saved and _root_of(host, path) in withheld:
-            why = f"is missing, and {withheld[_root_of(host, path)]} differs from the backup's"
+        elif _is_lost(host, path) and path in host.saved and (roots := _roots_of(host, path) & withheld.keys()):
+            why = f"is missing, and {withheld[min(roots)]} differs from the backup's"
             yield _Problem(host.host, path, why, blocks, withheld=True)
         elif _is_lost(host, path):
             yield _Problem(host.host, path, "is missing, and no backup has it", blocks)
+
+
+def _drops_own_root(host: HostKeys, path: str) -> bool:
+    """Return whether the saved file has another root instead of the host's, and not in addition to it."""
+    if not _is_other_root(host, path) or not host.present[path].keys:
+        return False
+    return host.present[path].keys[0] not in host.saved[path].bundle
 
 
 def _why_invalid(host: HostKeys, path: str) -> str:
@@ -259,7 +332,7 @@ def _refusal(hosts: Sequence[HostKeys], problems: Sequence[_Problem], *, restori
 
 def _other_root_warnings(hosts: Sequence[HostKeys], roots: set[str]) -> Iterator[Reason]:
     for host in hosts:
-        paths = [path for path in host.paths.kubernetes if path in host.saved and _root_of(host, path) in roots]
+        paths = [path for path in host.paths.kubernetes if path in host.saved and _roots_of(host, path) & roots]
         paths = [path for path in paths if _is_other_root(host, path) and not _has_every_key(host, path)]
         if paths:
             text = (
@@ -269,6 +342,28 @@ def _other_root_warnings(hosts: Sequence[HostKeys], roots: set[str]) -> Iterator
             yield Reason(code="keys-differ", subject=host.host, text=text)
 
 
+def _smaller_bundle_warnings(
+    hosts: Sequence[HostKeys], chosen: dict[str, list[str]], replaced: set[str]
+) -> Iterator[Reason]:
+    """Warn of a bundle from before a key was added. It trusts nobody new, so it is put back."""
+    for host in hosts:
+        for path in chosen[host.host]:
+            if _roots_of(host, path) & replaced:
+                continue
+            settings = host.paths.settings_trusting(path)
+            keys: set[str] = set()
+            for setting, named in host.paths.trusted:
+                facts = host.saved[named] if named in chosen[host.host] else host.present.get(named)
+                if facts and setting in settings:
+                    keys |= facts.bundle
+            if places := [place for place, trusted in _surviving_bundles(hosts, host, path) if trusted - keys]:
+                text = (
+                    f"{host.host}: the backup's {path} lacks a CA or key that is in {places[0]}, so it may reject "
+                    "newer certificates or tokens; copy that file to this host"
+                )
+                yield Reason(code="keys-differ", subject=host.host, text=text)
+
+
 def _has_every_key(host: HostKeys, path: str) -> bool:
     return host.saved[path].kind == "encryption" and set(host.saved[path].keys) <= set(host.present[path].keys)
 
@@ -276,7 +371,7 @@ def _has_every_key(host: HostKeys, path: str) -> bool:
 def _replaced_ca_warnings(hosts: Sequence[HostKeys], chosen: dict[str, list[str]]) -> Iterator[Reason]:
     for host in hosts:
         root = _root_of(host, host.paths.serving) if host.paths.serving in host.saved else ""
-        if any(_root_of(host, path) == root and _is_other_root(host, path) for path in chosen[host.host]):
+        if any(root in _added_roots(host, path) for path in chosen[host.host]):
             text = (
                 f"{host.host}: the kubeconfigs are from the host's current CA, which this run replaces with the backup's; "
                 f"after the run, run these commands there: `{_MOVE_CREDENTIALS}`, then "

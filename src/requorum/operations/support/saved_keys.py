@@ -176,7 +176,8 @@ def _read_host(files: DataFiles, name: str, member: MemberEvidence | None) -> _H
     try:
         paths = key_paths.find(connection, config)
         if paths.root:  # the run does not stop this API server, and its paths may be a container's
-            paths = key_paths.KeyPaths(etcd=paths.etcd, ca_keys=paths.ca_keys, root=paths.root)
+            trusted = tuple((setting, path) for setting, path in paths.trusted if path in paths.etcd)
+            paths = key_paths.KeyPaths(etcd=paths.etcd, ca_keys=paths.ca_keys, root=paths.root, trusted=trusted)
         keys = HostKeys(
             host=name,
             clock=connection.call(net.read_clock),
@@ -309,7 +310,7 @@ def _is_rotated(old: KeyFacts, new: KeyFacts) -> bool:
     """Return whether a root has changed. If only its encoding differs, the host's own copy and mode are better."""
     if new.kind == "empty" or old.sha256 == new.sha256:
         return False
-    return old.kind != "key" or old.keys != new.keys
+    return old.kind != "key" or old.bundle != new.bundle
 
 
 def _files(connection: Connection, host: _Host, paths: Sequence[str]) -> Iterator[KeyFile]:

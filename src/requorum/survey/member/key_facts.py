@@ -2,6 +2,7 @@
 
 import contextlib
 import hashlib
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -19,6 +20,10 @@ from requorum.kubernetes.storage import encryption
 from requorum.survey.member import tls
 
 _INVALID = (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension)
+_BEGIN = b"-----BEGIN "
+_PLAIN_BLOCK = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----[A-Za-z0-9+/=\s]*-----END \1-----")
+_CURVE_NAME = re.compile(rb"-----BEGIN EC PARAMETERS-----\s+\S{1,24}\s+-----END EC PARAMETERS-----")
+"""What ``openssl ecparam`` writes before a key. It is too short to hide one."""
 
 
 def read(host: Connection, paths: Iterable[str]) -> dict[str, KeyFacts]:
@@ -53,17 +58,47 @@ def parse_all(contents: Mapping[str, bytes]) -> dict[str, KeyFacts]:
 
 def parse(path: str, raw: bytes) -> KeyFacts:
     """Return the facts of one file."""
+    blocks = _blocks(raw)
+    return replace(_classify(path, raw), bundle=frozenset(map(_block_digest, blocks)))
+
+
+def _blocks(raw: bytes) -> list[bytes]:
+    """Split a PEM file. Go skips a bad block and trusts the rest, so one block must not hide the others."""
+    blocks = []
+    for rest in raw.split(_BEGIN)[1:]:
+        plain = _PLAIN_BLOCK.match(_BEGIN + rest)
+        blocks.append(plain[0] if plain else _BEGIN + rest.rstrip())
+    return [block for block in blocks if not _CURVE_NAME.fullmatch(block)]
+
+
+def _block_digest(block: bytes) -> str:
+    """Identify a block's key. Another parser may find a key in a block that this one rejects, so that counts too."""
+    if _PLAIN_BLOCK.fullmatch(block):
+        with contextlib.suppress(*_INVALID):
+            return _digest(x509.load_pem_x509_certificate(block).public_key())
+        if key := _key_digest(block):
+            return key
+    return hashlib.sha256(block).hexdigest()
+
+
+def _key_digest(raw: bytes) -> str:
+    """Identify the first private or public key, or return an empty string."""
+    with contextlib.suppress(*_INVALID):
+        return _digest(serialization.load_pem_private_key(raw, None, unsafe_skip_rsa_key_validation=True).public_key())
+    with contextlib.suppress(*_INVALID):
+        return _digest(serialization.load_pem_public_key(raw))
+    return ""
+
+
+def _classify(path: str, raw: bytes) -> KeyFacts:
     other = KeyFacts(sha256=hashlib.sha256(raw).hexdigest(), kind="other" if raw.strip(b"\0 \n") else "empty")
     with contextlib.suppress(*_INVALID):
         certificates = x509.load_pem_x509_certificates(raw)
         keys = tuple(_digest(certificate.public_key()) for certificate in certificates)
         kind: Kind = "ca" if _is_ca(certificates[0]) else "certificate"
         return KeyFacts(sha256=other.sha256, kind=kind, keys=keys, certificate=tls.parse(path, raw))
-    with contextlib.suppress(*_INVALID):
-        private = serialization.load_pem_private_key(raw, None, unsafe_skip_rsa_key_validation=True)
-        return replace(other, kind="key", keys=(_digest(private.public_key()),))
-    with contextlib.suppress(*_INVALID):
-        return replace(other, kind="key", keys=(_digest(serialization.load_pem_public_key(raw)),))
+    if digest := _key_digest(raw):
+        return replace(other, kind="key", keys=(digest,))
     with contextlib.suppress(UsageError):
         secrets = (key.prefix + key.secret for key in encryption.parse(raw, Path(path)).keys)
         return replace(other, kind="encryption", keys=tuple(hashlib.sha256(item).hexdigest() for item in secrets))
