@@ -14,7 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
-from lab import certificates
+from lab import certificates, programs
 from requorum.backups import host_archive, publish, spool
 from requorum.backups.host_archive import Saved
 from requorum.backups.manifest import BackupHost
@@ -92,6 +92,10 @@ def test_restore_puts_back_missing_files_and_a_rollback_removes_them(secured):
     erase(site)
     shown = site.requorum("restore", "latest", "--dry-run", *identity, *site.hosts, code=0).out
     assert "m2 gets 4 files" in shown
+    printed = programs.run(
+        ["openssl", "x509", "-noout", "-fingerprint", "-sha256", "-in", site.cluster.root / "ca/ca.pem"]
+    )
+    assert shown.count(printed.strip().partition("=")[2]) == 2
     assert state(site) == {}
     report = site.json("restore", "latest", *identity, *site.yes)
     assert (state(site), site.served()) == (before, site.keys)

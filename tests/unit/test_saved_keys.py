@@ -132,6 +132,7 @@ def test_a_retired_ca_comes_back_only_on_request(site, pki):
     first.unlink()
     repairs = site.find(restoring=True, replace_roots=True)
     assert (written(site, repairs), repairs.problems) == ({"host1/member-m.pem", "host1/ca.pem", "host2/ca.pem"}, ())
+    assert [len(file.ca_fingerprints) for file in repairs.files] == [2, 0, 2]
     second.write_text(f"{other}# reordered\n{ours}")
     assert written(site, site.find()) == {"host1/member-m.pem", "host1/ca.pem"}
 

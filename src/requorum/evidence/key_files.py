@@ -19,6 +19,7 @@ class KeyFacts:
     - ``keys``: a digest of each certificate's public key, of a key file's first key, or of each secret in an
       EncryptionConfiguration.
     - ``bundle``: a digest of the public key in each PEM block of any type, or of the block if it cannot be parsed.
+    - ``fingerprints``: the SHA-256 fingerprint of each certificate, as openssl prints it.
     - ``issuer``: for a saved certificate, the digest of the key of the saved CA that signed it, if there is one.
     """
 
@@ -28,6 +29,7 @@ class KeyFacts:
     issuer: str = ""
     certificate: Certificate | None = None
     bundle: frozenset[str] = frozenset()
+    fingerprints: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,6 +38,7 @@ class KeyFile:
 
     - ``backup``, ``entry``: the stored backup's ``NAME/ID``, and the file's name in its secrets.tar.
     - ``replaces``: whether the host has another file at ``path``, which is set aside.
+    - ``ca_fingerprints``: for a CA or a bundle, the SHA-256 fingerprint of each certificate, as openssl prints it.
     """
 
     host: str
@@ -45,6 +48,7 @@ class KeyFile:
     entry: str = ""
     sha256: str = ""
     replaces: bool = False
+    ca_fingerprints: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -418,7 +418,7 @@ def statement(plan: Plan) -> list[str]:
 
 
 def notes(plan: Plan) -> Iterator[str]:
-    """Say what the plan puts back on each host."""
+    """Say what the plan puts back on each host, and which CAs that includes."""
     for host in dict.fromkeys(file.host for file in plan.key_files):
         files = [file for file in plan.key_files if file.host == host and file.sha256]
         listed: dict[str, list[str]] = {}
@@ -430,3 +430,9 @@ def notes(plan: Plan) -> Iterator[str]:
         if replaced := [file.path.rpartition("/")[2] for file in files if file.replaces]:
             text += f". The host's own {join_names(replaced)} will be set aside as NAME.requorum-{plan.run}"
         yield text
+    hosts_by_ca: dict[tuple[str, str], list[str]] = {}
+    for file in plan.key_files:
+        for fingerprint in dict.fromkeys(file.ca_fingerprints):
+            hosts_by_ca.setdefault((file.path, fingerprint), []).append(file.host)
+    for (path, fingerprint), hosts in hosts_by_ca.items():
+        yield f"{path} on {join_names(hosts)} gets the CA with SHA-256 fingerprint {fingerprint}"

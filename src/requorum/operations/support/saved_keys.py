@@ -327,6 +327,7 @@ def _files(connection: Connection, host: _Host, paths: Sequence[str]) -> Iterato
                 owner = saved.owner if saved and saved.owner else Owner(mode=0o755)
                 yield KeyFile(host=keys.host, path=str(directory), owner=owner)
         origin, saved = entries[path]
+        is_ca = keys.saved[path].kind == "ca" or bool(keys.paths.settings_trusting(path))
         yield KeyFile(
             host=keys.host,
             path=str(target),
@@ -335,6 +336,7 @@ def _files(connection: Connection, host: _Host, paths: Sequence[str]) -> Iterato
             entry=entry_name(origin.host.name, path),
             sha256=keys.saved[path].sha256,
             replaces=path in keys.present,
+            ca_fingerprints=keys.saved[path].fingerprints if is_ca else (),
         )
 
 

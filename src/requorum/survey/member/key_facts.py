@@ -1,5 +1,6 @@
 """Reduce the content of certificates, keys and EncryptionConfigurations to facts that reveal no key."""
 
+import base64
 import contextlib
 import hashlib
 import re
@@ -59,7 +60,8 @@ def parse_all(contents: Mapping[str, bytes]) -> dict[str, KeyFacts]:
 def parse(path: str, raw: bytes) -> KeyFacts:
     """Return the facts of one file."""
     blocks = _blocks(raw)
-    return replace(_classify(path, raw), bundle=frozenset(map(_block_digest, blocks)))
+    fingerprints = tuple(_fingerprint(block) for block in blocks if block.startswith(_BEGIN + b"CERTIFICATE-"))
+    return replace(_classify(path, raw), bundle=frozenset(map(_block_digest, blocks)), fingerprints=fingerprints)
 
 
 def _blocks(raw: bytes) -> list[bytes]:
@@ -79,6 +81,15 @@ def _block_digest(block: bytes) -> str:
         if key := _key_digest(block):
             return key
     return hashlib.sha256(block).hexdigest()
+
+
+def _fingerprint(block: bytes) -> str:
+    """Return a certificate's fingerprint. A malformed block is hashed as it is, so that the operator still sees it."""
+    content = block
+    if _PLAIN_BLOCK.fullmatch(block):
+        with contextlib.suppress(ValueError):
+            content = base64.b64decode(block.split(b"-----")[2])
+    return hashlib.sha256(content).digest().hex(":").upper()
 
 
 def _key_digest(raw: bytes) -> str:
