@@ -46,7 +46,8 @@ def issue(site, address="127.0.0.1"):
             for suffix, mode in ((".pem", 0o644), ("-key.pem", 0o640)):
                 shutil.copy(ca / f"{source}{suffix}", pki(member) / f"{name}{suffix}")
                 (pki(member) / f"{name}{suffix}").chmod(mode)
-        for path in (pki(member), pki(member) / "peer-key.pem"):
+        # The owner of the directory that survives may also own what is put back in it.
+        for path in (member.directory, pki(member), pki(member) / "peer-key.pem"):
             os.chown(path, NOBODY, NOBODY)
 
 
@@ -206,9 +207,10 @@ def test_only_the_hosts_own_paths_are_written(secured, tmp_path, with_owners):
         publish.publish(snapshot, draft, [copy.entry.store], directory, archives=archives)
     site.wipe()
     erase(site)
-    site.json("restore", "latest", *identity, *site.yes)
+    report = site.json("restore", "latest", *identity, *site.yes)
+    assert ("key-access-restricted" in warning_codes(report)) == with_owners
     modes = {path.name: path.stat().st_mode & 0o7777 for path in pki(member).iterdir()}
-    assert (modes["peer.pem"], modes["peer-key.pem"]) == ((0o666, 0o666) if with_owners else (0o644, 0o600))
+    assert (modes["peer.pem"], modes["peer-key.pem"]) == (0o644, 0o600)
     assert not outside.exists()
 
 

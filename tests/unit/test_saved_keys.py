@@ -20,9 +20,10 @@ from requorum.evidence.key_files import HostKeys
 from requorum.evidence.store_search import StoreSearch
 from requorum.hosts.connection import Connections, LocalConnection
 from requorum.hosts.ssh.address import HERE, Address
+from requorum.hosts.system.ownership import Owner
 from requorum.inventory.backups import StoreSettings
 from requorum.operations.support import saved_keys
-from requorum.procedures import key_files
+from requorum.procedures import key_files, key_owners
 from requorum.survey.member import key_facts
 from tests.backup import stored
 from tests.backup.recovery_site import new_key
@@ -44,8 +45,10 @@ class Site:
             config = replace(member.config, certificates=(ca, cert), server_certificate=cert, private_keys=(key,))
             self.members.append(replace(member, config=config))
 
-    def back_up(self, *, secrets=True):
-        entries = {f"{path.parent.name}{path}": Saved(path.read_bytes()) for path in self.root.glob("host*/*")}
+    def back_up(self, *, secrets=True, owner=None):
+        entries = {f"{path.parent.name}{path}": Saved(path.read_bytes(), owner) for path in self.root.glob("host*/*")}
+        if owner:
+            entries[f"host1{self.root}/host1"] = Saved(None, replace(owner, mode=owner.mode | 0o100))
         hosts = tuple(BackupHost(name=member.host, member=member.name) for member in self.members)
         draft = stored.manifest(1, url=url(1), recipients=(self.recipient,), hosts=hosts)
         snapshot = [stored.DATA + hashlib.sha256(stored.DATA).digest()]
@@ -157,3 +160,37 @@ def test_a_lost_bundle_cannot_add_a_service_account_key(pki):
         bare = replace(survivor, host="b", present={}, saved=key_facts.parse_all({"/sa.pub": saved}))
         choice = key_files.choose([survivor, bare], restoring=False, replace_roots=False)
         assert (choice.paths["b"], bool(choice.warnings)) == (expected, not expected)
+
+
+@pytest.mark.parametrize(
+    ("user", "group", "mode", "expected"),
+    [
+        ("root", "root", 0o600, 0o600),
+        ("etcd", "root", 0o700, 0o700),
+        ("kube", "kube-cert", 0o750, 0o750),
+        ("root", "ssl-cert", 0o710, 0o710),
+        ("service", "nogroup", 0o400, 0o400),
+        ("root", "service", 0o660, 0o640),
+        ("root", "users", 0o640, None),
+        ("nobody", "root", 0o600, None),
+        ("root", "root", 0o602, None),
+    ],
+)
+def test_acceptable_owners(user, group, mode, expected):
+    saved = Owner(user=user, uid=4321, group=group, gid=4321, mode=mode)
+    owner = key_owners.restrict(saved, [key_owners.account("service")])
+    assert (owner and (owner.user, owner.uid, owner.group, owner.mode)) == (expected and (user, -1, group, expected))
+
+
+@pytest.mark.parametrize(
+    ("uid", "modes", "code"),
+    [(54321, (0o755, 0o600), "key-access-restricted"), (0, (0o744, 0o644), "key-world-readable")],
+)
+def test_access_for_other_accounts_is_reported(site, uid, modes, code):
+    site.back_up(owner=Owner(uid=uid, gid=0, mode=0o644))
+    shutil.rmtree(site.root / "host1")
+    repairs = site.find()
+    owners = {file.path.rpartition("/")[2]: file.owner for file in repairs.files}
+    assert (owners["host1"].mode, owners["ca-key.pem"].mode) == modes
+    assert all(owner.uid <= 0 for owner in owners.values())
+    assert [it.code for it in repairs.problems] == [code]

@@ -20,6 +20,7 @@ class KeyFacts:
       EncryptionConfiguration.
     - ``bundle``: a digest of the public key in each PEM block of any type, or of the block if it cannot be parsed.
     - ``fingerprints``: the SHA-256 fingerprint of each certificate, as openssl prints it.
+    - ``secret``: whether it has a private key, or is an EncryptionConfiguration.
     - ``issuer``: for a saved certificate, the digest of the key of the saved CA that signed it, if there is one.
     """
 
@@ -30,6 +31,7 @@ class KeyFacts:
     certificate: Certificate | None = None
     bundle: frozenset[str] = frozenset()
     fingerprints: tuple[str, ...] = ()
+    secret: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -50,6 +50,8 @@ WARNINGS: Mapping[str, str] = {
     "encryption-key-missing": "A backup has values encrypted with a key that an API server no longer has.",
     "encryption-keys-not-checked": "A host's EncryptionConfiguration could not be compared with a backup.",
     "key-file-unusable": "A certificate or key that Kubernetes needs is missing, or must be reissued.",
+    "key-access-restricted": "A certificate, key or directory does not get the unsafe owner or mode in a backup.",
+    "key-world-readable": "A private key is put back with a mode that lets every user read it.",
     "keys-differ": "A host has another CA, service account key or encryption key than the restored backup.",
     "keys-not-compared": "The backup's keys could not be opened, so they were not compared with the hosts'.",
     "kubeconfigs-outdated": "A restore replaces the CA that signed a host's kubeconfigs.",

@@ -24,6 +24,8 @@ _CARRIED_OVER: tuple[WarningCode, ...] = (
     "backup-other-cluster",
     "latest-uncertain",
     "key-file-unusable",
+    "key-access-restricted",
+    "key-world-readable",
     "keys-differ",
     "keys-not-compared",
     "kubeconfigs-outdated",

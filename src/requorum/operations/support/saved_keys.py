@@ -1,6 +1,7 @@
 """Compare the hosts' certificates and keys with those in the stored backups, and list the files to put back."""
 
 import contextlib
+import functools
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
@@ -17,11 +18,11 @@ from requorum.evidence.store_search import StoreSearch
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files as host_files
-from requorum.hosts.system import net
+from requorum.hosts.system import net, ownership
 from requorum.hosts.system.commands import ProgramError
 from requorum.hosts.system.ownership import Owner
 from requorum.messages.reasons import Reason
-from requorum.procedures import key_files
+from requorum.procedures import key_files, key_owners
 from requorum.procedures.key_files import Repairs
 from requorum.survey.member import key_facts
 from requorum.survey.snapshots.disks import Disks
@@ -99,7 +100,8 @@ def find(
         return Repairs(problems=_not_compared({"the hosts": err.message} | unread))
 
     choice = key_files.choose([host.keys for host in hosts], restoring=restoring, replace_roots=replace_roots)
-    return Repairs(_files_to_write(files, hosts, choice.paths), (*choice.warnings, *_not_compared(unread)))
+    written = _files_to_write(files, hosts, choice.paths)
+    return Repairs(written.files, (*choice.warnings, *written.problems, *_not_compared(unread)))
 
 
 def _skipped_hosts(survey: Survey, without: Collection[str]) -> dict[str, str]:
@@ -145,16 +147,17 @@ def _lacks_etcd_keys(host: _Host) -> bool:
     return not set(key_files.lacking(host.keys)).isdisjoint(host.keys.paths.etcd)
 
 
-def _files_to_write(
-    files: DataFiles, hosts: Sequence[_Host], paths: Mapping[str, Sequence[str]]
-) -> tuple[KeyFile, ...]:
+def _files_to_write(files: DataFiles, hosts: Sequence[_Host], paths: Mapping[str, Sequence[str]]) -> Repairs:
     """Return the files and directories for each host's ``paths``. Each appears once, even if several links lead to it."""
-    unique: dict[tuple[str, str], KeyFile] = {}
+    written: list[KeyFile] = []
+    warnings: list[Reason] = []
     for host in hosts:
         name = host.keys.host
-        for file in _files(files.host(name), host, paths[name]):
-            unique[file.host, file.path] = file
-    return tuple(unique.values())
+        refused: dict[str, Owner] = {}
+        planned = {file.path: file for file in _files(files.host(name), host, paths[name], refused)}
+        written += planned.values()
+        warnings += key_owners.warnings(host.keys, planned.values(), refused)
+    return Repairs(tuple(written), tuple(warnings))
 
 
 def _not_compared(reasons: Mapping[str, str]) -> tuple[Reason, ...]:
@@ -313,9 +316,31 @@ def _is_rotated(old: KeyFacts, new: KeyFacts) -> bool:
     return old.kind != "key" or old.bundle != new.bundle
 
 
-def _files(connection: Connection, host: _Host, paths: Sequence[str]) -> Iterator[KeyFile]:
-    """Yield the files to write, each after its missing directories. A link, even a dangling one, is followed."""
+def _files(connection: Connection, host: _Host, paths: Sequence[str], refused: dict[str, Owner]) -> Iterator[KeyFile]:
+    """Yield the files to write, each after its missing directories. A link, even a dangling one, is followed.
+
+    Add the recorded owners that are not used as they are to ``refused``, by path.
+    """
+    if not paths:
+        return
     keys, entries = host.keys, host.entries
+    etcd_accounts = _etcd_accounts(connection, host.member)
+
+    @functools.cache
+    def nearest_owner(path: Path) -> Owner:
+        if connection.call(host_files.check_exists, path):
+            return connection.call(ownership.read_owner, path)
+        return nearest_owner(path.parent)
+
+    def owner_for(path: Path, saved: Saved | None, default: Owner) -> Owner:
+        if saved is None or saved.owner is None:
+            return default
+        # The owner of the file, or of the directory that it goes into, can already replace it.
+        owner = key_owners.restrict(saved.owner, [*etcd_accounts, nearest_owner(path)])
+        if owner is None or owner.mode != saved.owner.mode:
+            refused[str(path)] = saved.owner
+        return owner or default
+
     checked = set()
     for path in paths:
         target = connection.call(host_files.resolve, Path(path))
@@ -324,14 +349,14 @@ def _files(connection: Connection, host: _Host, paths: Sequence[str]) -> Iterato
             checked.add(directory)
             if not connection.call(host_files.check_exists, directory):
                 _, saved = entries.get(str(saved_parents.get(directory)), (None, None))
-                owner = saved.owner if saved and saved.owner else Owner(mode=0o755)
+                owner = owner_for(directory, saved, Owner(mode=0o755))
                 yield KeyFile(host=keys.host, path=str(directory), owner=owner)
         origin, saved = entries[path]
         is_ca = keys.saved[path].kind == "ca" or bool(keys.paths.settings_trusting(path))
         yield KeyFile(
             host=keys.host,
             path=str(target),
-            owner=saved.owner or _likely_owner(host, path),
+            owner=owner_for(target, saved, _likely_owner(keys, path, etcd_accounts)),
             backup=origin.backup,
             entry=entry_name(origin.host.name, path),
             sha256=keys.saved[path].sha256,
@@ -340,8 +365,23 @@ def _files(connection: Connection, host: _Host, paths: Sequence[str]) -> Iterato
         )
 
 
-def _likely_owner(host: _Host, path: str) -> Owner:
-    """Return the owner of a file from a backup that records none: etcd's user for its own files, and otherwise root."""
-    deployment = host.member.known_deployment if host.member else None
-    user = deployment.user if deployment and path in host.keys.paths.etcd else ""
-    return Owner(user=user, mode=0o644 if host.keys.saved[path].kind in ("ca", "certificate") else 0o600)
+def _etcd_accounts(connection: Connection, member: MemberEvidence | None) -> list[Owner]:
+    """Return etcd's user and then the owner of its data dir, as far as they are known."""
+    if member is None:
+        return []
+    accounts = []
+    if member.known_deployment and member.known_deployment.user:
+        accounts.append(key_owners.account(member.known_deployment.user))
+    if member.known_config:
+        with contextlib.suppress(ProgramError, OSError):  # the disk may have failed
+            if connection.call(host_files.check_exists, data_dir := Path(member.known_config.data_dir)):
+                accounts.append(connection.call(ownership.read_owner, data_dir))
+    return accounts
+
+
+def _likely_owner(keys: HostKeys, path: str, etcd_accounts: Sequence[Owner]) -> Owner:
+    """Return the owner of a file that has no acceptable one: etcd's user for its own files, and otherwise root."""
+    mode = 0o644 if keys.saved[path].kind in ("ca", "certificate") else 0o600
+    if etcd_accounts and path in keys.paths.etcd:
+        return Owner(user=etcd_accounts[0].user, uid=etcd_accounts[0].uid, mode=mode)
+    return Owner(mode=mode)

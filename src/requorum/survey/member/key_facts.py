@@ -61,7 +61,9 @@ def parse(path: str, raw: bytes) -> KeyFacts:
     """Return the facts of one file."""
     blocks = _blocks(raw)
     fingerprints = tuple(_fingerprint(block) for block in blocks if block.startswith(_BEGIN + b"CERTIFICATE-"))
-    return replace(_classify(path, raw), bundle=frozenset(map(_block_digest, blocks)), fingerprints=fingerprints)
+    facts = _classify(path, raw)
+    secret = facts.kind == "encryption" or b"PRIVATE KEY-----" in raw
+    return replace(facts, bundle=frozenset(map(_block_digest, blocks)), fingerprints=fingerprints, secret=secret)
 
 
 def _blocks(raw: bytes) -> list[bytes]:
