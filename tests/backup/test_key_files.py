@@ -368,3 +368,20 @@ def test_expired_certificates_come_from_a_newer_backup(secured):
     erase(site)
     site.json("restore", old, *identity, *site.yes)
     assert (state(site), site.served()) == (valid, keys)
+
+
+def test_a_backup_that_is_not_encrypted_as_the_inventory_asks_is_reported(sites, tmp_path):
+    site, store, code = sites(), tmp_path / "store", "backup-encryption-differs"
+    (old, identity), (new, _) = (recovery_site.new_key(tmp_path / name) for name in ("old", "new"))
+    site.configure(stores=[store])
+    plain, _ = site.back_up()
+    site.back_up(*old)
+    site.wipe()
+    site.configure(stores=[store], recipients=old[1:])
+    assert code not in warning_codes(site.json("restore", "latest", "--dry-run", *identity))
+    manifest = store / plain / "manifest.json"
+    manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"recipients": old[1:]}))
+    assert code in warning_codes(site.json("restore", plain, "--dry-run", *identity))
+    site.configure(stores=[store], recipients=new[1:])
+    assert code in warning_codes(site.json("backup", "verify", "latest"))
+    assert code in warning_codes(site.json("recover", *identity, *site.yes, code=3))

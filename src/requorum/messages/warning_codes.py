@@ -121,6 +121,7 @@ WARNINGS: Mapping[str, str] = {
     "disk-pressure": "The host's disk is nearly full, so kubelet may delete container images.",
     "backup-source-failed": "A member could not supply the snapshot, so another member was used.",
     "backup-not-stored": "The backup could not be written to one of the stores.",
+    "backup-encryption-differs": "A backup is unencrypted, or has other recipients than the inventory asks for.",
     "backup-unencrypted": "An unencrypted backup was stored outside the cluster's hosts.",
     "backup-hash-unknown": "A compaction kept etcd from reporting its hash or key count at the snapshot's revision.",
     "backups-not-pruned": "Old backups were not pruned, or pruning had a problem.",

@@ -23,7 +23,7 @@ from requorum.messages.suggestion import suggest
 from requorum.operations import recovery_stores
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
-from requorum.operations.support import unused_snapshots
+from requorum.operations.support import expected_encryption, unused_snapshots
 from requorum.operations.support.blockers import Blockers
 from requorum.procedures import gates, key_files, names, obstacles, recover, repaired_survey, stored_backups
 from requorum.procedures import repairs as host_repairs
@@ -245,6 +245,7 @@ def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> Plan
     """Add the hooks and the manual commands to a new plan. Raises RequorumError if a disk lacks the space for it."""
     listed = sum("etcd" in host.roles for host in world.inventory.hosts)
     stored_backups.require_hosts_listed(judged.survey, judged.verdict, plan, listed)
+    plan = add_warnings(plan, *expected_encryption.of_plan(world, judged.survey, plan))
     plan = journal.with_hooks(plan, world.inventory)
     disk_probe.require_space(plan, judged.survey)
     plan = lost_writes.add_to(plan, judged.survey, files_of(world.connections))

@@ -21,6 +21,7 @@ _CARRIED_OVER: tuple[WarningCode, ...] = (
     "objects-unsigned",
     "wal-archive-gap",
     "backup-incomplete",
+    "backup-encryption-differs",
     "backup-other-cluster",
     "latest-uncertain",
     "key-file-unusable",

@@ -21,6 +21,7 @@ from requorum.operations.backup.listing import history_of, open_named
 from requorum.operations.backup.targets import Target
 from requorum.operations.backup.verify_copy import check_copy
 from requorum.operations.hosts import HostSelection
+from requorum.operations.support import expected_encryption
 from requorum.reports.backup_verify import BackupVerify, CheckedArchive, CheckedCopy
 from requorum.shell import shellwords
 
@@ -62,6 +63,7 @@ def verify(
         copies.append(checker.check(copy))
         show(copies[-1])
     checker.check_encryption_keys()
+    checker.check_recipients(selected)
     good = {copy.id for copy in copies if copy.passed}
     passed = bool(good) and all(
         copy.result == "removed" or (copy.result != "bad" and copy.id in good) for copy in copies
@@ -197,6 +199,16 @@ class _Checker:
             elif part.result == "digest-only":
                 self.warn("wal-archive-not-checked", "to replay the WAL archive, add `--identity FILE`")
         return tuple(parts)
+
+    def check_recipients(self, selected: Sequence[StoredBackup]) -> None:
+        """Check only the newest backup, because the older ones keep their recipients after a change of keys."""
+        expected = self.target.access.inventory.backups.recipients if self.target.access else ()
+        newest = max((copy.entry.id for copy in selected if copy.manifest), default="")
+        for copy in selected:
+            if copy.manifest and copy.entry.id == newest:
+                recipients = copy.manifest.recipients if copy.manifest.snapshot.name.endswith(".age") else ()
+                reasons = expected_encryption.compare(f"{copy.entry.cluster}/{newest}", recipients, expected)
+                self.warnings += [reason for reason in reasons if reason not in self.warnings]
 
     def check_encryption_keys(self) -> None:
         if self.target.access:
