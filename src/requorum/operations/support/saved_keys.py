@@ -327,16 +327,17 @@ def _files(connection: Connection, host: _Host, paths: Sequence[str], refused: d
     etcd_accounts = _etcd_accounts(connection, host.member)
 
     @functools.cache
-    def nearest_owner(path: Path) -> Owner:
-        if connection.call(host_files.check_exists, path):
-            return connection.call(ownership.read_owner, path)
-        return nearest_owner(path.parent)
+    def owners_along(path: Path) -> list[Owner]:
+        above = owners_along(path.parent) if path.name else []
+        if not connection.call(host_files.check_exists, path):
+            return above
+        return [*above, connection.call(ownership.read_owner, path)]
 
     def owner_for(path: Path, saved: Saved | None, default: Owner) -> Owner:
         if saved is None or saved.owner is None:
             return default
-        # The owner of the file, or of the directory that it goes into, can already replace it.
-        owner = key_owners.restrict(saved.owner, [*etcd_accounts, nearest_owner(path)])
+        # The owner of the file, or of any directory above it, can already replace it.
+        owner = key_owners.restrict(saved.owner, [*etcd_accounts, *owners_along(path)])
         if owner is None or owner.mode != saved.owner.mode:
             refused[str(path)] = saved.owner
         return owner or default
