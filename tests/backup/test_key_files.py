@@ -96,7 +96,7 @@ def test_restore_puts_back_missing_files_and_a_rollback_removes_them(secured):
     printed = programs.run(
         ["openssl", "x509", "-noout", "-fingerprint", "-sha256", "-in", site.cluster.root / "ca/ca.pem"]
     )
-    assert shown.count(printed.strip().partition("=")[2]) == 2
+    assert shown.count(printed.stdout.strip().partition("=")[2]) == 2
     assert state(site) == {}
     report = site.json("restore", "latest", *identity, *site.yes)
     assert (state(site), site.served()) == (before, site.keys)

@@ -30,7 +30,8 @@ from tests.backup.recovery_site import new_key
 
 from .evidence import IDLE, sound, survey, url
 
-DISCONNECTED = Address(host="127.0.0.1", ssh_args=("-F", "/dev/null", "-o", "ProxyCommand=false"))
+DISCONNECTED = Address(host="127.0.0.1", ssh_args=("-F", "/dev/null", "-o", "Port=invalid"))
+"""ssh fails at once with this address. A dropped connection would be retried."""
 
 
 class Site:
@@ -152,7 +153,9 @@ def test_a_bundle_from_before_a_new_ca_comes_back_with_a_warning(site, pki):
 
 
 def test_a_lost_bundle_cannot_add_a_service_account_key(pki):
-    ours, other = (run(["openssl", "pkey", "-pubout", "-in", path]).encode() for path in pki.glob("*/ca-key.pem"))
+    ours, other = (
+        run(["openssl", "pkey", "-pubout", "-in", path]).stdout.encode() for path in pki.glob("*/ca-key.pem")
+    )
     launch = Launch(argv=(API_SERVER, "--service-account-key-file=/sa.pub"))
     paths = key_paths.of_control_plane(LocalConnection(), [(API_SERVER, launch)], "")
     survivor = HostKeys(host="a", clock=0, paths=paths, present=key_facts.parse_all({"/sa.pub": ours}))
