@@ -22,8 +22,8 @@ from requorum.hosts.connection import Connections, LocalConnection
 from requorum.hosts.ssh.address import HERE, Address
 from requorum.hosts.system.ownership import Owner
 from requorum.inventory.backups import StoreSettings
-from requorum.operations.support import saved_keys
-from requorum.procedures import key_files, key_owners
+from requorum.operations.support import key_owners, saved_keys
+from requorum.procedures import key_files
 from requorum.survey.member import key_facts
 from tests.backup import stored
 from tests.backup.recovery_site import new_key

@@ -22,7 +22,8 @@ from requorum.hosts.system import net, ownership
 from requorum.hosts.system.commands import ProgramError
 from requorum.hosts.system.ownership import Owner
 from requorum.messages.reasons import Reason
-from requorum.procedures import key_files, key_owners
+from requorum.operations.support import key_owners
+from requorum.procedures import key_files
 from requorum.procedures.key_files import Repairs
 from requorum.survey.member import key_facts
 from requorum.survey.snapshots.disks import Disks
