@@ -5,6 +5,7 @@ Invariant: only the bytes that were checked are signed, whatever happens to the 
 
 import hashlib
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 
 from requorum.backups import catalog, signatures
 from requorum.backups.archive import layout, shipments
@@ -33,7 +34,10 @@ def sign(target: Target, names: Sequence[str] | None, *, dry_run: bool = False) 
     """
     listings, warnings = _list(target, dry_run=dry_run)
     for name in names or ():
-        if not any(_selects(name, stored.key) for listing in listings.values() for stored in listing.objects):
+        selected = [it.key for listing in listings.values() for it in listing.objects if _selects(name, it.key)]
+        if "/" not in name and len({key.split("/")[1] for key in selected}) > 1:
+            raise UsageError(f"{name!r} matches several backups", changed=_UNCHANGED, hint="give the whole ID")
+        if not selected:
             raise UsageError(
                 f"no backup has the whole ID {name!r}, and no object has that path",
                 changed=_UNCHANGED,
@@ -45,7 +49,7 @@ def sign(target: Target, names: Sequence[str] | None, *, dry_run: bool = False) 
         # A backup counts as soon as its manifest is signed, so the records that qualify it come first.
         for key in sorted(keys, key=lambda key: key.endswith(catalog.MANIFEST)):
             result = ChangedCopy(id=key, store=store.url, result="unsigned")
-            results += [result] if dry_run else _check_and_sign(store, listing, key)
+            results += [result] if dry_run else _check_and_sign(store, listings, key)
     return _report(target, results, warnings)
 
 
@@ -95,10 +99,10 @@ def _selects(name: str, key: str) -> bool:
     return bool(name) and name in (directory, directory.partition("-")[2])
 
 
-def _check_and_sign(store: SignedStore, listing: Listing, key: str) -> list[ChangedCopy]:
+def _check_and_sign(store: SignedStore, listings: dict[SignedStore, Listing], key: str) -> list[ChangedCopy]:
     digest = hashlib.sha256()
     try:
-        for chunk in _checked(store, listing, key):
+        for chunk in _checked(store, listings, key):
             digest.update(chunk)
         store.sign(key, digest.digest())
     except (StoreError, ValueError) as err:
@@ -110,7 +114,7 @@ def _check_and_sign(store: SignedStore, listing: Listing, key: str) -> list[Chan
     return [ChangedCopy(id=key, store=store.url, result="signed")]
 
 
-def _checked(store: SignedStore, listing: Listing, key: str) -> Iterable[bytes]:
+def _checked(store: SignedStore, listings: dict[SignedStore, Listing], key: str) -> Iterable[bytes]:
     """Return an object's bytes. Raises StoreError or ValueError unless it is intact, and matches its name."""
     stored = StoredObject(key=key, size=0, modified=0)
     for piece in layout.pieces_in([stored]):
@@ -119,8 +123,17 @@ def _checked(store: SignedStore, listing: Listing, key: str) -> Iterable[bytes]:
         if record.problem:
             raise ValueError(record.problem)
         return [record.raw]
-    entry = next(entry for entry in listing.entries if key.startswith(entry.key("")))
+    entry = next(entry for entry in listings[store].entries if key.startswith(entry.key("")))
     raw, manifest = _read_manifest(store, entry)
+    # The operator has examined one copy. A forged one in another store must not be signed along with it.
+    for other, listing in listings.items():
+        for copy in (it for it in listing.complete if it.id == entry.id and other is not store):
+            if replace(_read_manifest(other, copy)[1], timeline="", reset_time="") != replace(
+                manifest, timeline="", reset_time=""
+            ):
+                raise ValueError(
+                    f"{other.url} has another backup with this ID; examine and sign one with `--store URL`"
+                )
     if key == entry.key(catalog.MANIFEST):
         catalog.check_all_files(StoredBackup(entry=entry, manifest=manifest), manifest)
         return [raw]
