@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -120,9 +121,14 @@ def sign(
             "use exactly one of BACKUP, --all and --renew",
             hint="run `requorum backup sign --all --dry-run` to see what is unsigned",
         )
-    if renew:
-        return _run(where, stores, output, lambda target: signing.renew(target, dry_run=dry_run))
-    return _run(where, stores, output, lambda target: signing.sign(target, names or None, dry_run=dry_run))
+
+    def change(target: Target) -> BackupChange:
+        with contextlib.nullcontext(target) if stores else signing.with_default_store(target) as whole:
+            return (
+                signing.renew(whole, dry_run=dry_run) if renew else signing.sign(whole, names or None, dry_run=dry_run)
+            )
+
+    return _run(where, stores, output, change)
 
 
 def _run(

@@ -3,8 +3,10 @@
 Invariant: only the bytes that were checked are signed, whatever happens to the store meanwhile.
 """
 
+import contextlib
 import hashlib
-from collections.abc import Iterable, Sequence
+import os
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from requorum.backups import catalog, signatures
@@ -13,11 +15,13 @@ from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import MAX_RECORD_BYTES, Manifest, parse_manifest, parse_verification
 from requorum.backups.stores import signed
 from requorum.backups.stores.base import Missing, StoredObject, StoreError, take
+from requorum.backups.stores.opening import open_stores
 from requorum.backups.stores.signed import SignedStore
 from requorum.backups.timelines import records
 from requorum.backups.timelines.listing import Listing
 from requorum.errors import UsageError
 from requorum.messages.reasons import Reason, with_warnings
+from requorum.operations import recovery_stores
 from requorum.operations.backup.targets import Target, require_valid_settings
 from requorum.reports.backup_change import BackupChange, ChangedCopy
 
@@ -66,6 +70,16 @@ def renew(target: Target, *, dry_run: bool = False) -> BackupChange:
             if lacking:
                 results.append(ChangedCopy(id=key, store=store.url, result="unsigned" if dry_run else "signed"))
     return _report(target, results, warnings)
+
+
+@contextlib.contextmanager
+def with_default_store(target: Target) -> Iterator[Target]:
+    """Add the default directory to the inventory's stores. A survey reads it too, and reports what is unsigned there."""
+    settings = target.access.inventory.backups if target.access else None
+    default = recovery_stores.default_store(settings.signing if settings else None)
+    is_extra = os.path.isdir(default.url) and all(store.url != default.url for store in target.stores)
+    with open_stores([default] if is_extra else []) as extra:
+        yield replace(target, stores=(*target.stores, *extra))
 
 
 def _list(target: Target, *, dry_run: bool) -> tuple[dict[SignedStore, Listing], list[Reason]]:
