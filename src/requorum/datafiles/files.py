@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from requorum.backups.manifest import BackupFile
     from requorum.datafiles.stores import Client, Stores
     from requorum.datafiles.unpacking.backup import Content
-    from requorum.inventory.backups import StoreSettings
+    from requorum.inventory.backups import Signing, StoreSettings
 
 MAX_UNPACKING = 4
 """The limit on backups that are unpacked at once, which bounds the decoders' memory."""
@@ -72,6 +72,7 @@ class DataFiles:
         self._mirrors: Mapping[str, Mirror] = {}
         self._backups: dict[tuple[str, str], _Backup] = {}
         self._clients: dict[StoreSettings, Client] = {}
+        self._signing: Signing | None = None
         self._salvaged: dict[str, str] = {}
         self._secrets: dict[str, dict[str, Saved]] = {}
         self._opening_secrets = threading.Lock()
@@ -135,12 +136,19 @@ class DataFiles:
         from requorum.datafiles.stores import Client, Stores  # slow to import
 
         # An older plan, or one from a host, names no signers. Those that this command has learned still apply.
-        signing = next((store.signing for store in self._clients if store.signing), None)
-        settings = [replace(store, signing=signing or store.signing) for store in settings]
+        self._signing = self._signing or next((store.signing for store in settings if store.signing), None)
+        settings = [replace(store, signing=self._signing) for store in settings]
         clients = [self._clients.setdefault(store, Client(store, self.connections)) for store in settings]
         for client in clients if refresh else ():
             client.forget()
         return Stores(clients)
+
+    def trust(self, signing: "Signing | None") -> None:
+        """Use the inventory's signers, if it has any. A plan's may have been removed since, or come from a host."""
+        if signing and signing != self._signing:
+            self._signing, known = signing, [*self._clients]
+            self._clients.clear()
+            self.stores(known)
 
     def secrets(self, backup: str) -> "dict[str, Saved]":
         """Return the hosts' files in the stored backup ``NAME/ID``. They stay in memory. Raises RequorumError."""

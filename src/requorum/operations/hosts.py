@@ -209,6 +209,7 @@ def connect_to_plan_hosts(plan: "Plan", at: HostSelection, without: Sequence[str
         if plan.stores:
             configured = (*(at.inventory().backups.stores if at.given else ()), *plan.stores.stores)
             files_of(connections).stores(recovery_stores.known(configured, at.stores))
+            files_of(connections).trust(at.inventory().backups.signing if at.given else None)
             # The store may have changed since the plan was made.
             named = {reason.subject for reason in plan.warning_reasons if reason.code == "backup-unsigned"}
             files_of(connections).allowed_unsigned = named

@@ -179,6 +179,8 @@ def recover_saved(plan: Plan, at: HostSelection, operator: Operator) -> Recovery
     operator.gate_name(plan.cluster)
     binaries = hosts.binaries_for_plan(plan, at)
     with hosts.connect_to_plan_hosts(plan, at) as connections:
+        for store in run_hosts.default_stores(plan, at)[:1]:
+            files_of(connections).trust(store.signing)
         _require_plan_current(plan, connections, binaries, operator)
         access.warn_if_missing(plan, connections, at.tell)
         confirm_outage(plan, connections, binaries, operator)
@@ -292,6 +294,7 @@ def open_run(run: str, at: HostSelection, without: Sequence[str] = ()) -> Iterat
     with hosts.connect_to_plan_hosts(plan, at, excluded) as connections:
         if stores := run_hosts.default_stores(plan, at):
             files_of(connections).stores(stores)
+            files_of(connections).trust(stores[0].signing)
         yield journals.load(run, connections, hosts.unavailable_hosts(connections, excluded))
 
 
