@@ -21,7 +21,7 @@ from requorum.inventory.backups import Retention, StoreSettings
 from requorum.operations.backup import listing, prune, targets, verify
 from requorum.operations.backup.schedule import first_key
 from requorum.rehearsal import cluster
-from tests.backup import archiving, test_archive
+from tests.backup import archiving, test_archive, test_timelines
 from tests.backup.signing import new_signer
 from tests.cli.process import finding_codes, warning_codes
 
@@ -207,6 +207,16 @@ def test_an_old_store_is_signed_and_its_signer_replaced(start):
     configure(site, signers=["missing.pub"])
     with pytest.raises(RequorumError, match="no usable backup"):
         site.restorable()
+
+
+def test_new_signers_do_not_hide_a_wipe(start):
+    site = start()
+    site.write(3)
+    site.back_up()
+    test_timelines.come_back_empty(site)
+    configure(site, **new_signer(site.root / "signing"))
+    assert "--new-cluster" in site("backup", "create", code=4).err
+    assert not [*site.store.rglob("*.sig")]
 
 
 def test_changed_keys_and_names_are_rejected(tmp_path):

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from requorum.backups import empty_stores
 from requorum.backups.manifest import Manifest
+from requorum.backups.stores import signed
 from requorum.backups.stores.base import Store
 from requorum.backups.stores.opening import open_stores
 from requorum.backups.timelines import continuity, recording
@@ -82,6 +83,8 @@ def admit(
     try:
         if access and not (new_cluster or listing.trusted) and 0 < len(others) < len(configured):
             _require_others_agree(store, others, live, access)
+        if listing.complete and not (new_cluster or listing.trusted):
+            _require_unsigned_agree(signed.unchecked(store), live)
         return recording.admit(store, listing, live, new_cluster=new_cluster)
     except Diverged as err:
         stored = f"the newest backup of {live.state.cluster}, {err.backup}," if err.backup else "the WAL archive"
@@ -99,6 +102,13 @@ def accept_in_default_store(live: Live, signing: Signing | None = None) -> None:
         latest = read_history([listing]).latest
         if latest and continuity.has_same_addresses(live.state, latest.manifest):
             recording.admit(store, listing, live, new_cluster=True)
+
+
+def _require_unsigned_agree(store: Store, live: Live) -> None:
+    """Adding signers must not hide a wipe. The unsigned history can only refuse the first signed backup."""
+    history = read_history([list_recent(store, live.state.cluster)], live.rolled_back)
+    if reason := continuity.divergence(history, live, continuity.last_request(store, history, live.state.cluster_id)):
+        raise Diverged(f"{reason} (it has no valid signature)", history.backups[0].id if history.backups else "")
 
 
 def _require_others_agree(empty: Store, others: Sequence[StoreSettings], live: Live, access: ClusterAccess) -> None:
