@@ -260,10 +260,15 @@ class Stores:
         """Return the paths of all of a cluster's backups."""
         return {path_of(entry) for listing in self._listings(name) for entry in listing.entries}
 
-    def all_paths(self) -> set[str]:
+    def all_paths(self, *, with_unsigned: bool = True) -> set[str]:
         """Return the paths of the backups of every cluster."""
         listed = parallel_map(lambda client: client.ask(_list_entries) or [], self._clients)
-        return {path_of(entry) for entries in listed for entry in entries if entry.complete}
+        return {
+            path_of(entry)
+            for entries in listed
+            for entry in entries
+            if entry.complete and (with_unsigned or not entry.unsigned)
+        }
 
     def _listings(self, name: str) -> list[Listing]:
         return parallel_map(lambda client: client.listing(name), self._clients)

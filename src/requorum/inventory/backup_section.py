@@ -3,6 +3,7 @@
 Each setting is read on its own, so that a mistake in one does not hide the valid stores from a recovery.
 """
 
+import difflib
 import os
 import re
 from collections.abc import Callable
@@ -48,7 +49,8 @@ def parse(section: Field, directory: Path) -> tuple[BackupSettings, list[Invalid
     if not isinstance(section.value, dict):
         return BackupSettings(), errors
     signing = None
-    if section.value.keys() & {*_SIGNING_KEYS}:
+    # A misspelled key must not turn the checks off.
+    if any("sign" in key.lower() or difflib.get_close_matches(key, _SIGNING_KEYS, cutoff=0.8) for key in section.value):
         entries = read(_signer_entries, section["signers"]) or ()
         keys = [key for it in entries for key in read(lambda field: signers.read(field.text(), directory), it) or ()]
         path = read(lambda field: _path(field, directory), section["signing_key"]) or ""

@@ -58,7 +58,8 @@ def compare_with_backups(
         if any(wal.restored_at for wal in disks.wals):
             known = [restore for restore in find_restores() if any(map(restore.created, disks.wals))]
     for restore in known:
-        selection.add_file(str(Location(restore.host, restore.path)))
+        if selection.may_choose(location := Location(restore.host, restore.path)):
+            selection.add_file(str(location))
     named = selection.add_named(source_ids.named_snapshots(source))
     restored_from = selection.name_of(named.file) if named and named.since_restore else ""
     if selection.snapshots == snapshots and not (restored_from or known):

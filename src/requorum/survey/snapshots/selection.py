@@ -59,8 +59,7 @@ class Selection:
         self.searched = found.describe(places)
         listed, self._problems = found.search(places, members, disks, reader, own_run)
         known = {*member_dbs, *self._read}
-        if stored and stored.stores.has_signers:  # a store may be in one of those places
-            listed = [candidate for candidate in listed if not is_in_backup(candidate.location.path)]
+        listed = [candidate for candidate in listed if self.may_choose(candidate.location)]
         self._found = self._without(listed, known)
         self._add_nearby(members, known)
         self._add(found.read_ahead(self._found, disks, reader))
@@ -156,6 +155,17 @@ class Selection:
             if candidates.location_of(snapshot) == location or snapshot.name == source_ids.of_snapshot(file):
                 return snapshot.name
         return ""
+
+    def may_choose(self, location: Location) -> bool:
+        """Return whether a backup may be read although the operator has not named it."""
+        stored = self._stored
+        if not (stored and stored.stores.has_signers):
+            return True
+        if location.data_origin == "stored-backup":
+            return stored.stores.vouches_for(location.path)
+        # A store may be in one of the usual places. Its files must not pass for those of the host's own jobs.
+        directories = tuple(f"/{store.url.partition('/')[2]}/" for store in stored.search.stores)
+        return not is_in_backup(location.path) and not location.path.startswith(directories)
 
     def add_named(self, readings: Sequence[NamedSnapshot]) -> NamedSnapshot | None:
         """Add the snapshot that ``--source`` names. Return the first of the ID's ``readings`` whose file exists."""

@@ -177,7 +177,7 @@ class StoredBackups:
 
     def other_names(self) -> tuple[str, ...]:
         """Return the newest backup under each name that the inventory does not use."""
-        newest = {cluster_in(path): path for path in sorted(self.stores.all_paths())}
+        newest = {cluster_in(path): path for path in sorted(self.stores.all_paths(with_unsigned=False))}
         return tuple(path for name, path in newest.items() if name not in (self.search.name, *self.search.siblings))
 
     def without_manifest(self, after: str) -> tuple[StoreProblem, ...]:
