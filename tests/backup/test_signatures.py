@@ -178,8 +178,11 @@ def test_an_old_store_is_signed_and_its_signer_replaced(start):
     site = start()
     site.configure("every: 1d")
     site.rounds(2)
-    first_key.set_up(site.where, dry_run=False)
-    old = site.where.inventory().backups.signing
+    before = site.inventory.read_text()
+    assert "not an etcd host" in site("backup", "schedule", "--sign", "--on", "typo", code=2).err
+    assert site.inventory.read_text() == before
+    with first_key.with_signer(site.where, dry_run=False):
+        old = site.where.inventory().backups.signing
     assert Path(old.key).stat().st_mode & 0o077 == 0
     assert site.json("backup", "list", code=3)["latest"] == ""
     assert len(site.json("backup", "sign", "--all", "--dry-run")["copies"]) == 5

@@ -8,6 +8,7 @@ from pathlib import Path
 from requorum.deployments import envfile
 from requorum.errors import UsageError
 from requorum.hosts.credentials import Credentials
+from requorum.inventory import signers
 from requorum.user_input import input_files
 
 _HEADER = "# The environment of scheduled backups. `requorum backup schedule` keeps the variables that you add.\n"
@@ -67,6 +68,7 @@ def merge(old: Mapping[str, str], new: Mapping[str, str]) -> dict[str, str]:
     """Return ``old`` updated with ``new``. A login is replaced as a whole, and only by another login."""
     deliberate = new.keys() - {"ETCDCTL_CERT", "ETCDCTL_KEY"}  # often set only for TLS
     replaced = {name for login in _LOGINS if login & deliberate for name in login}
+    replaced |= {signers.SIGNERS_VARIABLE, signers.KEY_VARIABLE}  # a signer that was removed must not stay trusted
     return {name: value for name, value in old.items() if name not in replaced} | dict(new)
 
 

@@ -38,8 +38,15 @@ _REPORT = re.compile(r"^\{$.*?^\}$", re.MULTILINE | re.DOTALL)
 
 def install(at: HostSelection, options: ScheduleOptions) -> BackupSchedule:
     """Install or update the timers, and run each service once. Every machine is tested before any timer is changed."""
-    if options.sign:
-        first_key.set_up(at, dry_run=options.dry_run)
+    with first_key.with_signer(at, dry_run=options.dry_run) if options.sign else contextlib.nullcontext():
+        report = _install_all(at, options)
+    if options.sign or replace(at, cluster="").inventory().backups.signing:
+        return report
+    note = "anyone who can write to a store can forge a backup; to sign the backups, add `--sign`"
+    return replace(report, notes=(*report.notes, note))
+
+
+def _install_all(at: HostSelection, options: ScheduleOptions) -> BackupSchedule:
     if schedule := _cron_job(at, options.on):
         return schedule.install(at, options)
     with _open(at) as access:
@@ -54,8 +61,6 @@ def install(at: HostSelection, options: ScheduleOptions) -> BackupSchedule:
         act = _preview if options.dry_run else _install
         report = _on_each(inventory, chosen, lambda machine: act(plans[chosen.index(machine)]))
     notes = [*_notes(inventory, report), *dict.fromkeys(note for wanted in plans for note in wanted.notes)]
-    if not (options.sign or inventory.backups.signing):
-        notes.append("anyone who can write to a store can forge a backup; to sign the backups, add `--sign`")
     if options.dry_run:
         notes.append("a dry run does not test the stores; the real command does, before it changes a timer")
     return replace(report, dry_run=options.dry_run, notes=tuple(notes))

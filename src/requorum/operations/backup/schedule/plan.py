@@ -156,7 +156,9 @@ def prepare(
     texts = {job.paths.service: units.service_text(job, version or sys.maxsize), job.paths.timer: units.timer_text(job)}
     if access.inventory.backups.archive:
         texts[paths.archiver] = units.archiver_text(build(paths, ARCHIVE).job)
-    merged = environment.merge(plan.variables, variables)
+    names = () if machine.node else (signers.SIGNERS_VARIABLE, signers.KEY_VARIABLE)  # a node gets them as settings
+    signing = {name: os.environ[name] for name in names if name in os.environ}
+    merged = environment.merge(plan.variables, signing | dict(variables))
     warnings = tuple(_warnings(access.inventory, machine, job, merged))
     trial = None
     if not options.program or program.has_command(machine, options.program, PROBE):
@@ -220,9 +222,6 @@ def _for_bastion(
         beside_member=any(host.address.local for host in inventory.hosts),
     )
     variables = environment.inherited(os.environ, s3=_uses_s3(inventory), same_user=user.pw_uid == os.geteuid())
-    variables |= {
-        name: os.environ[name] for name in (signers.SIGNERS_VARIABLE, signers.KEY_VARIABLE) if name in os.environ
-    }
     return Installation(machine=machine, job=job, variables=variables | environment.etcd_login(_credentials(access)))
 
 
