@@ -10,6 +10,7 @@ from pathlib import Path
 
 from requorum.backups import catalog, empty_stores, packing, publish, spool
 from requorum.backups.manifest import Manifest, Verification
+from requorum.backups.stores import signed
 from requorum.backups.stores.base import CHUNK_BYTES, Denied, Store, StoreError
 from requorum.backups.stores.opening import open_stores
 from requorum.backups.timelines.recording import Admitted
@@ -136,6 +137,7 @@ class ShutdownUpload:
 
         def check() -> None:
             with open_stores([settings], self._access.connections, quick=True) as (store,):
+                signed.require_keys([store])
                 live = admission.observe(manifest, source, running=False)
                 self._places[store.url] = admission.admit(store, live, self._access)
                 ids = [entry.id for entry in catalog.list_entries(store, manifest.cluster) if entry.complete]
