@@ -4,16 +4,16 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from requorum.backups import catalog, retention, selection, unfinished
-from requorum.backups.archive import upkeep
+from requorum.backups.archive import layout, upkeep
 from requorum.backups.archive.layout import Period, Series, Span
 from requorum.backups.archive.upkeep import Expiry
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import Manifest
 from requorum.backups.retention import PruneReason
 from requorum.backups.selection import Backup
+from requorum.backups.timelines import records
 from requorum.backups.timelines.history import History
 from requorum.errors import Refused
-from requorum.evidence.stores import is_in_backup
 from requorum.inventory.backups import Retention
 from requorum.messages import unsigned
 from requorum.messages.long_lists import abridged
@@ -106,7 +106,7 @@ def _keep(reasons: dict[str, tuple[PruneReason, ...]], backups: Sequence[Backup]
 
 def _require_readable_records(history: History) -> None:
     # A genuine record or shipment that has lost its signature may be the only reason to keep a backup.
-    if keys := [key for key in history.unsigned if not is_in_backup(key)]:
+    if keys := [key for key in history.unsigned if key.split("/")[1] in (layout.DIRECTORY, records.DIRECTORY)]:
         raise Refused(
             f"objects in {abridged(unsigned.directories(keys))} have no valid signature, and may need any backup",
             code="prune-unsafe",
