@@ -162,7 +162,8 @@ def test_an_unsigned_backup_is_used_only_by_name(start):
         assert "backup-unsigned" in site(*words, "-o", "json", code=(0, 3)).out
 
     # A plan that chose a signed backup does not run once that backup has lost its signature.
-    site("plan", "--save", site.root / "plan.yaml", code=(0, 3))
+    assert "backup sign" in site("plan", code=4).err
+    site("plan", "--source", f"snapshot prod/{genuine}", "--save", site.root / "plan.yaml", code=(0, 3))
     yes = site.yes()
     signatures_of(site.store / "prod" / genuine / "manifest.json")[0].unlink()
     assert "no valid signature" in " ".join(site("apply", site.root / "plan.yaml", *yes, code=(1, 4, 6, 7)).err.split())

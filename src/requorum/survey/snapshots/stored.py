@@ -20,6 +20,7 @@ from requorum.evidence.model import DbEvidence, Peer, SnapshotEvidence, Unknown
 from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import BackupSummary, MissedBackup, StoreEvidence, StoreProblem, cluster_in, id_in
 from requorum.messages import unsigned
+from requorum.shell import shellwords
 from requorum.survey.readers.backups import ListedFile
 from requorum.survey.readers.wal import read_entries
 from requorum.survey.snapshots import candidates
@@ -188,6 +189,9 @@ class StoredBackups:
             for copy in self._copies
             if copy.entry.complete or self.stores.has_signers
         }
+        for entry in (copy.entry for copy in self._copies if copy.entry.unsigned):
+            sign = shellwords.requorum("backup", "sign", entry.id)
+            problems[stores.path_of(entry)] = f"it has no valid signature; if you know it to be yours, run `{sign}`"
         unknown = sorted((path for path in problems if path > after and path not in known), reverse=True)
         return tuple(StoreProblem(subject=path, text=problems[path]) for path in unknown)
 
