@@ -25,8 +25,8 @@ from lab import minio
 from lab.create_benchmark import REPORTING_PEAK
 from lab.options import Options
 from lab.programs import LabError, run
-from requorum.backups import signatures
 from requorum.backups.archive import layout, shipments
+from requorum.backups.stores import signatures
 from requorum.backups.stores.directory import DirectoryStore
 from requorum.backups.stores.signed import SignedStore
 from requorum.etcdfiles import messages

@@ -14,6 +14,7 @@ from typing import Any
 
 ALIASES = {
     "abridge": "messages.long_lists",
+    "backups.archive.points": "backups.timelines.points",
     "cli.commands:cli": "cli.registry:cli",
     "cli.following": "proof.next_step",
     "code_tables": "messages.code_tables",

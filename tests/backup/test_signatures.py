@@ -12,8 +12,9 @@ from random import Random
 import pytest
 import yaml
 
-from requorum.backups import due, signatures
+from requorum.backups import due
 from requorum.backups.archive import layout, upkeep
+from requorum.backups.stores import signatures
 from requorum.backups.stores.opening import open_stores
 from requorum.errors import RequorumError, UsageError
 from requorum.inventory import signers

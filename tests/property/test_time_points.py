@@ -8,8 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from requorum.backups.archive import layout, points, shipments
+from requorum.backups.archive import layout, shipments
 from requorum.backups.selection import Backup
+from requorum.backups.timelines import points
 from requorum.errors import UsageError
 from requorum.history.model import History
 from requorum.history.objects import times

@@ -8,7 +8,7 @@ CLUSTER/ID/verified-ID.json          one for each check
 CLUSTER/ID/arrived-TIME              in a copy: when the original was stored
 CLUSTER/ID/pinned                    keeps the backup from being deleted
 CLUSTER/ID/manifest.json             written last, deleted first
-CLUSTER/ID/*.sig                     see signatures.py
+CLUSTER/ID/*.sig                     see stores.signatures
 CLUSTER/timelines/                   see timelines.records
 CLUSTER/wal/                         see archive.layout
 """

@@ -9,12 +9,12 @@ import functools
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from requorum.backups import catalog, publish, selection, signatures
+from requorum.backups import catalog, publish, selection
 from requorum.backups.archive import layout, shipments
 from requorum.backups.archive.layout import Piece, Series, Span
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.selection import Backup
-from requorum.backups.stores import signed
+from requorum.backups.stores import signatures, signed
 from requorum.backups.stores.base import Missing, Store, StoreError, put_retrying, take
 from requorum.backups.timelines.history import History
 from requorum.backups.timelines.listing import Listing

@@ -3,9 +3,10 @@
 import re
 from collections.abc import Iterator
 
-from requorum.backups import catalog, signatures
+from requorum.backups import catalog
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.selection import SKEW, Backup
+from requorum.backups.stores import signatures
 
 ABANDONED_SECONDS = 86400.0
 ONLY_HIDDEN = (

@@ -2,9 +2,10 @@
 
 import contextlib
 
-from requorum.backups import catalog, signatures
+from requorum.backups import catalog
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import Manifest, Verification
+from requorum.backups.stores import signatures
 from requorum.backups.stores.base import StoreError
 
 

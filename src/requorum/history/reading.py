@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from operator import attrgetter
 from pathlib import Path
 
-from requorum.backups.archive.points import Mark, mark_of_shipment
+from requorum.backups.timelines.points import Mark, mark_of_shipment
 from requorum.datafiles import layouts
 from requorum.datafiles.files import DataFiles, label
 from requorum.distributions import detect

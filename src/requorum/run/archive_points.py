@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from requorum.backups.archive import points
 from requorum.backups.identity import parse_id
 from requorum.backups.selection import Backup
+from requorum.backups.timelines import points
 from requorum.survey.snapshots import stored
 from requorum.survey.snapshots.stored import StoredBackups
 

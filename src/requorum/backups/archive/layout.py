@@ -14,8 +14,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from requorum.backups import catalog, signatures
+from requorum.backups import catalog
 from requorum.backups.selection import Backup
+from requorum.backups.stores import signatures
 from requorum.backups.stores.base import Archived, Missing, Store, StoredObject, take
 
 DIRECTORY = "wal"

@@ -18,9 +18,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import IO
 
-from requorum.backups import signatures
-from requorum.backups.signatures import SigningKey
+from requorum.backups.stores import signatures
 from requorum.backups.stores.base import CHUNK_BYTES, Altered, Store, StoredObject, StoreError, put_retrying
+from requorum.backups.stores.signatures import SigningKey
 from requorum.errors import UsageError
 from requorum.inventory.backups import Signing
 from requorum.inventory.signers import KEY_VARIABLE

@@ -8,7 +8,8 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property
 
-from requorum.backups.archive import layout, points
+from requorum.backups.archive import layout
+from requorum.backups.timelines import points
 from requorum.datafiles.files import DataFiles
 from requorum.errors import Refused, RequorumError
 from requorum.etcdfiles.wal import first_start

@@ -9,11 +9,11 @@ import os
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
-from requorum.backups import catalog, signatures
+from requorum.backups import catalog
 from requorum.backups.archive import layout, shipments
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import MAX_RECORD_BYTES, Manifest, parse_manifest, parse_verification
-from requorum.backups.stores import signed
+from requorum.backups.stores import signatures, signed
 from requorum.backups.stores.base import Missing, StoredObject, StoreError, take
 from requorum.backups.stores.opening import open_stores
 from requorum.backups.stores.signed import SignedStore

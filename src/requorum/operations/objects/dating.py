@@ -1,6 +1,6 @@
 """Turn a time into a state of the cluster. Every command that takes a time uses this module.
 
-1. The shipments' headers and the backups' manifests give a lower bound (:mod:`requorum.backups.archive.points`).
+1. The shipments' headers and the backups' manifests give a lower bound (:mod:`requorum.backups.timelines.points`).
 2. The timestamps in the archived entries that follow it, or in the next backup, raise that bound.
 3. The members' data is dated by its timestamps, and by the same shipments and backups.
 
@@ -13,11 +13,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.backups.archive import points
 from requorum.backups.archive.bounds import Sample
-from requorum.backups.archive.points import Mark, Point
 from requorum.backups.identity import parse_id
 from requorum.backups.selection import Backup
+from requorum.backups.timelines import points
+from requorum.backups.timelines.points import Mark, Point
 from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError, UsageError
 from requorum.etcdfiles import messages

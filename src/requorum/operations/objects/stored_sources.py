@@ -5,11 +5,11 @@ import re
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.backups.archive import points
-from requorum.backups.archive.points import Mark
 from requorum.backups.identity import parse_id
 from requorum.backups.manifest import format_time
 from requorum.backups.selection import LATEST, Backup
+from requorum.backups.timelines import points
+from requorum.backups.timelines.points import Mark
 from requorum.datafiles import copies
 from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError, UsageError

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.backups import signatures
+from requorum.backups.stores import signatures
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts.system import files
 from requorum.inventory.backups import Signing
