@@ -167,7 +167,9 @@ def test_an_unsigned_backup_is_used_only_by_name(start):
     site("plan", "--source", f"snapshot prod/{genuine}", "--save", site.root / "plan.yaml", code=(0, 3))
     yes = site.yes()
     signatures_of(site.store / "prod" / genuine / "manifest.json")[0].unlink()
-    assert "no valid signature" in " ".join(site("apply", site.root / "plan.yaml", *yes, code=(1, 4, 6, 7)).err.split())
+    assert "no valid signature" in " ".join(
+        site("recover", "--plan", site.root / "plan.yaml", *yes, code=(1, 4, 6, 7)).err.split()
+    )
 
     (site.store / "prod" / forged / "manifest.json").unlink()
     with pytest.raises(RequorumError, match="no usable backup"):
