@@ -85,8 +85,8 @@ def test_records_in_only_one_db_are_checked_against_the_wal(disks: Path, flipped
         with bbolt.Bolt(str(db)) as bolt:
             bucket = bolt.bucket(b"key")
             assert bucket is not None
-            old = next(bytes(item.value) for item in bolt.backwards(bucket) if b'{"writer"' in bytes(item.value))
-        offset = old.index(b'{"writer"') + 3
+            old = next(bytes(item.value) for item in bolt.backwards(bucket) if b'"writer"' in bytes(item.value))
+        offset = old.index(b'"writer"') + 2
         new = old[:offset] + bytes([old[offset] ^ 1]) + old[offset + 1 :]
         db.write_bytes(db.read_bytes().replace(old, new))
     survey = gather.survey_dirs([disks / name / "data" for name in NAMES], in_full=True)

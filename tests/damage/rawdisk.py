@@ -16,7 +16,7 @@ from pathlib import Path
 from crc32c import crc32c
 
 METADATA, ENTRY, STATE, CRC = 1, 2, 3, 4
-VALUE = re.compile(rb'\{"writer":\d+,"n":\d+,"data":"[0-9a-f]*"\}')
+VALUE = re.compile(rb'\{(?:"kind":"Event","apiVersion":"v1",)?"writer":\d+,"n":\d+,"data":"[0-9a-f]*"\}')
 """The pattern of the values that the workload writes. Each value is unique."""
 _KEY = re.compile(rb"\x0a(.)(?=/load/)", re.DOTALL)
 """The tag and length of a request's key."""

@@ -180,10 +180,12 @@ class _Writer:
         self.failures += 1
         return self.failures < self.max_failures
 
-    def next_value(self) -> str:
+    def next_value(self, *, leased: bool = False) -> str:
         self.count += 1
         filler = self.rng.getrandbits(4 * self.rng.randrange(16, self.value_bytes))
-        return f'{{"writer":{self.number},"n":{self.count},"data":"{filler:x}"}}'
+        # An API server's leased keys are no locks, and their type shows that.
+        kind = '"kind":"Event","apiVersion":"v1",' if leased else ""
+        return f'{{{kind}"writer":{self.number},"n":{self.count},"data":"{filler:x}"}}'
 
     def step(self) -> Operation:
         owned = self.rng.choice([owned for owned in self.keys if owned.confirmed] or self.keys)
@@ -205,7 +207,7 @@ class _Writer:
             return self._stale_update(owned)
         if confirmed and owned.mod_revision and roll < 0.22:
             return self._delete(owned, conditional=roll < 0.16)
-        value = self.next_value()
+        value = self.next_value(leased=leased)
         self.pending = self._operation(PUT, key, value, lease)
         if leased or not confirmed or roll > 0.75:
             owned.confirmed = False
