@@ -30,7 +30,8 @@ def first_start(wal: waldir.Log) -> str:
                 break
             if record.type == chain.ENTRY:
                 entry = messages.decode_entry(record.data)
-                if entry.type == messages.ENTRY_NORMAL and entry.data:
+                # The entries with which a restore drops leased keys have no ID, because no etcd proposed them.
+                if entry.type == messages.ENTRY_NORMAL and request_id(entry.data):
                     return request_time(entry.data, time.time())
     return ""
 
