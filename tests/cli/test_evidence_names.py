@@ -1,6 +1,7 @@
 """An evidence archive names no etcd key, although the run's own files do."""
 
 import json
+import re
 import tarfile
 
 import msgspec
@@ -35,4 +36,4 @@ def test_archive_of_a_rolled_back_restore_names_no_key(shop, requorum, tmp_path)
     assert "shop/new" in requorum("rollback", run, *live.yes, "--discard-writes", 99, code=(0, 3)).out
     requorum("evidence", run, "--save", archive, code=0)
     with tarfile.open(archive) as files:
-        assert [file.name for file in files if b"shop" in files.extractfile(file).read()] == []
+        assert [file.name for file in files if re.search(rb'shop|[ "]/lock', files.extractfile(file).read())] == []

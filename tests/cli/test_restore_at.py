@@ -78,8 +78,9 @@ def refusal(requorum, live, revision, *words):
 def test_serving_cluster_goes_back_in_its_own_history_and_forward_again(shop, requorum):
     live = shop(3)
     assert "nearest reachable revision is 23" in refusal(requorum, live, 24)
-    result = requorum(*at(live, 16), *live.yes, "-o", "json", code=0)
+    result = requorum(*at(live, 16), *live.yes, "-o", "json", code=3)
     report = json.loads(result.out)
+    assert warning_codes(report) == ["leased-keys-revived"]
     assert f"discards 7 writes: {LOST}" in " ".join(result.err.split())
     assert (count(report), report["lost_writes"]["text"]) == ((7, True), LOST)
     assert "hunter2" not in result.out + result.err
@@ -101,7 +102,7 @@ def test_compacted_revision_is_replayed(shop, requorum, base, running):
     compact(live)
     if not running:
         live.kill()
-    report = requorum.json(*at(live, 16, *[live.saved] * (base == "snapshot")), *live.yes)
+    report = requorum.json(*at(live, 16, *[live.saved] * (base == "snapshot")), *live.yes, code=3)
     assert (count(report), report["lost_writes"]["text"]) == ((7, True), LOST)
     assert report["source"].startswith(base)
     assert state(live) == live.seen[16]
@@ -114,7 +115,7 @@ def test_compaction_after_the_question_changes_the_route(shop, requorum):
     put(live, "/late")
     compact(live)
     child.send_signal(signal.SIGCONT)
-    assert "key /late" in " ".join(requorum.end(child, code=0).out.split())
+    assert "key /late" in " ".join(requorum.end(child, code=3).out.split())
     assert state(live) == live.seen[16]
 
 
@@ -180,7 +181,7 @@ def test_writes_that_only_the_wal_has_are_reached_and_described(shop, requorum):
     live.db.write_bytes(live.saved.read_bytes()[:-32])
     assert requorum.json("plan", "-i", live.inventory)["lost_writes"] is None
     assert requorum.json("plan", "-i", live.inventory, "--source", "m1: bare db")["lost_writes"]["identified"] == 10
-    report = requorum.json(*at(live, 16), *live.yes)
+    report = requorum.json(*at(live, 16), *live.yes, code=3)
     assert (count(report), report["lost_writes"]["text"], state(live)) == ((7, True), LOST, live.seen[16])
 
 
@@ -214,7 +215,7 @@ def test_deletion_at_the_compact_revision_is_reached(shop, requorum, version):
 def test_killed_restore_is_resumed(shop, requorum, step):
     live = shop()
     requorum.killed_at("done", step, 1, *at(live, 16), *live.yes)
-    report = requorum.json("resume", requorum.run_name(), *live.yes)
+    report = requorum.json("resume", requorum.run_name(), *live.yes, code=3)
     assert (count(report), report["lost_writes"]["text"], state(live)) == ((7, True), LOST, live.seen[16])
 
 

@@ -494,6 +494,16 @@ def verify(func: F) -> F:
     return click.option("--verify", is_flag=True, help=text)(func)
 
 
+def drop_leased_keys(func: F) -> F:
+    """Add ``--drop-leased-keys``."""
+    return click.option(
+        "--drop-leased-keys",
+        is_flag=True,
+        help="If writes are lost, delete the locks and other leased keys that may go back to a former holder, before "
+        "any client can connect. Kubernetes' keys are kept, and so are keys whose holder is known to be unchanged.",
+    )(func)
+
+
 def seen_revision(func: F) -> F:
     """Add ``--seen-revision`` to a command."""
     return click.option(

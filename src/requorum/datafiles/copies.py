@@ -38,6 +38,7 @@ _READERS = (
     "requorum.survey.readers.data_dir",
     "requorum.survey.readers.wal",
     "requorum.survey.readers.bases",
+    "requorum.survey.readers.leased_keys",
     "requorum.survey.readers.lost_keys",
     "requorum.survey.readers.originals",
     "requorum.survey.readers.since_restore",

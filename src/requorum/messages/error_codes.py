@@ -64,6 +64,7 @@ ERRORS: Mapping[str, str] = {
     "binaries-missing": "No usable etcd binaries are available for a member.",
     "no-python": "A host has no Python. This code is obsolete, because a recovery no longer needs Python on the hosts.",
     "source-differs": "The snapshot built for the recovery lacks key-value records that exist on other members' disks.",
+    "drop-needs-rebuild": "Leased keys can be dropped only in a rebuild, but the members would start as is.",
     "plan-weaker": "The disks were read again, and the predicted outcome is now worse than in the recovery plan.",
     "plan-outdated": "The cluster has changed since the plan was made.",
     "cluster-id-changed": "The cluster ID on the disks has changed since the plan was made.",

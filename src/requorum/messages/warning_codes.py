@@ -18,6 +18,7 @@ WARNINGS: Mapping[str, str] = {
     "source-differs": "The chosen recovery source lacks key-value records that exist on other disks.",
     "set-aside-data-incomplete": "Undoing the rollback may not have restored every write.",
     "backup-lacks-v2-keys": "The cluster has, or may have, keys in the v2 API, which no backup includes.",
+    "leased-keys-revived": "Locks or other leased keys may go back to clients that no longer held them.",
     "v2-keys-dropped": "Keys in etcd's v2 store are not copied to the rebuilt cluster.",
     "revision-not-bumped": (
         "An earlier release planned this run without a revision bump, so Kubernetes components must be restarted to "

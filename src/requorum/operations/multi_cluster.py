@@ -28,17 +28,19 @@ def recover_all(
     powered_off: Sequence[str] = (),
     without: Sequence[str] = (),
     tell: Callable[[str], object] = str,
+    drop_leased_keys: bool = False,
 ) -> Iterator[Recovery]:
     """Recover each cluster in ``worlds`` in turn and yield its report. Clusters that are serving are skipped.
 
     - ``powered_off``: hosts or members that are known to be powered off
     - ``without``: members to leave unchanged; their disks are still read for the verdict
     - ``tell``: receives a message for each skipped cluster
+    - ``drop_leased_keys``: delete the leased keys that may go back to a former holder, before clients can connect
 
     Raises Refused, before stopping anything, if all clusters are serving or any cluster's recovery is refused during
     planning. Raises StoppedMidway if a step fails after a change.
     """
-    recovered = _recover_each(worlds, operator, powered_off, without, tell)
+    recovered = _recover_each(worlds, operator, powered_off, without, tell, drop_leased_keys)
     yield from after_recovery.run_and_report_all(
         recovered, worlds[0].where if worlds else HostSelection(), operator, worlds
     )
@@ -50,12 +52,16 @@ def _recover_each(
     powered_off: Sequence[str],
     without: Sequence[str],
     notify: Callable[[str], object],
+    drop_leased_keys: bool,
 ) -> Iterator[Recovery]:
     operator.gate_presence()
     planned = []
     for access in clusters:
         try:
-            planned.append((plans.plan_recovery(access, powered_off=powered_off, without=without), access))
+            made = plans.plan_recovery(
+                access, powered_off=powered_off, without=without, drop_leased_keys=drop_leased_keys
+            )
+            planned.append((made, access))
         except NothingToRecover as err:
             notify(f"{access.inventory.cluster}: {err.message}")
         except RequorumError as err:

@@ -25,7 +25,16 @@ from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.support import expected_encryption, unused_snapshots
 from requorum.operations.support.blockers import Blockers
-from requorum.procedures import gates, key_files, names, obstacles, recover, repaired_survey, stored_backups
+from requorum.procedures import (
+    gates,
+    key_files,
+    leased_keys,
+    names,
+    obstacles,
+    recover,
+    repaired_survey,
+    stored_backups,
+)
 from requorum.procedures import repairs as host_repairs
 from requorum.procedures.choices import Choices
 from requorum.procedures.gates import NothingToRecover
@@ -37,7 +46,7 @@ from requorum.run.engine import runbook
 from requorum.run.hooks import journal
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import resurvey
-from requorum.run.support import disk_probe, lost_writes
+from requorum.run.support import disk_probe, lease_check, lost_writes
 from requorum.shell.shellwords import quote
 from requorum.survey.member import status
 from requorum.survey.snapshots.disks import Disks
@@ -68,6 +77,7 @@ def plan_recovery(
     seen_revision: int = 0,
     renew_certificates: bool = False,
     change_address: Sequence[str] = (),
+    drop_leased_keys: bool = False,
 ) -> PlanReport:
     """Survey the cluster in full and return a recovery plan, without changing anything.
 
@@ -78,6 +88,7 @@ def plan_recovery(
     - ``seen_revision``: a revision that the cluster is known to have served, or 0
     - ``renew_certificates``: whether to renew the certificates of kubeadm hosts
     - ``change_address``: the kubeadm hosts whose address has changed, each as ``HOST=NEW_IP``
+    - ``drop_leased_keys``: delete the leased keys that may go back to a former holder, before clients can connect
 
     Raises Refused if a recovery is unnecessary or unsafe, NoSource if no data is usable, Unreachable if no host
     responds, and UsageError for an unknown name.
@@ -94,6 +105,7 @@ def plan_recovery(
             renew_certificates=renew_certificates,
             change_address=change_address,
             snapshots=snapshots,
+            drop_leased_keys=drop_leased_keys,
         )
     except Refused:
         if not source or gates.members_with_leader(survey):
@@ -142,6 +154,7 @@ def plan_from_verdict(
     renew_certificates: bool = False,
     change_address: Sequence[str] = (),
     snapshots: Sequence[str] = (),
+    drop_leased_keys: bool = False,
 ) -> PlanReport:
     """Plan a recovery from ``judged``, which must hold a current, full survey and its verdict.
 
@@ -151,7 +164,9 @@ def plan_from_verdict(
     off = expand_powered_off(world, judged.survey, powered_off)
     require_powered_off(world, judged.survey, off)
     search = recovery_stores.search_for(world.inventory, world.where.stores)
-    choices = Choices(source=source, powered_off=(*powered_off,), without=(*without,))
+    choices = Choices(
+        source=source, powered_off=(*powered_off,), without=(*without,), drop_leased_keys=drop_leased_keys
+    )
     choices = replace(choices, renew_certificates=renew_certificates, change_address=(*change_address,))
     choices = replace(choices, snapshots=(*snapshots,), seen_revision=judged.survey.seen_revision)
     actual = judged
@@ -184,9 +199,12 @@ def plan_from_verdict(
         raise
     plan = add_warnings(key_files.add_to(plan, repairs.files), *repairs.problems)
     plan = host_repairs.add_to(plan, found.repair, found.warnings)
+    if drop_leased_keys:
+        plan = leased_keys.with_drop(plan)
     if judged.survey.stores.searched:
         files_of(world.connections).stores(search.stores)  # the survey may have used other connections
     planned = complete(world, judged, replace(plan, stores=search if judged.survey.stores.searched else None))
+    leased_keys.require_droppable(planned.plan, judged.verdict, choices)
     if (renew_certificates or change_address) and not found.repair:
         planned = replace(planned, notes=(*planned.notes, "note: no host needs the repair"))
     if not found.repair:
@@ -249,6 +267,7 @@ def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> Plan
     plan = journal.with_hooks(plan, world.inventory)
     disk_probe.require_space(plan, judged.survey)
     plan = lost_writes.add_to(plan, judged.survey, files_of(world.connections))
+    plan = lease_check.add_to(plan, judged.survey, judged.verdict, files_of(world.connections))
     urls = ", ".join(store.url for store in world.inventory.backups.stores)
     notes: tuple[str, ...] = (
         (f"note: after the run, the cluster is backed up to {urls}",) if plan.source and urls else ()

@@ -24,7 +24,7 @@ from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.operations.support import restore_run, run_hosts, unused_snapshots
 from requorum.operations.support.blockers import Blockers
-from requorum.procedures import repaired_survey
+from requorum.procedures import leased_keys, repaired_survey
 from requorum.procedures.model import Plan
 from requorum.procedures.names import from_plan
 from requorum.procedures.regressions import find_regressions
@@ -43,6 +43,7 @@ from requorum.run.steps import hand_back
 from requorum.run.steps.common import finish_snapshot, pin_images, put_back_keys, resurvey, start_services
 from requorum.run.steps.repair import update_cluster
 from requorum.run.steps.replace import rejoin
+from requorum.run.steps.restore import drop_leased_keys as drop_step
 from requorum.run.steps.restore import stage
 from requorum.run.support import disk_probe, live_guard, member_api
 from requorum.run.support.context import Context
@@ -80,6 +81,7 @@ def recover(
     seen_revision: int = 0,
     renew_certificates: bool = False,
     change_address: Sequence[str] = (),
+    drop_leased_keys: bool = False,
 ) -> Recovery:
     """Survey the cluster, plan and execute its recovery, and run the after-recovery hooks.
 
@@ -97,6 +99,7 @@ def recover(
         seen_revision=seen_revision,
         renew_certificates=renew_certificates,
         change_address=change_address,
+        drop_leased_keys=drop_leased_keys,
     )
     (report,) = after_recovery.run_and_report_all([start_run(planned, world, operator)], world.where, operator, [world])
     if snapshots and planned.plan.source and report.source != planned.plan.source.id:  # changed after fencing
@@ -117,6 +120,9 @@ def start_run(planned: PlanReport, world: ClusterAccess, operator: Operator, *, 
     operator.show(planned)
     for note in planned.notes:
         world.where.tell(note)
+    if operator.yes and not planned.plan.restore:  # no prompt will say this
+        for line in leased_keys.prompt_lines(planned.plan):
+            world.where.tell(line)
     operator.gate_name(planned.plan.cluster)
     confirm_outage(planned.plan, world.connections, world.programs, operator)
     return _require_report(
@@ -183,6 +189,8 @@ def recover_saved(plan: Plan, at: HostSelection, operator: Operator) -> Recovery
             files_of(connections).trust(store.signing)
         _require_plan_current(plan, connections, binaries, operator)
         access.warn_if_missing(plan, connections, at.tell)
+        for line in leased_keys.prompt_lines(plan):
+            at.tell(line)
         confirm_outage(plan, connections, binaries, operator)
         report = _require_report(execute_run(_create_journal(plan, connections), binaries, operator, fresh=True))
     return after_recovery.run_and_report(report, at, operator)
@@ -468,6 +476,8 @@ def build_report(journal: Journal, verification: Proof) -> Recovery:
         predicted_lost_max=plan.loss_at_most if plan.loss_at_most >= 0 else None,
         rolled_back_writes=plan.rolled_back_writes,
         lost_writes=plan.lost_writes,
+        leased_keys=replace(plan.leased_keys, holders=()) if plan.leased_keys else None,
+        leased_keys_dropped=drop_step.dropped_in(journal).keys,
         since=plan.since,
         bump=plan.bump,
         removed=plan.lost,
@@ -490,7 +500,7 @@ def build_report(journal: Journal, verification: Proof) -> Recovery:
             or (member.role == "leave fenced" and (not member.rejoins or member.name in failed))
         ),
     )
-    warnings = [*reasons_of(plan), *_unrecovered_warnings(journal), *reasons_of(verification)]
+    warnings = [*leased_keys.final_warnings(plan), *_unrecovered_warnings(journal), *reasons_of(verification)]
     if verification.refuses_writes:
         warnings.append(Reason(code="alarm-active", text=verification.refuses_writes))
     warnings += [*service_warnings(journal), *pin_images.warnings(journal), *hand_back.warnings(journal)]

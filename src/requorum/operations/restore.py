@@ -31,7 +31,7 @@ from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.objects import kept
 from requorum.operations.operator import Operator
-from requorum.procedures import key_files
+from requorum.procedures import key_files, leased_keys
 from requorum.procedures import restore as procedure
 from requorum.procedures.model import Plan
 from requorum.proof import access
@@ -62,6 +62,7 @@ class _Request:
     seen_revision: int
     from_other_cluster: bool
     replace_keys: bool
+    drop_leased_keys: bool
 
 
 def restore(
@@ -76,6 +77,7 @@ def restore(
     from_other_cluster: bool = False,
     replace_keys: bool = False,
     at_time: float | None = None,
+    drop_leased_keys: bool = False,
 ) -> Recovery:
     """Replace the cluster's data with exactly that of ``snapshot`` or revision ``at``, and run the after-recovery hooks.
 
@@ -93,12 +95,13 @@ def restore(
         from_other_cluster=from_other_cluster,
         replace_keys=replace_keys,
         at_time=at_time,
+        drop_leased_keys=drop_leased_keys,
     )
     if operator.yes:
         point = str(at or "") if at_time is None else datetime.fromtimestamp(at_time, UTC).isoformat()
         restore_backup.require_latest_known(snapshot, planned, point)
     if operator.yes or not operator.attended:  # no prompt will say this
-        for line in procedure.statement(planned.plan).split("\n"):
+        for line in (*procedure.statement(planned.plan).split("\n"), *leased_keys.prompt_lines(planned.plan)):
             world.where.tell(line)
     try:
         operator.gate_presence()
@@ -122,6 +125,7 @@ def plan_restore(
     from_other_cluster: bool = False,
     replace_keys: bool = False,
     at_time: float | None = None,
+    drop_leased_keys: bool = False,
 ) -> PlanReport:
     """Verify a snapshot, survey the cluster, and return the plan of a restore, without changing anything.
 
@@ -136,11 +140,14 @@ def plan_restore(
       ``NAME/ID`` does too
     - ``replace_keys``: also replace the hosts' CAs and keys where they differ from the stored backup's, or else
       from the newest backup's
+    - ``drop_leased_keys``: delete the leased keys that may go back to a former holder, before clients can connect
 
     Raises UsageError if ``snapshot`` names several files, NoSource if it is damaged, and Refused if a safety check
     fails or ``at`` is out of reach.
     """
-    request = _Request(snapshot, powered_off, without, seen_revision, from_other_cluster, replace_keys)
+    request = _Request(
+        snapshot, powered_off, without, seen_revision, from_other_cluster, replace_keys, drop_leased_keys
+    )
     if at_time is not None:
         return _plan_at_time(world, request, at_time)
     return _plan(world, request, snapshot, None, at)
@@ -191,6 +198,8 @@ def _plan(
     plan = _with_key_repairs(plan, repairs, search, replace_keys=replace_keys)
     if stored:
         plan = add_warnings(replace(plan, stores=search), *stored.caveats, *archive_warnings)
+    if request.drop_leased_keys:
+        plan = leased_keys.with_drop(plan)
     return plans.complete(world, judged, access.check_for_recovery(plan, judged.survey, world.connections))
 
 

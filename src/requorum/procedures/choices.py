@@ -14,6 +14,7 @@ class Choices:
     seen_revision: int = 0
     renew_certificates: bool = False
     change_address: tuple[str, ...] = ()
+    drop_leased_keys: bool = False
 
     @property
     def args(self) -> tuple[str, ...]:
@@ -27,12 +28,13 @@ class Choices:
             "--change-address": self.change_address,
         }
         words = (word for flag, values in options.items() for value in values if value for word in (flag, value))
-        return (*words, *(["--renew-certificates"] if self.renew_certificates else []))
+        flags = {"--renew-certificates": self.renew_certificates, "--drop-leased-keys": self.drop_leased_keys}
+        return (*words, *(flag for flag, given in flags.items() if given))
 
     @property
     def for_survey(self) -> "Choices":
         """The choices without the decisions that only a plan takes."""
-        return replace(self, source="", without=(), renew_certificates=False, change_address=())
+        return replace(self, source="", without=(), renew_certificates=False, change_address=(), drop_leased_keys=False)
 
 
 NO_CHOICES = Choices()

@@ -7,7 +7,7 @@ resumed run uses them too.
 
 from dataclasses import dataclass, replace
 
-from requorum.history.losses.model import LostWrites
+from requorum.history.losses.model import LeasedKeys, LostWrites
 from requorum.messages.reasons import Reason, merged, reasons_of, with_warnings
 from requorum.messages.warning_codes import WarningCode
 from requorum.procedures import outlines
@@ -84,6 +84,7 @@ class Decision:
     highest: tuple[str, ...] = ()
     restore: Restore | None = None
     lost_writes: LostWrites | None = None
+    leased_keys: LeasedKeys | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -135,6 +136,7 @@ def make_decision(
         named=current.named,
         restore=current.restore,
         lost_writes=current.lost_writes,
+        leased_keys=current.leased_keys,
         weaker=weaker,
         witnesses=witnesses,
     )
@@ -183,6 +185,7 @@ def apply_decision(approved: Plan, decided: Decision) -> Plan:
         named=decided.named,
         restore=decided.restore,
         lost_writes=decided.lost_writes,
+        leased_keys=decided.leased_keys,
     )
     plan = with_warnings(plan, reasons_of(decided))
     return replace(plan, phases=_updated_phases(approved, plan))

@@ -14,7 +14,7 @@ from requorum.evidence.model import HERE, Address, Binaries, ControlPod, Deploym
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.evidence.store_search import StoreSearch
 from requorum.evidence.stores import MissedBackup
-from requorum.history.losses.model import LostWrites
+from requorum.history.losses.model import LeasedKeys, LostWrites
 from requorum.history.rewind.route import Rewind
 from requorum.messages.reasons import Reason
 from requorum.messages.suggestion import Suggestion, suggest
@@ -34,6 +34,7 @@ StepKind = Literal[
     "build source",
     "restore beside",
     "ship",
+    "drop leased keys",
     "preflight",
     "the operator's word",
     "set aside",
@@ -298,6 +299,8 @@ class Plan:
     key_files: tuple[KeyFile, ...] = ()  # the certificates and keys that the run puts back from stored backups
     ignored_checks: tuple[str, ...] = ()  # the start checks that the operator has overridden
     repairs: Repair = NO_REPAIR  # the certificates that the run renews, and the addresses that it changes
+    leased_keys: LeasedKeys | None = None  # the locks and other leased keys, if the plan may lose writes
+    drop_leased_keys: bool = False  # whether a rebuild deletes those that may go back to a former holder
 
     @property
     def stops_live_cluster(self) -> bool:
@@ -312,12 +315,13 @@ class Plan:
     @property
     def fresh_start(self) -> Suggestion:
         """The command that plans this recovery or restore again."""
+        drop = ("--drop-leased-keys",) if self.drop_leased_keys else ()
         if self.restore is None:
-            return suggest("recover", *self.repairs.args)
+            return suggest("recover", *self.repairs.args, *drop)
         at = ("--at", str(self.restore.at.revision)) if self.restore.at else ()
         other = ("--from-other-cluster",) if self.restore.from_other_cluster else ()
         keys = ("--replace-keys",) if self.restore.replace_keys else ()
-        return suggest("restore", *filter(None, [self.restore.snapshot]), *at, *other, *keys)
+        return suggest("restore", *filter(None, [self.restore.snapshot]), *at, *other, *keys, *drop)
 
     @property
     def switches(self) -> bool:

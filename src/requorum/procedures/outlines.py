@@ -50,6 +50,10 @@ def _once_if_repaired(plan: Plan) -> tuple[None, ...]:
     return (None,) if plan.repairs and any(host.pods for host in plan.hosts) else ()
 
 
+def _once_if_dropping(plan: Plan) -> tuple[None, ...]:
+    return (None,) if plan.drop_leased_keys else ()
+
+
 def all_members(plan: Plan) -> tuple[PlanMember, ...]:
     """Select every member of the plan."""
     return plan.members
@@ -153,6 +157,7 @@ REBUILD: Outline = [
     ("build the recovery snapshot and test it in a temporary etcd", "build source", _builder),
     ("stage a new data dir next to each member's old data", "restore beside", _started_members),
     ("copy the restored db to the other members", "ship", _once_if_several_members),
+    ("drop the leased keys that would go back to a former holder", "drop leased keys", _once_if_dropping),
     ("run preflight checks", "preflight", _started_members),
     ("get final confirmation (no data has been moved yet)", "the operator's word", None),
     ("set the old data aside", "set aside", _started_members),

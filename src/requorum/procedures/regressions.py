@@ -10,6 +10,7 @@ from requorum.evidence.lineage import Lineage
 from requorum.messages.phrases import format_count
 from requorum.messages.reasons import reasons_of, with_warnings
 from requorum.messages.warning_codes import WarningCode
+from requorum.procedures import leased_keys
 from requorum.procedures.model import Plan
 from requorum.verdict.explain.rolled_back import format_writes
 from requorum.verdict.explain.text import format_since, loss_text
@@ -25,6 +26,7 @@ _COMPARED_ELSEWHERE: tuple[WarningCode, ...] = (
     "wal-archive-gap",
     "backup-other-cluster",
     "restart-loop",
+    "leased-keys-revived",
 )
 """Warning codes to ignore when comparing two plans, because other comparisons already report the same problems."""
 
@@ -38,6 +40,7 @@ def find_regressions(approved: Plan, current: Plan) -> tuple[str, ...]:
             *_compare_loss(approved, current),
             *_compare_lineage(approved.restore.lineage, current.restore.lineage),
             *_compare_members(approved, current),
+            *leased_keys.regressions(approved, current),
         )
     if approved.named and approved.source and approved.source.salvage and approved.without_python:
         current = _without_expected_damage(current)
@@ -49,6 +52,7 @@ def find_regressions(approved: Plan, current: Plan) -> tuple[str, ...]:
         *_compare_proof(approved, current),
         *_compare_bump(approved, current),
         *_compare_members(approved, current),
+        *leased_keys.regressions(approved, current),
         *_new_warnings(approved, current),
         *_new_dangers(approved, current),
     )

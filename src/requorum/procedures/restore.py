@@ -271,8 +271,9 @@ def statement(plan: Plan) -> str:
             f"{plan.cluster} will go back to revision {revision}, using {origin}.",
             *([f"Only {describe_kept_until(restore.at.kept_until)}."] if restore.at.kept_until else []),
             f"etcd's users and roles, and whether authentication is enabled, {_USERS[restore.at.users]}.",
-            "Keys whose lease has ended since will come back, and expire unless a client renews it.",
         ]
+        if not plan.drop_leased_keys:
+            lines.append("Keys whose lease has ended since will come back, and expire unless a client renews it.")
     if restore.counted_to and plan.lost_writes:
         lines += [
             f"Up to revision {restore.counted_to}, the restore discards {writes}{suffix(plan.lost_writes)}{caveat}.",

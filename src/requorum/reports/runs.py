@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from requorum.errors import Locked, Refused, RequorumError, UsageError
-from requorum.history.losses.model import LostWrites
+from requorum.history.losses.model import LeasedKeys, LostWrites
 from requorum.history.rewind.route import Rewind
 from requorum.messages.error_codes import ErrorCode
 from requorum.messages.hint import KeepsCommands
@@ -86,6 +86,8 @@ class Recovery:
     - ``since``: the bootstrap or restore from which ``predicted_lost_max`` is counted, if the disks began with one
     - ``backup``: the backup that followed a rebuild or a restore, if the inventory has stores
     - ``keys_put_back``: the certificates and keys that came from a stored backup
+    - ``leased_keys``: the leased keys that could go back to a former holder, if the run may have lost writes
+    - ``leased_keys_dropped``: the number of those keys that the run deleted
     - ``next``: the commands that complete the run. The command line fills it in.
     """
 
@@ -111,6 +113,8 @@ class Recovery:
     lost_writes: LostWrites | None = None
     backup: BackupCreate | None = None
     keys_put_back: tuple[Location, ...] = ()
+    leased_keys: LeasedKeys | None = None
+    leased_keys_dropped: int = 0
     next: tuple[Suggestion, ...] = ()
 
     @property

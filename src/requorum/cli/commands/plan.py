@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 @options.powered_off
 @options.without()
 @options.seen_revision
+@options.drop_leased_keys
 @repair_options.renew_certificates
 @repair_options.change_address
 @click.option(
@@ -38,6 +39,7 @@ def plan(
     powered_off: tuple[str, ...],
     without: tuple[str, ...],
     seen_revision: int,
+    drop_leased_keys: bool,
     renew_certificates: bool,
     change_address: tuple[str, ...],
     save: Path | None,
@@ -66,6 +68,7 @@ def plan(
             powered_off=powered_off,
             without=without,
             seen_revision=seen_revision,
+            drop_leased_keys=drop_leased_keys,
             renew_certificates=renew_certificates,
             change_address=change_address,
         )
@@ -78,6 +81,7 @@ def plan(
         without=without,
         snapshots=snapshots,
         seen_revision=seen_revision,
+        drop_leased_keys=drop_leased_keys,
         renew_certificates=renew_certificates,
         change_address=change_address,
     )

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 @options.powered_off
 @options.without()
 @options.seen_revision
+@options.drop_leased_keys
 @repair_options.renew_certificates
 @repair_options.change_address
 @options.explain
@@ -45,6 +46,7 @@ def recover(
     powered_off: tuple[str, ...],
     without: tuple[str, ...],
     seen_revision: int,
+    drop_leased_keys: bool,
     renew_certificates: bool,
     change_address: tuple[str, ...],
     explain: bool,
@@ -74,6 +76,11 @@ def recover(
         raise UsageError(
             "--plan cannot be combined with --snapshot, --source, --powered-off, --without or --seen-revision"
         )
+    if plan_path is not None and drop_leased_keys:
+        raise UsageError(
+            "--plan cannot be combined with --drop-leased-keys, because the plan records that choice",
+            hint="run `requorum plan --drop-leased-keys --save FILE` to make a new plan",
+        )
     if where.cluster == hosts.ALL and (snapshots or source or seen_revision):
         raise UsageError(
             "--cluster all cannot be combined with --source, --snapshot or --seen-revision, which apply to a "
@@ -95,7 +102,12 @@ def recover(
             return render_run.report_recovery(operation.recover_saved(plan.load(plan_path), where, operator), output)
         if where.cluster == hosts.ALL:
             reports = multi_cluster.recover_all(
-                clusters, operator, powered_off=powered_off, without=without, tell=where.tell
+                clusters,
+                operator,
+                powered_off=powered_off,
+                without=without,
+                tell=where.tell,
+                drop_leased_keys=drop_leased_keys,
             )
             return max([render_run.report_recovery(recovery, output) for recovery in reports])
         (access,) = clusters
@@ -107,6 +119,7 @@ def recover(
             powered_off=powered_off,
             without=without,
             seen_revision=seen_revision,
+            drop_leased_keys=drop_leased_keys,
             renew_certificates=renew_certificates,
             change_address=change_address,
         )

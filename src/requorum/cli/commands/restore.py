@@ -44,6 +44,7 @@ if TYPE_CHECKING:
 @options.powered_off
 @options.without()
 @options.seen_revision
+@options.drop_leased_keys
 @click.option("--dry-run", is_flag=True, help="Print the plan, including all its commands, but do not change anything.")
 @options.explain
 @cli_confirm.options
@@ -57,6 +58,7 @@ def restore(
     powered_off: tuple[str, ...],
     without: tuple[str, ...],
     seen_revision: int,
+    drop_leased_keys: bool,
     dry_run: bool,
     explain: bool,
     yes: bool,
@@ -108,6 +110,7 @@ def restore(
                 powered_off=powered_off,
                 without=without,
                 seen_revision=seen_revision,
+                drop_leased_keys=drop_leased_keys,
                 at=revision,
                 at_time=time,
                 from_other_cluster=from_other_cluster,
@@ -120,6 +123,7 @@ def restore(
             powered_off=powered_off,
             without=without,
             seen_revision=seen_revision,
+            drop_leased_keys=drop_leased_keys,
             at=revision,
             at_time=time,
             from_other_cluster=from_other_cluster,

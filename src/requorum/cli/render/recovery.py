@@ -13,7 +13,7 @@ from requorum.history.losses.model import suffix
 from requorum.messages.long_lists import grouped_warnings
 from requorum.messages.phrases import format_count, join_names
 from requorum.messages.reasons import reasons_of
-from requorum.procedures import discarded, key_files, repairs, restore
+from requorum.procedures import discarded, key_files, leased_keys, repairs, restore
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import QUOTA_NOTE
 from requorum.reports.plan import PlanReport
@@ -59,6 +59,7 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
                     source=plan.source.id if plan.named and plan.source else "",
                 ),
                 *plan.repairs.args,
+                *(["--drop-leased-keys"] if plan.drop_leased_keys else []),
             )
         )
         screen.print(
@@ -105,9 +106,9 @@ def phase_lines(plan: Plan) -> Iterator[str]:
 
 
 def plan_notes(plan: Plan) -> list[str]:
-    """Return the notes about a full db, the copies that the run makes, the keys that it puts back, and its repairs."""
+    """Return the notes about a full db, the copies that the run makes, its key files, repairs and leased keys."""
     notes = (QUOTA_NOTE if plan.full else "", mirrors.note(plan), *key_files.notes(plan), *repairs.notes(plan))
-    return [note for note in notes if note]
+    return [note for note in (*notes, *leased_keys.notes(plan)) if note]
 
 
 def _print_notes(plan: Plan) -> None:
@@ -145,6 +146,12 @@ def _print_recovery(report: Recovery, *, wide: bool) -> None:
         hosts = join_names(dict.fromkeys(file.host for file in keys))
         console.print_lines(
             f"put back {format_count(len(keys), 'certificate or key', 'certificates and keys')} on {hosts}"
+        )
+    if report.leased_keys_dropped:
+        console.print_lines(f"dropped {format_count(report.leased_keys_dropped, 'leased key')}")
+    elif report.leased_keys and not report.leased_keys.read:
+        console.print_lines(
+            "note: the leased keys could not be listed; check the locks of clients other than Kubernetes"
         )
     if report.lost_writes and not report.restore:
         console.print_lines(f"discarded writes: {report.lost_writes.text}")

@@ -1,6 +1,7 @@
 """The description of a loss, as it appears in plans and reports."""
 
 from dataclasses import dataclass
+from typing import Literal
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +42,31 @@ class LostWrites:
     kinds: tuple[LostKind, ...]
     objects: tuple[LostObject, ...]
     truncated: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LeasedKey:
+    """A leased key, and what going back does to it. That is unknown if the cluster's latest data cannot be compared."""
+
+    key: str
+    change: Literal["changes-holder", "returns", "unknown"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LeasedKeys:
+    """The keys that clients other than Kubernetes have on leases, in the data that a plan goes back to.
+
+    - ``read``: whether that data could be read. If not, the numbers mean nothing.
+    - ``affected``: how many of the ``total`` may go back to a former holder. ``keys`` lists at most 200 of them.
+    - ``holders``: digests of the leased keys in the cluster's latest data, which the run must not drop. They are set
+      only after fencing, in a run that drops keys.
+    """
+
+    read: bool = True
+    total: int = 0
+    affected: int = 0
+    keys: tuple[LeasedKey, ...] = ()
+    holders: tuple[str, ...] = ()
 
 
 def suffix(lost: LostWrites | None) -> str:

@@ -84,13 +84,14 @@ def summarize(certain: Touched, undecided: Touched, at_most: int, *, exact: bool
     )
 
 
-def _printable(key: bytes) -> str:
+def printable(key: bytes) -> str:
+    """Return a key as bounded text that is safe to show in a message."""
     text = key[:MAX_KEY_BYTES].decode(errors="backslashreplace")
     return text if text.isprintable() and "`" not in text else repr(key[:MAX_KEY_BYTES])[2:-1].replace("`", r"\x60")
 
 
 def _identify(key: bytes) -> tuple[str, str, str]:
-    text = _printable(key)
+    text = printable(key)
     name = keys.parse(text.encode())
     return (name.kind, name.namespace, name.name) if name else ("", "", text)
 

@@ -5,6 +5,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from requorum.procedures import leased_keys
 from requorum.verdict.explain.salvage import KEY_LIST
 
 _REMOVED = "(key names removed)"
@@ -19,6 +20,8 @@ def remove(contents: Mapping[str, bytes]) -> dict[str, bytes]:
         if fields.keys() >= {"text", "identified", "objects"}:  # LostWrites
             descriptions.add(str(fields["text"]))
             return {**fields, "objects": []}
+        if fields.keys() >= {"affected", "keys", "holders"}:  # LeasedKeys
+            return {**fields, "keys": [], "holders": []}
         return {**fields, "names": []} if fields.keys() == {"count", "names"} else fields  # KeySample
 
     def clear_document(raw: bytes) -> bytes:
@@ -32,7 +35,8 @@ def remove(contents: Mapping[str, bytes]) -> dict[str, bytes]:
         text = original = json.loads(match[0])
         for description in sorted(filter(None, descriptions), key=len, reverse=True):
             text = text.replace(description, _REMOVED)
-        text = KEY_LIST.sub(rf"\1{_REMOVED}", text)
+        for key_list in (KEY_LIST, leased_keys.KEY_LIST):
+            text = key_list.sub(rf"\1{_REMOVED}", text)
         return match[0] if text == original else json.dumps(text).encode()
 
     cleared_files = {

@@ -13,7 +13,7 @@ from requorum.run.history import data_extent
 from requorum.run.history.data_extent import DataExtent
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import verify
-from requorum.run.steps.restore import build_snapshot
+from requorum.run.steps.restore import build_snapshot, drop_leased_keys
 from requorum.run.support import lost_writes
 from requorum.run.support.context import Context
 from requorum.survey.readers import data_dir
@@ -74,7 +74,9 @@ def first_revision(context: Context) -> int:
     if not may_have_served(context) or (proof and proof.revision == plan.least_revision):
         return plan.least_revision
     if plan.kind == "rebuild":
-        return min(_restored_revision(context), proof.revision) if proof else _restored_revision(context)
+        # No client made the writes that drop leased keys.
+        first = _restored_revision(context) + drop_leased_keys.dropped_in(context.journal).revisions
+        return min(first, proof.revision) if proof else first
     if proof is None:
         return plan.least_revision
     copies = data_extent.read_kept(context, "copy", data_extent.reachable_members(context))

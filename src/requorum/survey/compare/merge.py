@@ -115,7 +115,7 @@ def has_archived(slices: Iterable[WalSlice]) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class _Refetched:
+class Refetched:
     """Entries that are fetched again for each iteration."""
 
     slices: Sequence[WalSlice]
@@ -150,7 +150,7 @@ def _simulate_replay(plan: MergePlan, locate_wal: WalLocator, open_path: OpenPat
         if not host.has_python:
             return None
         if base and isinstance(host, UnpackedConnection) and has_archived(plan.slices):
-            entries, last = _Refetched(plan.slices, locate_wal), (plan.to_term, plan.to_index)
+            entries, last = Refetched(plan.slices, locate_wal), (plan.to_term, plan.to_index)
             return data_dir.replay_onto(
                 host.local_path(base.db.path), entries, plan.from_index, last, plan.restore_bump
             )

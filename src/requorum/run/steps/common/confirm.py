@@ -6,7 +6,7 @@ from requorum.errors import StoppedMidway
 from requorum.evidence.revision_bumps import format_max_writes
 from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
-from requorum.procedures import discarded, restore
+from requorum.procedures import discarded, leased_keys, restore
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import QUOTA_NOTE
 from requorum.run.steps.common import pin_images
@@ -61,6 +61,8 @@ def _already_confirmed(context: Context) -> bool:
     agreed, decision = context.journal.agreed.restore, context.journal.decision
     if not (context.fresh and agreed and decision and decision.restore):
         return False
+    if leased_keys.warnings(context.plan) and not leased_keys.warnings(context.journal.agreed):
+        return False
     return not decision.weaker and (decision.restore.discarded.known or not agreed.discarded.known)
 
 
@@ -85,6 +87,7 @@ def prompt_text(context: Context) -> str:
         _regressions_note(context)
         + (f"{QUOTA_NOTE[0].upper()}{QUOTA_NOTE[1:]}.\n" if plan.full else "")
         + _local_copies_note(plan)
+        + "".join(f"{line}\n" for line in leased_keys.prompt_lines(plan))
     )
     if plan.restore:
         return f"{preamble}All checks are complete.\n{restore.statement(plan)}"

@@ -33,7 +33,7 @@ from requorum.procedures.regressions import find_regressions
 from requorum.procedures.skip_host import skip_hosts
 from requorum.run.state import own_restores
 from requorum.run.steps.restore import build_snapshot
-from requorum.run.support import lost_writes, mirrors, rewind
+from requorum.run.support import lease_check, lost_writes, mirrors, rewind
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
 from requorum.shell.shellwords import Line, comment, line, repeated
@@ -116,6 +116,7 @@ def do(context: Context, _: None) -> ResurveyResult:
             hint=hint,
         ) from err
     current = lost_writes.add_to(current, survey, files, agreed)
+    current = lease_check.add_to(current, survey, verdict, files, agreed)
     regressions = find_regressions(agreed, current)
     decision = effective_plan.make_decision(agreed, current, regressions, reference_members(verdict))
     if missing_binaries := effective_plan.members_without_binaries(
@@ -271,7 +272,7 @@ def replan(
             named=agreed.named and keep_source,
             holding_run_id=holding_run(member.deployment for member in agreed.members),
         )
-    current = key_files.add_to(current, agreed.key_files)
+    current = key_files.add_to(replace(current, drop_leased_keys=agreed.drop_leased_keys), agreed.key_files)
     original_warnings = {
         reason.key: reason for reason in reasons_of(agreed) if reason.code in ("member-off", "member-dropped")
     }

@@ -9,6 +9,7 @@ from requorum.procedures.model import Plan
 from requorum.procedures.recover import seen_revision_warning
 from requorum.proof import kubernetes, limited, prove
 from requorum.proof.prove import Proof
+from requorum.run.steps.restore import drop_leased_keys
 from requorum.run.support import member_api, nospace
 from requorum.run.support.context import Context
 from requorum.run.support.manual_commands import etcdctl_argv
@@ -71,14 +72,16 @@ def do(context: Context, _: None) -> Proof:
     rejoining = [member.rejoins for member in context.plan.members if member.rejoins]
     first_result = STEP.result_in(context.journal)
     quiet = context.plan.kind != "replace member" and first_result is None
+    own_writes = drop_leased_keys.dropped_in(context.journal).revisions
+    min_revision = context.min_revision + own_writes
     try:
         proof = prove.verify_cluster(
-            context.clients(), context.min_revision, context.down_reason, quiet=quiet, joining_later=rejoining
+            context.clients(), min_revision, context.down_reason, quiet=quiet, joining_later=rejoining
         )
     except Denied as err:
         if context.plan.kind == "replace member":
             raise
-        proof = limited.verify(context.clients(), context.min_revision, err)
+        proof = limited.verify(context.clients(), min_revision, err)
     except prove.DataMismatch as err:
         if context.plan.kind != "replace member":
             raise
@@ -88,12 +91,12 @@ def do(context: Context, _: None) -> Proof:
         return first_result
     quota_warnings = nospace.clear_alarm(context, context.clients(), proof) if proof.hash else ()
     if quota_warnings:
-        proof = prove.compare(context.clients(), context.min_revision, quiet=quiet, joining_later=rejoining)
+        proof = prove.compare(context.clients(), min_revision, quiet=quiet, joining_later=rejoining)
     if context.plan.kind != "replace member" and proof.hash:
         proof = replace(proof, notes=(*proof.notes, *kubernetes.kubernetes_notes(context.clients()[0])))
     proof = add_warnings(proof, *url_warnings, *quota_warnings)
     plan = context.plan
-    reached = proof.revision - plan.bump
+    reached = proof.revision - plan.bump - own_writes
     announced = plan.restore or any(reason.code == "seen-revision-lost" for reason in reasons_of(plan))
     if reached < plan.seen_revision and not announced:
         proof = add_warnings(proof, seen_revision_warning(plan.seen_revision, reached))

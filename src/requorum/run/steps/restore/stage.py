@@ -87,17 +87,22 @@ def do(context: Context, member: PlanMember) -> Restored:
     return Restored(sha256=digest, snap=next((name for name in names if name.endswith(".snap")), ""), audit=audited)
 
 
-def _write_files(context: Context, member: PlanMember, snapshot: Path | None) -> None:
-    """Create a member's staged directories. Without ``snapshot``, they lack the db."""
-    host, plan = context.host(member), context.plan
+def cluster_of(plan: Plan) -> new_cluster.NewCluster:
+    """Return the cluster that a rebuild creates. Raises RequorumError if etcd would reject its members."""
     configs = [peer.config for peer in plan.members if peer.role != "leave fenced"]  # as in plan.initial_cluster
     try:
-        cluster = new_cluster.define([(config.name, config.peer_urls) for config in configs], plan.token)
+        return new_cluster.define([(config.name, config.peer_urls) for config in configs], plan.token)
     except ValueError as err:
         raise RequorumError(
             f"the members cannot form a cluster: {err}",
             hint=Hint("run ", suggest("rollback", plan.run), ", correct etcd's settings, and start the recovery again"),
         ) from err
+
+
+def _write_files(context: Context, member: PlanMember, snapshot: Path | None) -> None:
+    """Create a member's staged directories. Without ``snapshot``, they lack the db."""
+    host, plan = context.host(member), context.plan
+    cluster = cluster_of(plan)
     wal_dir, snap_dir = (Path(pair.kept) for pair in dir_pairs(member, plan.run, "new"))
     try:
         if snapshot is not None:
