@@ -73,7 +73,23 @@ def install_programs(needed: Mapping[str, str] = REQUIRED_PROGRAMS) -> None:
             print(f"installing {' '.join(missing)}", file=sys.stderr)
             env = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
             for args in (["update"], ["install", "-y", "--no-install-recommends", *missing]):
-                run(["apt-get", "-qq", *args], seconds=BUILD_SECONDS, env=env)
+                with _no_service_starts():
+                    run(["apt-get", "-qq", *args], seconds=BUILD_SECONDS, env=env)
+
+
+@contextmanager
+def _no_service_starts() -> Iterator[None]:
+    """Keep packages from starting their services, unless this machine has its own policy (see invoke-rc.d(8))."""
+    policy = Path("/usr/sbin/policy-rc.d")
+    if os.path.lexists(policy):
+        yield
+        return
+    policy.write_text("#!/bin/sh\nexit 101\n")
+    try:
+        policy.chmod(0o755)
+        yield
+    finally:
+        policy.unlink()
 
 
 @contextmanager
