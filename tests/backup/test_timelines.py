@@ -146,6 +146,19 @@ def test_a_rollback_is_recorded_when_the_store_is_back(start):
     assert site.restorable()[0] == site.keys()
 
 
+def test_a_slow_clock_after_a_restore_hides_no_write_from_a_survey(start):
+    site = start()
+    site.rounds(1)
+    site("restore", "latest", *site.yes(), code=(0, 3))
+    site.rounds(1)
+    backup, slow = site.back_up(), "20200101T000000Z-abcdef"
+    manifest = (site.store / "prod" / backup.id).rename(site.store / "prod" / slow) / "manifest.json"
+    manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"id": slow, "time": "2020-01-01T00:00:00Z"}))
+    site.rounds(1)
+    site.wipe()
+    assert site.json("survey")["verdict"]["sources"][0]["revision"] == site.writes[-1].revision
+
+
 def test_a_copy_has_the_archive_and_passes_on_no_damage(start):
     site, copy = start(), ("backup", "copy", "--to")
     offsite = site.root / "offsite"

@@ -165,6 +165,7 @@ class Stores:
             cluster_id=origin.cluster_id,
             request_id=origin.request_id,
             taken=origin.taken,
+            timeline=origin.timeline,
             unsigned=origin.unsigned,
         )
         return replace(content, packing=packing)
@@ -345,11 +346,8 @@ def _fetch(
                 return file, catalog.id_time(entry.id), Packing(url=url, unsigned=client.has_signers)
             url, written = f"{client.settings.url}/{entry.key(manifest.snapshot.name)}", timestamp(manifest.time)
             taken = int(min(written, entry.arrival))
-            return (
-                file,
-                written,
-                Packing(url=url, cluster_id=manifest.cluster_id, request_id=manifest.request_id, taken=taken),
-            )
+            origin = Packing(url=url, cluster_id=manifest.cluster_id, request_id=manifest.request_id, taken=taken)
+            return file, written, replace(origin, timeline=manifest.timeline)
     if copies and len(damage) == len(copies):
         raise CannotUnpack("archive-damaged", f"the backup is damaged: {'; '.join(damage)}", "use another backup")
     advice = "add `--store URL` or `-i INVENTORY` for a store that has it"

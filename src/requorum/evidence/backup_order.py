@@ -48,9 +48,18 @@ def is_newer(snapshot: SnapshotEvidence, other: SnapshotEvidence, seconds: int =
 
     Any difference is enough for stored backups and for files found on hosts, because no copy has changed their dates.
     """
+    # A writer's clock can be wrong. Within a recorded timeline the counters give the order, as they do for ``latest``.
+    if _recorded_timeline(snapshot) and _recorded_timeline(snapshot) == _recorded_timeline(other):
+        earlier, later = sorted((db_of(snapshot), db_of(other)), key=lambda db: db.consistent_index)
+        if counters_continue(later, earlier):
+            return db_of(snapshot).consistent_index > db_of(other).consistent_index
     own_date, other_date = date_of(snapshot), date_of(other)
     margin = 1 if all(_has_exact_date(file) for file in (snapshot, other)) else seconds
     return bool(own_date and other_date and (own_date - other_date).total_seconds() >= margin)
+
+
+def _recorded_timeline(file: SnapshotEvidence) -> str:
+    return file.packing.timeline if file.packing else ""
 
 
 def _has_exact_date(file: SnapshotEvidence) -> bool:

@@ -17,6 +17,7 @@ class Packing:
     - ``layers``: the formats that were removed, outermost first.
     - ``url``: where a stored backup was downloaded from.
     - ``cluster_id``, ``request_id``: the hexadecimal IDs in a stored backup's manifest.
+    - ``timeline``: the timeline that a stored backup's writer found the cluster to be on, if it compared them.
     - ``taken``: a stored backup's Unix time, by its writer's clock or its store's, whichever is earlier.
     - ``unsigned``: whether signers are configured, and none of them vouches for the stored backup.
     - ``entry``: the name of the db in its archive, if any.
@@ -39,3 +40,4 @@ class Packing:
     skipped: tuple[str, ...] = ()
     skipped_codes: tuple[UnknownCode, ...] = ()
     unsigned: bool = False
+    timeline: str = ""
