@@ -159,6 +159,19 @@ def test_a_slow_clock_after_a_restore_hides_no_write_from_a_survey(start):
     assert site.json("survey")["verdict"]["sources"][0]["revision"] == site.writes[-1].revision
 
 
+def test_a_shipment_without_its_base_and_record_is_no_wipe(start):
+    site = start()
+    site.rounds(1)
+    before = {*site.store.glob("prod/*Z-*")}
+    site("restore", "latest", *site.yes(), code=(0, 3))
+    site.rounds(1)
+    (base,), (record,) = {*site.store.glob("prod/*Z-*")} - before, site.store.glob("prod/timelines/*.restore.*")
+    shutil.rmtree(base)
+    record.unlink()
+    site.rounds(1)
+    assert causes(site) == {("start", "replaced"), ("restore", "current")}
+
+
 def test_a_copy_has_the_archive_and_passes_on_no_damage(start):
     site, copy = start(), ("backup", "copy", "--to")
     offsite = site.root / "offsite"

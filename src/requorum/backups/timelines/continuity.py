@@ -86,7 +86,7 @@ def _compare(history: History, live: Live, archived: tuple[int, str] | None) -> 
         record = successors[-1].record
         return f"the cluster with this ID was replaced {f'by run {record.run}' if record.run else f'at {record.time}'}"
     if history.on_timeline(timeline) or history.last_spans(cluster_id):
-        return _compare_with_own(history, live, archived) or _compare_with_unrecorded(history, live.state)
+        return _compare_with_own(history, live, archived) or _compare_with_unrecorded(history, live)
     return _compare_with_predecessor(history, live)
 
 
@@ -115,14 +115,20 @@ def _compare_with_own(history: History, live: Live, archived: tuple[int, str] | 
     return recorded_wipe(history, ours)  # the WAL that showed it may have been purged
 
 
-def _compare_with_unrecorded(history: History, ours: Manifest) -> str:
+def _compare_with_unrecorded(history: History, live: Live) -> str:
     """Compare a cluster with a later backup of another one, of which there is no record."""
+    ours, run = live.state, live.built_by
     for newest in history.backups[:1]:
         timeline = history.lineage.timeline_of(newest)
         if newest.manifest.cluster_id == ours.cluster_id or history.lineage.is_given_up(timeline):
             return ""
         if history.lineage.outranks(history.lineage.accepted(ours.cluster_id), timeline):
             return ""
+        # The store came back between a new cluster's base and its first shipment, and so has only that shipment.
+        if run and not history.on_timeline(history.lineage.accepted(ours.cluster_id)):
+            source = history.backup(run.record.fork.backup)
+            if newest.manifest.cluster_id in (run.record.parent, source and source.manifest.cluster_id):
+                return _compare_with_predecessor(history, live)
         if not has_same_addresses(ours, newest.manifest):
             return _other_identity(ours, newest.manifest)
         return _other_identity(ours, newest.manifest) or "it was taken after the cluster with this ID was replaced"
