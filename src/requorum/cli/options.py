@@ -192,13 +192,14 @@ def source_args(
     seen_revision: int = 0,
     stores: Sequence[str] = (),
     ignored_checks: Sequence[str] = (),
+    drop_leased_keys: bool = False,
 ) -> list[str]:
     """Return the arguments that pass the given recovery options to another command."""
     from requorum.procedures.choices import Choices
 
     choices = Choices(snapshots=(*snapshots,), source=source, without=(*without,), seen_revision=seen_revision)
     repeated = [*(("--store", url) for url in stores), *(("--ignore-check", name) for name in ignored_checks)]
-    return [*choices.args, *_nonempty_args(*repeated)]
+    return [*replace(choices, drop_leased_keys=drop_leased_keys).args, *_nonempty_args(*repeated)]
 
 
 def _nonempty_args(*pairs: tuple[str, str]) -> list[str]:
@@ -226,7 +227,8 @@ def _selection(func: F, *, with_credentials: bool) -> F:
         if with_credentials:
             where = replace(where, etcd_auth=auth_options.pop_credentials(kwargs))
         evidence: dict[str, Any] = {
-            key: kwargs[key] for key in kwargs.keys() & {"snapshots", "stores", "seen_revision", "ignored_checks"}
+            key: kwargs[key]
+            for key in kwargs.keys() & {"snapshots", "stores", "seen_revision", "ignored_checks", "drop_leased_keys"}
         }
         current_call.remember([*selection_args(where), *source_args(**evidence)])
         return func(*args, where=where, **kwargs)

@@ -25,6 +25,7 @@ _KUBECTL = {"--kubeconfig", "--context"}
 _HOSTS = {*_SELECTORS, "--cluster", "-u", "--private-key", "--etcd-dir", "-K", "--helper-image", "--pod-overlay"}
 _FLEET = {"-f", "--engine", "--kubeconfig", "--context", "-n", "--image"}
 _EVIDENCE = {"--snapshot", "--seen-revision"}
+_DROP = "--drop-leased-keys"
 _PRESENTATION = {"--yes", "--confirm", "-o", "--explain", "-v", "--log-json"}
 _SAME_REQUEST = {*_PRESENTATION, "-l", "-j", "--logins", "--timeout", "--textfile"}
 """The options that cannot turn a refused command into an accepted one, unless it only lacked a confirmation."""
@@ -91,7 +92,7 @@ class CallOptions:
         accepted = {flag for param in call.command.params for flag in param.opts} - self._unwanted(call)
         rest, missing = iter(self.args), list[str]()
         for flag in rest:
-            option = (flag,) if flag in ("-K", auth_options.PROMPT_FLAG) else (flag, next(rest))
+            option = (flag,) if flag in ("-K", _DROP, auth_options.PROMPT_FLAG) else (flag, next(rest))
             if flag in accepted and option not in call.options and option != ("--cluster", "all"):
                 missing += option
         return missing
@@ -112,6 +113,8 @@ class CallOptions:
             unwanted |= {*auth_options.NAMES}
         if call.name not in ("survey", "plan", "recover") or "--plan" in call.flags or self._other_cluster(call):
             unwanted |= _EVIDENCE
+        if "--plan" in call.flags:  # the plan records it
+            unwanted.add(_DROP)
         if call.name == "backup schedule":
             unwanted.add("--store")
         if call.name in _READ_FILES and call.operands:
