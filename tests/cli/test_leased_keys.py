@@ -152,7 +152,9 @@ def test_a_handover_after_the_question_stops_the_run(serving, requorum):
     child = requorum.stopped_at("done", "lock", 1, *words(live), *live.yes)
     put(live, "/leader", 1)
     child.send_signal(signal.SIGCONT)
-    assert "/leader (changes its holder)" in " ".join(requorum.end(child, code=4).err.split())
+    error = " ".join(requorum.end(child, code=4).err.split())
+    assert "/leader (changes its holder)" in error
+    assert error.index("requorum rollback") < error.index("requorum restore") < error.index("requorum resume")
 
 
 @etcd

@@ -39,6 +39,7 @@ def test_restore_to_a_revision_is_resumed_and_rolled_back_elsewhere(up, no_pytho
 
     lease = f"{etcdctl('lease', 'grant', '3000')['ID']:x}"
     etcdctl("put", "/registry/events/shop/web.1", "event", "--lease", lease)
+    etcdctl("put", "/service/leader", "north", "--lease", lease)
     revision = etcdctl("put", "/registry/example.com/widgets/shop/blue", '{"kind":"Widget"}')["header"]["revision"]
     before = state()
     etcdctl("lease", "revoke", lease)
@@ -47,11 +48,13 @@ def test_restore_to_a_revision_is_resumed_and_rolled_back_elsewhere(up, no_pytho
     after, yes = state(), world.yes
     world.fails("revision-out-of-reach", "restore", "--at", last + 1, *yes)
 
-    child = world.start("restore", "--at", revision, *yes)
+    child = world.start("restore", "--at", revision, "--drop-leased-keys", *yes)
     child.wait_for_step("build source")
     child.kill()
     report = world.end(world.resume_elsewhere(world.run_name(), yes)).answer
-    assert report["lost_writes"]["text"] == "1 Event, Secret shop/tls, Widget shop/blue (deletion)"
+    lost = {"1 Event", "Secret shop/tls", "Widget shop/blue (deletion)", "key /service/leader (deletion)"}
+    assert {*report["lost_writes"]["text"].split(", ")} == lost
+    assert "kvs" not in etcdctl("get", "/service/leader")
     assert (state(), world.left_over()) == (before, [])
 
     world.another_machine()

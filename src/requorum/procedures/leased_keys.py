@@ -20,6 +20,7 @@ from requorum.procedures.model import Plan
 from requorum.verdict.model import SNAPSHOT, UNDECIDED, Source, Verdict
 
 MAX_NAMED = 10
+CANNOT_DROP = "cannot drop leased keys from members that start on their existing data"
 _CHANGES = {"changes-holder": "changes its holder", "returns": "returns", "unknown": "last holder unknown"}
 KEY_LIST = re.compile(rf"(a former holder: |any client can connect: ).* \((?:{'|'.join(_CHANGES.values())})\)")
 """Matches the key names in this module's messages, which an evidence archive removes."""
@@ -61,15 +62,33 @@ def latest_source(survey: Survey, verdict: Verdict, agreed: Plan | None) -> Sour
 
 
 def require_droppable(plan: Plan, verdict: Verdict, choices: Choices) -> None:
-    """Raise Refused if the operator asked to drop keys that members would keep, because they start as is."""
+    """Raise Refused if :func:`cannot_drop` applies to a new plan."""
     source = kept_source(plan, verdict)
-    if plan.drop_leased_keys and not plan.source and source and warnings(plan):
+    if source and cannot_drop(plan):
         raise Refused(
-            "cannot drop leased keys from members that start on their existing data",
+            CANNOT_DROP,
             code="drop-needs-rebuild",
             changed="nothing was changed",
             hint=Hint("run ", suggest("recover", *replace(choices, source=source.id).args), " to rebuild them instead"),
         )
+
+
+def start_over(plan: Plan, source: str = "") -> Hint:
+    """Say how to drop the keys once a run has begun. A resumed run would keep them."""
+    command = replace(plan, drop_leased_keys=True).fresh_start
+    if source := source or (plan.source.id if plan.source and plan.named and not plan.restore else ""):
+        command = command.with_options("--source", source)
+    return Hint(
+        f"to drop the leased keys, {_STOP}, run ",
+        suggest("rollback", plan.run),
+        ", and then ",
+        command.when("after the previous command"),
+    )
+
+
+def cannot_drop(plan: Plan) -> bool:
+    """Return whether the operator asked to drop keys that members would keep, because they start as is."""
+    return plan.drop_leased_keys and not plan.source and bool(warnings(plan))
 
 
 def describe(found: LeasedKeys) -> str:

@@ -46,6 +46,9 @@ def do(context: Context, _: None) -> Confirmed:
             code="not-confirmed",
             changed=f"{state}; no member's data was changed",
             hint=Hint(
+                Hint(leased_keys.start_over(context.plan), "; otherwise ")
+                if leased_keys.warnings(context.plan)
+                else "",
                 "run ",
                 suggest("resume", context.plan.run),
                 " to be asked again, or ",

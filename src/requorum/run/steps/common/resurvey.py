@@ -24,7 +24,7 @@ from requorum.inventory.inventory import Host, Inventory
 from requorum.messages.hint import Hint
 from requorum.messages.reasons import reasons_of, with_warnings
 from requorum.messages.suggestion import suggest
-from requorum.procedures import discarded, effective_plan, key_files, names, obstacles, restore
+from requorum.procedures import discarded, effective_plan, key_files, leased_keys, names, obstacles, restore
 from requorum.procedures.effective_plan import ResurveyResult
 from requorum.procedures.model import Plan
 from requorum.procedures.obstacles import Obstructed
@@ -117,6 +117,11 @@ def do(context: Context, _: None) -> ResurveyResult:
         ) from err
     current = lost_writes.add_to(current, survey, files, agreed)
     current = lease_check.add_to(current, survey, verdict, files, agreed)
+    if leased_keys.cannot_drop(current) and (kept := leased_keys.kept_source(current, verdict)):
+        hint = leased_keys.start_over(agreed, kept.id)
+        raise Refused(leased_keys.CANNOT_DROP, code="drop-needs-rebuild", changed=changed, hint=hint)
+    if leased_keys.regressions(agreed, current):
+        hint = leased_keys.start_over(agreed)
     regressions = find_regressions(agreed, current)
     decision = effective_plan.make_decision(agreed, current, regressions, reference_members(verdict))
     if missing_binaries := effective_plan.members_without_binaries(
