@@ -74,7 +74,7 @@ def test_an_ambiguous_time_shows_its_readings():
     texts = (
         "2026-10-25 02:30|2026-03-29 02:30|2026-11-01 01:30 America/New_York|2026-12-29 03:14 CST|2026-07-01 03:14 CET|"
         "01/02/2026|Mon Dec 29 03:14:07 2026|2026年12月29日 星期一|2026-12-29-05:00|2026-12-29T03-05|yesterday 03:14 JST|"
-        "2026-12-29 03:14 +0800 UTC"
+        "2026-12-29 03:14 +0800 UTC|20261229-031407-0500"
     )
     with local_zone("Europe/Berlin"):
         for text in texts.split("|"):
@@ -86,7 +86,7 @@ def test_other_text_is_refused():
     texts = (
         "|0314|03.14|+1h|-1h ago|1M|1 month ago|5ms|daily|Tuesday 03:14|2026年|2026-12|2026-02-30|24:00|13:00 am|03:14.5|"
         "03:14-03:20|03:14 04:14|yesterday 2026-12-29|[ 1234.567890]|昨天晚上12点|两三分钟前|昨天下午|1²m|03:14 XYZ|1/2/26|"
-        "Dec 29 -1h|Dec 29-03:14|2026-12-29 03:14-15|Dec 29 03 14|yesterday-03:14"
+        "Dec 29 -1h|Dec 29-03:14|2026-12-29 03:14-15|Dec 29 03 14|yesterday-03:14|yesterday 03:14-03:20|03:00-04:00"
     )
     for text in texts.split("|"):
         with pytest.raises(ValueError, match="invalid time"):

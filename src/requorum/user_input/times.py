@@ -12,6 +12,7 @@ from requorum.user_input.time_grammar import Fields
 
 BACKUP_ID = re.compile(r"(?:[\w.-]+/)?([0-9]{8})T([0-9]{6})Z-[0-9a-f]{1,6}")
 _RUN_ID = re.compile(r"([0-9]{8})-([0-9]{6})-[0-9a-f]{4}")
+_WESTERN_OFFSET = "(?:0[1-9]|1[0-2])00|0[239]30"
 _FORMS = "use a form such as 30m, 03:14, 'yesterday 03:14' or 2026-01-31T03:14:07Z"
 _MAX_LENGTH = 200
 
@@ -30,6 +31,9 @@ def parse_time(text: str, now: float) -> float:
         if (counted := _counted(plain, now)) is not None:
             return counted
         moments, reasons = _moments(time_grammar.split(plain), datetime.fromtimestamp(now, UTC))
+        if _RUN_ID.fullmatch(stamp := durations.normalize(text)) and re.fullmatch(_WESTERN_OFFSET, stamp[-4:]):
+            moments.append(datetime.strptime(stamp, "%Y%m%d-%H%M%S%z"))
+            reasons.append("its end could be a part of a run's ID, or an offset from UTC")
         spelled = [f"{moment.isoformat()} ({moment.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ})" for moment in moments]
     except (ValueError, OverflowError, OSError) as err:
         raise ValueError(f"invalid time {text[:80]!r}: {err}; {_FORMS}") from None
@@ -147,6 +151,10 @@ def _days(fields: Fields, now: datetime) -> tuple[list[date], str]:
     offset = time_zones.parse_offset(fields.get("offset", "+0"))
     if "hour" not in fields and offset < timedelta() and ("year" not in fields or offset % timedelta(minutes=30)):
         raise ValueError("an offset needs a time of day")
+    # 03:14-03:20, or yesterday 03:00-04:00. Programs that print an offset also print the year or the seconds.
+    is_short = offset < timedelta() and ":" in fields["offset"] and not fields.keys() & {"year", "second", "zone"}
+    if offset % timedelta(minutes=15) or is_short:
+        raise ValueError("it looks like a range of times, so give one time, and write any offset as in -0400")
     today = now.astimezone().date()
     if fields.keys() & {"day", "either", "week"}:
         return _dates(fields, today)
@@ -158,8 +166,6 @@ def _days(fields: Fields, now: datetime) -> tuple[list[date], str]:
             todays |= {now.astimezone(moment.tzinfo).date() for moment in _on_day(fields, today)[0]}
         back = timedelta(days=time_grammar.DAYS_AGO[fields["days_ago"].lower()])
         return [day - back for day in todays], "that zone and this machine are on different days"
-    if offset % timedelta(minutes=15):  # 03:14-03:20
-        raise ValueError("it looks like a range of times")
     day = today + timedelta(days=2)  # no zone is further ahead
     while min(_on_day(fields, day)[0]) > now:
         day -= timedelta(days=1)
