@@ -64,8 +64,8 @@ def warnings(host: HostKeys, files: Iterable[KeyFile], refused: Mapping[str, Own
     secrets = {facts.sha256 for facts in host.saved.values() if facts.secret}
     if readable := [file.path for file in files if file.sha256 in secrets and file.owner.mode & stat.S_IROTH]:
         text = (
-            f"{host.host}: the backup's mode lets every user read the keys in {abridged(readable)}; unless a program "
-            "depends on that, remove the permission after the run"
+            f"{host.host}: the backup's mode lets every user who can enter their directory read the keys in "
+            f"{abridged(readable)}; unless a program depends on that, remove the permission after the run"
         )
         yield Reason(code="key-world-readable", subject=host.host, text=text)
 

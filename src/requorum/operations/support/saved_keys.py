@@ -2,6 +2,7 @@
 
 import contextlib
 import functools
+import stat
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
@@ -355,10 +356,15 @@ def _files(connection: Connection, host: _Host, paths: Sequence[str], refused: d
                 yield KeyFile(host=keys.host, path=str(directory), owner=owner)
         origin, saved = entries[path]
         is_ca = keys.saved[path].kind == "ca" or bool(keys.paths.settings_trusting(path))
+        owner = owner_for(target, saved, default := _likely_owner(keys, path, etcd_accounts))
+        # A directory that got the default mode may have been all that kept others from this key.
+        widened = any(not it.mode & stat.S_IXOTH for name, it in refused.items() if Path(name) in target.parents)
+        if widened and keys.saved[path].secret and owner.mode & stat.S_IROTH:
+            refused[str(target)], owner = owner, default
         yield KeyFile(
             host=keys.host,
             path=str(target),
-            owner=owner_for(target, saved, _likely_owner(keys, path, etcd_accounts)),
+            owner=owner,
             backup=origin.backup,
             entry=entry_name(origin.host.name, path),
             sha256=keys.saved[path].sha256,
