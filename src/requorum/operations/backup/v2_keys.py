@@ -1,5 +1,6 @@
 """Say whether a running cluster has keys in the v2 API, which no snapshot includes."""
 
+import contextlib
 import json
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -35,7 +36,7 @@ _ADVICE = (
 
 def backup_reasons(access: ClusterAccess, source: Member) -> tuple[Sequence[Reason], Sequence[Reason]]:
     """Return the warnings and the notes for a backup from ``source``. An accepted warning becomes a note."""
-    text = _describe(source.client.host, source.client.config, source.version)
+    text = _describe(access, source.client.host, source.client.config, source.version)
     reasons = [Reason(code="backup-lacks-v2-keys", text=text)] if text else []
     if any(entry.name == _NAME for entry in access.inventory.accepted):
         return [], reasons
@@ -49,16 +50,20 @@ def findings(access: ClusterAccess, survey: Survey) -> Iterator[Finding]:
             return
     for member in survey.members:
         if member.status and member.known_config:
-            if text := _describe(access.connections[member.host], member.known_config, member.status.version):
+            if text := _describe(access, access.connections[member.host], member.known_config, member.status.version):
                 yield Finding(code="v2-keys", level="warning", subject="cluster", text=text, name=_NAME)
             return  # every member has the same keys
 
 
-def _describe(host: Connection, config: MemberConfig, version: str) -> str:
+def _describe(access: ClusterAccess, host: Connection, config: MemberConfig, version: str) -> str:
     """Return the text of the warning, or an empty string. A failed search must not fail a backup."""
     if versions.parse(version) >= _WITHOUT_V2:
         return ""
     enabled = any(hazard.kind == "enable-v2" for hazard in config.hazards)
+    if enabled and not host.has_python:
+        access.where.tell(
+            f"note: to search for v2 keys, {config.name}'s WAL is copied to a private temporary directory"
+        )
     try:
         keys = _find(host, config, enabled=enabled)
     except (RequorumError, EtcdFileError, commands.ProgramError, OSError) as err:
@@ -80,11 +85,10 @@ def _find(host: Connection, config: MemberConfig, *, enabled: bool) -> V2Keys:
     if not host.has_python:
         # Copying the WAL is too much for every backup of every cluster.
         return _read_copy(host, layout) if enabled else V2Keys(0, ())
-    try:
-        host.call(files.list_dir, Path(layout.wal_dir))
-    except OSError:  # an account that only takes backups may have no access to the data dir
-        return _ask(host, config) if enabled else V2Keys(0, ())
-    return host.call(v2keys.read, layout.snap_dir, layout.wal_dir)
+    with contextlib.suppress(OSError):  # an account that only takes backups may have no access to the data dir
+        if host.call(files.list_dir, Path(layout.wal_dir)):
+            return host.call(v2keys.read, layout.snap_dir, layout.wal_dir)
+    return _ask(host, config) if enabled else V2Keys(0, ())
 
 
 def _read_copy(host: Connection, layout: datadir.Layout) -> V2Keys:
