@@ -67,6 +67,8 @@ class Listing:
         for stored in (*newest[:1], *(it for it in newest if it.record.timeline in given_up))[: 2 * count]:
             earlier = {*stored.record.earlier}
             chosen |= {stored.record.last_backup, *[entry.id for entry in by_arrival if entry.id in earlier][:2]}
+        # A store that was away has no record yet of the last rollbacks, of which there may be several.
+        chosen |= {stored.record.last_backup for stored in newest[:count]}
         bases = {piece.series.base for piece in self.pieces}
         chosen |= {*[entry.id for entry in by_arrival if entry.id in bases][: 2 * count]}
         return [entry for entry in by_id if entry.id in chosen]
