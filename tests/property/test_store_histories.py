@@ -67,7 +67,7 @@ def test_latest_has_every_shipped_write_of_the_live_timeline(share):
     assert [*filter(None, map(failure_of, SEEDS[share::SHARES]))] == []
 
 
-@pytest.mark.parametrize("seed", [700028, 700206, 700732, 700925, 1002624, 1004563])
+@pytest.mark.parametrize("seed", [700028, 700206, 700732, 700925, 1001536, 1002624, 1004563])
 def test_rare_histories(seed):
     assert failure_of(seed) == ""
 

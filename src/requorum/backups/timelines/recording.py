@@ -123,6 +123,10 @@ def _unrecorded(listing: Listing, history: History, runs: Sequence[Run], serving
     known = {*map(records.cluster_id_in, history.timelines), serving} - {""}
     present = {(it.record.timeline, it.record.cause) for it in listing.records if not it.problem}
     backups = {entry.id for entry in listing.entries}
+    # The backup that a run restored may be pruned by now. A later run on the same disks still shows whose run it was.
+    for run in reversed(runs) if backups else ():
+        if run.record.timeline in known and run.record.parent:
+            known.add(run.record.parent)
     for run in runs:
         name = run.record.timeline
         if name not in known and not (
