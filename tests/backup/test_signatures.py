@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import time
@@ -214,6 +215,17 @@ def test_an_old_store_is_signed_and_its_signer_replaced(start):
     configure(site, signers=["missing.pub"])
     with pytest.raises(RequorumError, match="no usable backup"):
         site.restorable()
+
+
+def test_a_recovery_asks_before_it_drops_unsigned_shipments(start):
+    site = start()
+    configure(site, **new_signer(site.root / "signing"))
+    site.rounds(2)
+    site.wipe()
+    signatures_of(site.objects()[-1])[0].unlink()
+    error = site("plan", code=4).err
+    site.requorum(*shlex.split(re.search("`requorum (backup sign prod/wal[^`]*)`", error)[1]), code=0)
+    assert site.restorable()[0] == site.keys()
 
 
 def test_new_signers_do_not_hide_a_wipe(start):

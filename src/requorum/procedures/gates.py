@@ -456,10 +456,11 @@ def require_stores_read(survey: Survey, verdict: Verdict, source_id: str) -> Non
     best = verdict.source if verdict.kind == model.REBUILD and not source_id else None
     if best is None or has_every_write(verdict) or not (unread := stores.unread(survey)):
         return
+    condition = "you have signed what is yours" if survey.stores.unsigned else "the store can be read"
     raise Refused(
         f"a backup that was not read may have more writes than {best.id}: {'; '.join(unread)}",
         code="store-not-read",
-        hint=f"rerun the command once the store can be read, or add `--source {quote(best.id)}` to go on without it",
+        hint=f"rerun the command once {condition}, or add `--source {quote(best.id)}` to go on without it",
         changed="nothing was changed",
     )
 

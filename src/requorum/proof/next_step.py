@@ -129,14 +129,14 @@ def _missing_input(survey: Survey, verdict: Verdict, choices: Choices) -> Sugges
         purpose = "waits for the unreachable hosts; if one stays off, add --powered-off HOST"
         return suggest("recover", *choices.args, "--wait", "10m", purpose=purpose, needs="host")
     if stores.may_have_restarted_empty(survey, verdict):
-        return _survey(choices, "store")
+        return _read_stores(survey, choices)
     if verdict.start:
         return None
     lossless = verdict.kind == model.REBUILD and verdict.sources[0].loss.at_most == 0
     if not lossless and packing.lacks_key(survey):
         return suggest("recover", *choices.args, *KEY_NEEDED, needs="key")
     if stores.unread(survey) and not gates.has_every_write(verdict):
-        return _survey(choices, "store")
+        return _read_stores(survey, choices)
     if lossless:
         return None
     if survey.stores.skipped:
@@ -149,13 +149,19 @@ def _missing_input(survey: Survey, verdict: Verdict, choices: Choices) -> Sugges
     return None
 
 
+def _read_stores(survey: Survey, choices: Choices) -> Suggestion:
+    if survey.stores.unsigned and not survey.stores.failures:  # waiting for the store would not help
+        return suggest("backup", "sign", "--all", "--dry-run", purpose="list the objects that have no valid signature")
+    return _survey(choices, "store")
+
+
 def _while_serving(survey: Survey, verdict: Verdict, choices: Choices) -> Suggestion:
     if broken := advice.members_to_replace(survey, verdict):
         return replacement(broken[0]).with_options(*_powered_off(choices))
     if starts := start_commands(survey, verdict):
         return starts[0]
     if stores.unread(survey) and verdict.rule_code in ("healthy", "snapshot-ahead-of-live"):
-        return _survey(choices, "store")  # only the newest backup shows what a cluster that came back empty lacks
+        return _read_stores(survey, choices)  # only the newest backup shows what a cluster that came back empty lacks
     if survey.stores.missed and (verdict.rule_code == "snapshot-ahead-of-live" or survey.stores.missed.undecided):
         purpose = "preview going back to the backup that the cluster lacks"
         return suggest(

@@ -11,6 +11,7 @@ from requorum.backups.archive import layout
 from requorum.backups.archive.layout import Period, Series, Span
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.selection import Backup
+from requorum.backups.stores.base import StoredObject
 from requorum.backups.timelines import inference
 from requorum.backups.timelines.inference import Shipped
 from requorum.backups.timelines.lineage import Lineage
@@ -173,6 +174,14 @@ class History:
         """Describe the missing entries that keep a backup and its span from reaching later entries, or return ""."""
         span = self.span_after(backup)
         return layout.hole_in(self.spans_with(backup), span.last if span else backup.manifest.index)
+
+    def unsigned_after(self, backup: Backup) -> list[Series]:
+        """Return the series whose unsigned objects claim to reach further than a backup and its span."""
+        span = self.span_after(backup)
+        last = span.last if span else backup.manifest.index
+        pieces = layout.pieces_in(StoredObject(key=key, size=0, modified=0) for key in self.unsigned)
+        ours = [piece for piece in pieces if piece.series.cluster_id == backup.manifest.cluster_id]
+        return [*dict.fromkeys(piece.series for piece in ours if piece.last > last)]
 
     def last_spans(self, cluster_id: str) -> list[Span]:
         """Return the spans of the series that reaches furthest on a cluster ID's timeline, even if its base is gone."""

@@ -182,7 +182,10 @@ class StoredBackups:
         return tuple(path for name, path in newest.items() if name not in (self.search.name, *self.search.siblings))
 
     def without_manifest(self, after: str) -> tuple[StoreProblem, ...]:
-        """Return the backups after the path ``after`` whose manifests are unreadable in every store."""
+        """Return the backups after the path ``after`` whose manifests are unreadable in every store.
+
+        Unsigned shipments after that backup are included, because they too may have later writes.
+        """
         known = set(map(path_of, self.backups))
         problems = {
             stores.path_of(copy.entry): copy.problem
@@ -193,6 +196,14 @@ class StoredBackups:
             sign = shellwords.requorum("backup", "sign", entry.id)
             problems[stores.path_of(entry)] = f"it has no valid signature; if you know it to be yours, run `{sign}`"
         unknown = sorted((path for path in problems if path > after and path not in known), reverse=True)
+        for series in (
+            it for backup in self.backups if path_of(backup) == after for it in self.history.unsigned_after(backup)
+        ):
+            unknown.append(path := series.key("").rstrip("/"))
+            sign = shellwords.requorum("backup", "sign", path)
+            problems[path] = (
+                f"its later writes have no valid signature; if you know them to be yours, run `{sign}` first"
+            )
         return tuple(StoreProblem(subject=path, text=problems[path]) for path in unknown)
 
     @property
