@@ -172,6 +172,16 @@ def test_a_shipment_without_its_base_and_record_is_no_wipe(start):
     assert causes(site) == {("start", "replaced"), ("restore", "current")}
 
 
+def test_check_names_the_latest_backup_after_a_wipe(start):
+    site = start()
+    site.back_up()
+    site.write(3)
+    latest = site.back_up().id
+    site.wipe()
+    site.running = cluster.start(site.members, site.etcd_dir)
+    assert site.json("check", code=1, answers=True)["backups"]["stores"][0]["latest"] == latest
+
+
 def test_a_copy_has_the_archive_and_passes_on_no_damage(start):
     site, copy = start(), ("backup", "copy", "--to")
     offsite = site.root / "offsite"

@@ -7,7 +7,7 @@ import contextlib
 import hashlib
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import msgspec
 
@@ -155,6 +155,23 @@ def scan(
         archive_recipients=_archive_recipients(store, history.span_after(latest) if latest else None),
         latest=next((backup.id for backup in (latest, history.latest) if backup), ""),
         gone="".join(reason.text for reason in empty_stores.observe(store, cluster, [entry.id for entry in complete])),
+    )
+
+
+def with_divergence(found: StoreFreshness, history: History, reason: str, now: float) -> StoreFreshness:
+    """Name the state that a restore brings back. An early backup can look like one of the wiped cluster."""
+    latest = history.latest
+    if latest is None or latest.id == found.latest:
+        return replace(found, diverged=reason)
+    archived_at = _archived_at(history, latest)
+    return replace(
+        found,
+        diverged=reason,
+        latest=latest.id,
+        newest=_dated(latest.copies[0], now),
+        verified=next((_dated(it.copies[0], now) for it in history.backups if it.copies[0].verified), None),
+        archived_at=format_time(archived_at) if archived_at else "",
+        archive_lag_seconds=max(int(now - archived_at), 0) if archived_at else None,
     )
 
 

@@ -72,8 +72,8 @@ def _read_store(access: ClusterAccess, settings: StoreSettings, owner: ownership
     try:
         with activity.waiting(settings.url, lambda: "list the backups"):
             found, listing, archived = call_with_timeout(scan, seconds)  # a hung mount has no timeout of its own
-        if serving and listing.loaded:
-            found = replace(found, diverged=_divergence(name, serving, listing, archived))
+        if serving and listing.loaded and (reason := _divergence(name, serving, listing, archived)):
+            found = freshness.with_divergence(found, read_history([listing], rolled_back), reason, time.time())
     except TimeoutError:
         found = StoreFreshness(
             store=settings.url, error=f"timed out after {seconds:.0f} s (if it is only slow, set {WAIT_VARIABLE}=60)"
