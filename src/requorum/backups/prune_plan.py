@@ -108,7 +108,7 @@ def _require_readable_records(history: History) -> None:
     # A genuine record or shipment that has lost its signature may be the only reason to keep a backup.
     if keys := [key for key in history.unsigned if key.split("/")[1] in (layout.DIRECTORY, records.DIRECTORY)]:
         raise Refused(
-            f"objects in {abridged(unsigned.directories(keys))} have no valid signature, and may need any backup",
+            f"objects in {abridged(unsigned.directories(keys))} have no valid signature, so any backup may be needed",
             code="prune-unsafe",
             hint=unsigned.ADVICE,
         )

@@ -49,7 +49,7 @@ def back_up(plan: Plan, inventory: Inventory, at: HostSelection, failed: Collect
         report = BackupCreate(cluster=inventory.backup_name, state="failed", error=failure)
     if report.error:
         command = shellwords.requorum("backup", "create")
-        remedy = f"fix that first, for example by mounting the store, and then run `{command}`"
+        remedy = f"{report.error.hint or 'fix that first, for example by mounting the store'}, and then run `{command}`"
         at.tell(f"warning: the cluster is running, but its backup failed: {report.error.message}; {remedy}")
     else:
         at.tell(f"backed up the cluster as {report.cluster}/{report.id}")

@@ -82,7 +82,10 @@ def copy_backups(
         failed = {result.id for result in results if result.result == "failed"}
         bases = [backup for backup in wanted if backup.id not in failed]
         objects, problems = _copy_archive([*listings], history, bases, backups, destination)
-    for count, what in ((unverified, "not verified"), (len(verified) - len(wanted), "of another cluster")):
+    for count, what in (
+        (unverified, "not verified or not signed" if history.unsigned else "not verified"),
+        (len(verified) - len(wanted), "of another cluster"),
+    ):
         if count:
             notes.append(f"left out {format_count(count, 'backup that is', 'backups that are')} {what}")
     report = BackupChange(cluster=target.cluster, copies=tuple(results), notes=tuple(notes), archive_objects=objects)
