@@ -298,7 +298,10 @@ CASES = [
     ("excluded:restored doubt:restored-member-joined", with_sound_peers(restored(1, 100, 190))),
     ("rule:restored-on-one-member doubt:restored-alone", with_sound_peers(restored(1, 3, 500))),
     (
-        "rule:stored-backup-conflicts backup-not-on-disks store-not-read backup-skipped backup-other-cluster",
+        (
+            "rule:stored-backup-conflicts backup-not-on-disks store-not-read backup-skipped backup-other-cluster "
+            "objects-unsigned"
+        ),
         replace(
             with_sound_peers(sound(1)),
             stores=StoreEvidence(
@@ -306,6 +309,7 @@ CASES = [
                 failures=(StoreProblem(subject="/backups", text="timed out"),),
                 damaged=(StoreProblem(subject="prod/20260102T000000Z-000002", text="the manifest is damaged"),),
                 others=("prod/20260103T000000Z-000003",),
+                unsigned=("prod/timelines",),
             ),
         ),
     ),
