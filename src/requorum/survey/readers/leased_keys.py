@@ -97,6 +97,23 @@ def replay(state: State, entries: Iterable[Entry]) -> tuple[Held, ...]:
     return _held(records.values())
 
 
+@time_limit(1800.0)
+def read_kubernetes_leases(db: str) -> tuple[int, ...]:
+    """Return the leases of the records that :func:`read` leaves out, including past ones. Raises EtcdFileError."""
+    leases = set()
+    try:
+        with Bolt(db) as bolt:
+            bucket, tree = bolt.bucket(b"key"), Tree(bolt)
+            for leaves in tree.leaves(bucket) if bucket is not None else ():
+                for _, start, end in leaves.items:
+                    record = messages.decode_key_value(leaves.data[start:end])
+                    if record.lease and is_kubernetes(record.key, record.value):
+                        leases.add(record.lease)
+    except (BadPage, WireError) as err:
+        raise EtcdFileError(db, str(err), "invalid") from err
+    return tuple(sorted(leases))
+
+
 def read_auth_revision(db: str) -> int:
     """Return the revision of a db's users and roles, or 0 if authentication is disabled. Raises EtcdFileError."""
     facts = dbfile.read_facts(db)

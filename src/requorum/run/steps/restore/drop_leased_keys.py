@@ -52,13 +52,14 @@ def do(context: Context, _: None) -> Dropped:
     """Write each member's staged WAL again, with the deletions."""
     plan = context.plan
     held: tuple[Held, ...] = ()
-    auth_revision, holders = 0, set[str]()
+    auth_revision, holders, in_use = 0, set[str](), set[int]()
     if plan.leased_keys:  # otherwise no write is lost, so every key has its last holder
-        held, auth_revision = _read_staged_db(context)
+        held, in_use, auth_revision = _read_staged_db(context)
         holders = set(plan.leased_keys.holders)
     keys = sorted(item.key for item in held if item.holder not in holders)
     # A client that renews an emptied lease must learn that its keys are gone. Revoking that lease adds no revision.
-    emptied = {item.lease for item in held} - {item.lease for item in held if item.holder in holders}
+    in_use |= {item.lease for item in held if item.holder in holders}
+    emptied = {item.lease for item in held} - in_use
     deletions = [_deletion(keys[start : start + KEYS_PER_WRITE]) for start in range(0, len(keys), KEYS_PER_WRITE)]
     bodies = [*deletions, *map(_revocation, sorted(emptied))]
     requests = tuple(_header(auth_revision) + body for body in bodies)
@@ -71,13 +72,15 @@ def dropped_in(journal: Journal) -> Dropped:
     return STEP.result_in(journal) or Dropped()
 
 
-def _read_staged_db(context: Context) -> tuple[tuple[Held, ...], int]:
-    """Return the leased keys and the auth revision of the db that every member has by now."""
+def _read_staged_db(context: Context) -> tuple[tuple[Held, ...], set[int], int]:
+    """Return the leased keys, Kubernetes' leases and the auth revision of the db that every member has by now."""
     member = min(context.plan.started, key=lambda member: member.host in context.plan.without_python)
     db = str(stage.restored_db(context, member))
     host = mirrors.reader(context, member.host, files=[db])
     try:
-        return host.call(leased_keys.read, State(db=db)), host.call(leased_keys.read_auth_revision, db)
+        held = host.call(leased_keys.read, State(db=db))
+        in_use = host.call(leased_keys.read_kubernetes_leases, db) if held else ()
+        return held, set(in_use), host.call(leased_keys.read_auth_revision, db)
     except EtcdFileError as err:
         raise RequorumError(
             f"{member.name}: cannot read the leased keys of the restored db: {err}",
