@@ -154,9 +154,11 @@ def parse_point(ctx: click.Context, param: click.Parameter, text: str | None) ->
     except ValueError as err:
         raise click.BadParameter(str(err)) from None
     if times.BACKUP_ID.fullmatch(text) and not ctx.resilient_parsing:
+        from requorum.cli.terminal import console
+
         # The snapshot is from just after that time, so the state at that time can come from an earlier backup.
         advice = "to use the backup itself, name it as the source and omit `--at`"
-        click.echo(f"note: {text} is read as the time at which that backup began; {advice}", err=True)
+        console.print_lines(f"note: {text} is read as the time at which that backup began; {advice}", err=True)
     try:
         return float(parse_time(ctx, param, text) or 0)
     except click.BadParameter as err:
