@@ -151,7 +151,7 @@ def test_an_unsigned_backup_is_used_only_by_name(start):
     site.write(3)
     genuine = site.back_up().id
     site.write(3)
-    time.sleep(1)
+    time.sleep(1)  # IDs count seconds
     configure(site, signers=None, signing_key=None)
     forged = site.json("backup", "create")["id"]
     configure(site, **signer)

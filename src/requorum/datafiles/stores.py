@@ -314,7 +314,7 @@ def _fetch(
     clients = sorted(clients, key=lambda client: (bool(client.problem), client.settings.url[0] != "/"))
     found = parallel_map(lambda client: client.copy_of(path), clients)
     copies = [(client, copy) for client, copy in zip(clients, found, strict=True) if copy]
-    # With signers, a copy without a manifest may be forged, so it never stands in for one that is signed.
+    # With signers, a copy without a manifest may be forged, so it never replaces one that is signed.
     if copies and clients[0].has_signers and (not named or any(copy.manifest for _, copy in copies)):
         copies = [(client, copy) for client, copy in copies if copy.manifest]
         if not copies:

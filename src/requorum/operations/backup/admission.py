@@ -127,7 +127,7 @@ def _require_others_agree(empty: Store, others: Sequence[StoreSettings], live: L
         with open_stores([settings], access.connections) as (store,):
             if client.problem and empty_stores.had_backups(store, name):
                 unread.append(f"{store.url}: {client.problem}")
-    # Stores that have all lost their backups would otherwise refuse each other for good. They warn instead.
+    # Stores that have all lost their backups would otherwise refuse each other forever. They warn instead.
     if unread and not compared and not empty_stores.had_backups(empty, name):
         raise Refused(
             f"{empty.url} has no backup of {name} yet, and the store that would show whether the cluster was wiped "
