@@ -21,9 +21,11 @@ KEPT = (
     "deployments/goyaml/document.py",
     "deployments/envfile.py",
     "hosts/system/etcd_cmdline.py",
+    "user_input/time_grammar.py",
+    "user_input/durations.py",
 )
-"""Modules that are not rewritten: those with strings from other programs or earlier releases, and the command registry,
-whose headings are keys.
+"""Modules that are not rewritten: those with strings from other programs or earlier releases, the grammars of
+times, which are regular expressions, and the command registry, whose headings are keys.
 """
 
 NAMES = {
