@@ -15,6 +15,7 @@ from requorum.fleet.engine import Task
 from requorum.fleet.jobs import manifests
 from requorum.fleet.jobs.protocol import EXIT_NO_RETRY, EXIT_RETRY
 from requorum.reports.fleet import Approval
+from tests.backup.signing import new_signer
 
 from . import disk_damage
 from .fleet_jobs import JobFleet
@@ -92,10 +93,12 @@ def test_jobs_back_up_to_s3_check_and_restore(fleet, monkeypatch):
     world = fleet.world
     with world.writing():
         pass
-    with s3_store(world, monkeypatch) as (store, _):
+    signing_key = world.folder / "signing"
+    with s3_store(world, monkeypatch, **new_signer(signing_key)) as (store, _):
+        management.write_secret(fleet.hub, "files", {"site.signing-key": signing_key.read_text()})
         variables = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_EC2_METADATA_DISABLED")
         management.write_secret(fleet.hub, "s3", {name: os.environ[name] for name in variables})
-        fleet.write(every={"check": "1d", "backup": "1d"}, env_secret="s3")
+        fleet.write(every={"check": "1d", "backup": "1d"}, env_secret="s3", files_secret="files")
         assert fleet.row("status")["overdue"] == ["check", "backup"]
         fleet.row("backup", codes=(3,))  # it warns that the backup is not encrypted
         assert len(verified(store)) == 1
@@ -104,7 +107,9 @@ def test_jobs_back_up_to_s3_check_and_restore(fleet, monkeypatch):
 
         public = fleet.kubectl("get", "jobs,pods,configmaps", "-o", "json") + fleet.kubectl("logs", "--tail=-1")
         key = (fleet.hub.directory / "keys/id").read_text().splitlines()[3]
-        assert not [secret for secret in (key, minio.SECRET_KEY) if secret in public]
+        assert not [
+            secret for secret in (key, signing_key.read_text().splitlines()[4], minio.SECRET_KEY) if secret in public
+        ]
 
         status = fleet.row("status")
         assert status["overdue"] == []

@@ -19,6 +19,7 @@ from lab.releases import Release
 from lab.workloads import SCRIPTED_IMAGE
 from requorum import __version__
 from requorum.rehearsal.wreck import fingerprint
+from tests.backup.signing import new_signer
 
 from .test_backup_schedule import archive_settings, s3_store, verified, wait_for_shipment
 from .test_packages import build
@@ -708,7 +709,7 @@ def test_a_cron_job_takes_backups(install, tmp_path, monkeypatch):
     site.requorum("init", "--save", inventory := tmp_path / "etcd.yaml")
     site.selection = ("-i", inventory)
     archive, decrypt = archive_settings(site)
-    with s3_store(site, monkeypatch, **archive | {"every": "1m"}) as (store, keys):
+    with s3_store(site, monkeypatch, **archive | {"every": "1m"}, **new_signer(tmp_path / "signing")) as (store, keys):
         settings = json.loads((site.lab.inventory / "group_vars/all/backups.yml").read_text())["requorum_backups"]
         inventory.write_text(f"{inventory.read_text()}backups: {json.dumps(settings)}\n")
         schedule = ("backup", "schedule", "--image", f"localhost/requorum:{__version__}", "--env-file")
