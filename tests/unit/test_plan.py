@@ -2,6 +2,7 @@
 
 import dataclasses
 import itertools
+import shlex
 from collections.abc import Sequence
 
 import pytest
@@ -12,7 +13,9 @@ from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import NoSource, Refused, UsageError
 from requorum.etcd.binaries import Binaries
 from requorum.evidence.model import DbEvidence, DiskLayout, HostEvidence, MemberEvidence, Survey, Unknown
-from requorum.procedures import configuration
+from requorum.history.losses.model import LeasedKey, LeasedKeys
+from requorum.procedures import configuration, leased_keys
+from requorum.procedures.choices import Choices
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.recover import make_plan
 from requorum.procedures.replace import replace_plan
@@ -445,3 +448,19 @@ def test_a_lost_host_among_static_pods_is_only_removed() -> None:
         planned(survey(*up))
     with refuses("no-quorum"):
         planned(survey(up[0]), "m3")
+
+
+def test_leased_keys_are_dropped_by_a_rebuild_if_the_members_would_start_as_is():
+    surveyed = survey(sound(1), sound(2), sound(3))
+    verdict, choices = decide(surveyed), Choices(drop_leased_keys=True)
+    plan = leased_keys.with_drop(plan_of(surveyed))
+    leased_keys.require_droppable(plan, verdict, choices)  # no key returns
+
+    found = LeasedKeys(total=1, affected=1, keys=(LeasedKey(key="/leader", change="unknown"),))
+    with pytest.raises(Refused) as caught:
+        leased_keys.require_droppable(dataclasses.replace(plan, leased_keys=found), verdict, choices)
+    assert caught.value.code == "drop-needs-rebuild"
+    _, _, option, source, flag = shlex.split(caught.value.hint.split("`")[1])
+    assert (option, flag) == ("--source", "--drop-leased-keys")
+    rebuilt = leased_keys.with_drop(plan_of(surveyed, source_id=source))
+    assert "drop leased keys" in {step.kind for phase in rebuilt.phases for step in phase.steps}
