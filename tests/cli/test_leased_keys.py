@@ -159,6 +159,26 @@ def test_a_handover_after_the_question_stops_the_run(serving, requorum):
 
 @etcd
 @slow
+def test_a_fleet_drops_the_keys_of_a_named_cluster(serving, requorum):
+    live = serving()
+    hand_over(live)
+    live.kill()
+    shutil.rmtree(live.data)
+    clusters = [{"name": "db", "inventory": str(live.inventory)}]
+    (path := live.root / "fleet.yaml").write_text(json.dumps({"fleet": "test", "clusters": clusters}))
+
+    def plan(*words):
+        (row,) = requorum.json("fleet", "recover", "-f", path, *words, code=4, answers=True)["clusters"]
+        return row
+
+    assert DROP in json.dumps(plan("db", *history.from_backup(live)))
+    plan("db", *history.from_backup(live), DROP)
+    requorum(*plan("--dry-run")["next"][0]["argv"][1:], "--yes", "--confirm", "db", code=(0, 3))
+    assert leased(live.first) == set(KUBERNETES)
+
+
+@etcd
+@slow
 def test_a_lock_that_only_the_wal_archive_has_is_named_and_dropped(start):
     site = start()
 

@@ -99,7 +99,6 @@ SINGLE_ONLY = {
     *("--explain", "--nagios", "--ready"),  # other reports
     *("--from", "--wal-dir", "--plan"),  # files instead of a cluster
     *("--renew-certificates", "--change-address"),  # repairs of one cluster's hosts, which a fleet does not make
-    "--drop-leased-keys",  # safe only while the operator stops and starts one cluster's clients in order
 }
 
 

@@ -29,6 +29,7 @@ from requorum.cli.backup import options as backup_options
 @backup_options.choices
 @options.snapshots
 @options.seen_revision
+@options.drop_leased_keys
 @options.verify
 @options.source
 @options.powered_off
@@ -62,9 +63,8 @@ def job(
 
     approval = Approval(digest=digest, by=approved_by, at=approved_at) if digest else None
     cluster = Cluster(name=name, inventory=Path(), select=select, management=management)
-    choices = Choices(
-        **{key: fields.pop(key) for key in ("source", "powered_off", "without", "snapshots", "seen_revision")}
-    )
+    names = ("source", "powered_off", "without", "snapshots", "seen_revision", "drop_leased_keys")
+    choices = Choices(**{key: fields.pop(key) for key in names})
     backup = backup_options.pop_choices(fields)
     task = Task(cluster=cluster, approval=approval, choices=choices if replan else None, backup=backup, **fields)
     if follow:

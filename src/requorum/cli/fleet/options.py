@@ -121,6 +121,7 @@ def choices(values: Mapping[str, Any]) -> "Choices":
     """Return the evidence and decisions among a command's options. A saved plan may be used from another directory."""
     from requorum.procedures.choices import Choices
 
-    given = {name: values[name] for name in values.keys() & {"source", "powered_off", "without", "seen_revision"}}
+    names = {"source", "powered_off", "without", "seen_revision", "drop_leased_keys"}
+    given = {name: values[name] for name in values.keys() & names}
     paths = tuple(os.path.abspath(name) if glob.glob(name) else name for name in values.get("snapshots", ()))
     return Choices(snapshots=paths, **given)

@@ -20,6 +20,7 @@ from requorum.cli.fleet import options
 @cli_options.powered_off
 @cli_options.without()
 @cli_options.seen_revision
+@cli_options.drop_leased_keys
 @cli_confirm.options_for("The name of the fleet that --yes applies to.")
 @options.engine
 def recover(timeout: float, wait: float, restart: bool, dry_run: bool, yes: bool, confirm: str, **values: Any) -> int:
@@ -32,7 +33,7 @@ def recover(timeout: float, wait: float, restart: bool, dry_run: bool, yes: bool
 
     A cluster with a dead host or an undecided verdict needs your decision first. Name that one cluster, and add
     --powered-off, --without, --source, --snapshot or --seen-revision. The plan is then only saved, and is kept until
-    the cluster changes or you pass --restart.
+    the cluster changes or you pass --restart. The same applies to --drop-leased-keys.
 
     After an interruption, the same command continues. --timeout never stops a recovery that has begun. Exits with the
     code of the worst cluster: 4 if it needs approval, and 7 if its run stopped partway.

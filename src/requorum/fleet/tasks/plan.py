@@ -79,7 +79,12 @@ def _survey(cluster: ClusterAccess, choices: Choices) -> tuple[SurveyAndVerdict,
 
 def _propose(cluster: ClusterAccess, judged: SurveyAndVerdict, choices: Choices) -> Proposal:
     planned = plan_from_verdict(
-        cluster, judged, powered_off=choices.powered_off, without=choices.without, source=choices.source
+        cluster,
+        judged,
+        powered_off=choices.powered_off,
+        without=choices.without,
+        source=choices.source,
+        drop_leased_keys=choices.drop_leased_keys,
     )
     planned = replace(planned, plan=access.check_for_recovery(planned.plan, judged.survey, cluster.connections))
     unreachable = unreachable_among(cluster.connections, [host.name for host in judged.survey.powered_off])
