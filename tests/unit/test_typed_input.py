@@ -161,6 +161,15 @@ def test_secret_from_a_device_or_a_pipe_is_bounded(tmp_path, monkeypatch):
         assert input_files.read_secret(Path(f"/dev/fd/{slow.stdout.fileno()}"), 100) == b"late\n"
 
 
+def test_a_pipe_is_read_once_but_its_descriptor_can_be_reused():
+    with open(os.devnull, "rb") as slot:
+        path = Path(f"/dev/fd/{slot.fileno()}")
+        for secret in (b"first", b"second"):
+            with subprocess.Popen(["printf", secret], stdout=subprocess.PIPE) as writer:
+                os.dup2(writer.stdout.fileno(), slot.fileno())
+                assert [input_files.read_secret(path, 100) for _ in range(2)] == [secret, secret]
+
+
 def test_tilde_after_an_equals_sign_is_expanded(tmp_path):
     requorum = Requorum(tmp_path, more={"HOME": str(tmp_path)}, in_process=True)
     assert f"{tmp_path}/absent" in requorum("survey", "--inventory=~/absent", code=2).err

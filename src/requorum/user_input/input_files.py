@@ -18,6 +18,8 @@ TOO_DEEP = f"nested deeper than the limit of {MAX_DEPTH} levels"
 LIMITS_HINT = "check that this is the intended file; docs/reference/limits.md lists the limits"
 WRITER_SECONDS = 10
 _PIPE_LOCK = threading.Lock()
+_INODES: dict[Path, int] = {}
+"""The inode of each pipe that this process has read. A path such as /dev/fd/5 can later name another pipe."""
 _SECRETS: dict[Path, bytes] = {}
 """The contents of pipes, which can be read only once, and of files that another process read for this one."""
 _WIDE_ENCODINGS = {
@@ -85,11 +87,12 @@ def read(path: Path, max_bytes: int = MAX_BYTES) -> bytes:
 def read_secret(path: Path, max_bytes: int) -> bytes:
     """Return the contents of a file or a pipe. Raises LimitError if there is too much, and OSError."""
     with _PIPE_LOCK:
-        if (raw := _SECRETS.get(path)) is None:
+        raw, inode = _SECRETS.get(path), path.stat().st_ino if path.is_fifo() else 0
+        if raw is None or (inode and _INODES.get(path, inode) != inode):
             is_file = path.is_file()
             raw = _read_start(path, max_bytes + 1)
             if not is_file:
-                _SECRETS[path] = raw
+                _SECRETS[path], _INODES[path] = raw, inode
     if len(raw) > max_bytes:
         raise LimitError(f"{path}: the file exceeds the limit of {max_bytes} bytes", hint=LIMITS_HINT)
     return raw
@@ -108,6 +111,8 @@ def adopt_secrets(contents: Mapping[Path, bytes]) -> None:
     """Make :func:`read_secret` return what another process has read from these paths."""
     with _PIPE_LOCK:
         _SECRETS.update(contents)
+        for path in contents:
+            _INODES.pop(path, None)
 
 
 def encoding_of(raw: bytes) -> str:
