@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from requorum.backups.catalog import StoredBackup
     from requorum.backups.host_archive import Saved
     from requorum.backups.manifest import BackupFile
+    from requorum.datafiles.archived_log import ArchiveConnection
     from requorum.datafiles.stores import Client, Stores
     from requorum.datafiles.unpacking.backup import Content
     from requorum.inventory.backups import Signing, StoreSettings
@@ -196,11 +197,11 @@ class DataFiles:
         paths: dict[str, str] = {}
         for name, content in contents.items():
             layout = content.layout
-            paths |= (
-                {name: layout.wal_dir}
-                if content.archived
-                else {name: layout.db, f"{name}#wal": layout.wal_dir, f"{name}#snap": layout.snap_dir}
-            )
+            if content.archived and content.log:
+                from requorum.datafiles.archived_log import ArchiveConnection  # slow to import
+
+                return ArchiveConnection(host, name, layout.wal_dir, content.log, content.archived)
+            paths |= {name: layout.db, f"{name}#wal": layout.wal_dir, f"{name}#snap": layout.snap_dir}
         return UnpackedConnection(host, paths) if paths else host
 
     def contents(self, host: Connection, path: str, *, refresh: bool = False) -> "dict[str, Content]":
@@ -345,6 +346,15 @@ class DataFiles:
 def files_of(connections: Connections) -> DataFiles:
     """Return the files that are opened through some connections. They close together."""
     return connections.files if isinstance(connections.files, DataFiles) else DataFiles().attach(connections)
+
+
+def as_archive(reader: Connection) -> "ArchiveConnection | None":
+    """Return the reader of a WAL if that is an opened archive."""
+    if not isinstance(reader, UnpackedConnection):
+        return None
+    from requorum.datafiles.archived_log import ArchiveConnection  # slow to import
+
+    return reader if isinstance(reader, ArchiveConnection) else None
 
 
 def require_file_names(identities: Sequence[Path]) -> None:

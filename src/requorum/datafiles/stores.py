@@ -173,7 +173,7 @@ class Stores:
     def download_archive(
         self, backup: str, last: int, after: int, identities: Sequence[Path], workspace: Workspace
     ) -> "Content":
-        """Write archived entries as a WAL; see :func:`requorum.evidence.stores.archive_path`. Raises CannotUnpack."""
+        """Fetch archived entries; see :func:`requorum.evidence.stores.archive_path`. Raises CannotUnpack."""
         from requorum.datafiles import archived  # imported late, because few surveys download
         from requorum.datafiles.unpacking.backup import Content
 
@@ -190,14 +190,16 @@ class Stores:
             raise CannotUnpack("store-failed", "no store that can be read has this WAL archive", advice)
         with self._opened() as opened:
             start = base.manifest if base else after
-            found = archived.unpack(opened, spans[0].series, start, last, identities, workspace)
+            found, log = archived.unpack(opened, spans[0].series, start, last, identities, workspace)
         # An object that is listed in a store that has failed since is not missing.
         failed = [it for it in self._clients if not it.listed and it.listing(name).pieces]
         if found.problem and failed:
             raise CannotUnpack("store-failed", f"{failed[0].settings.url}: {failed[0].problem}", "repair the store")
         paths = datadir.layout_of(str(workspace.root), inner="")
         packing = Packing(layers=("age", "zstd"))
-        return Content(layout=paths, has_db=False, has_wal=found.last > found.after, packing=packing, archived=found)
+        return Content(
+            layout=paths, has_db=False, has_wal=found.last > found.after, packing=packing, archived=found, log=log
+        )
 
     def history(self, name: str, rolled_back: Iterable[int] = ()) -> History:
         """Return a cluster's history in all stores together. See :func:`read_history`."""

@@ -188,7 +188,7 @@ def files_of_archive(files: DataFiles, backup: str, index: int, *, hole: str = "
     return replace(
         found,
         label=f"backup {backup} and the WAL archive",
-        wal_dir=Path(content.layout.wal_dir) if content.has_wal else None,
+        wal_dir=files.local_path(LocalConnection(), path, wal=True) if content.has_wal else None,
         problems=(f"the WAL archive ends at entry {archived.last}: {problem}",) if problem else (),
         marks=tuple(map(mark_of_shipment, archived.headers)),
     )

@@ -115,15 +115,16 @@ def recipient_names(recipients: Iterable[str]) -> tuple[str, ...]:
     return tuple(key if len(key) <= _MAX_NAME else f"{key[:16]}...{key[-32:]}" for key in keys[:_MAX_NAMES])
 
 
-def split_entries(plain: bytes) -> Iterator[bytes]:
-    """Yield the encoded entries of an unpacked shipment. Raises ValueError."""
-    offset = 0
-    while offset < len(plain):
+def split_entries(plain: bytes) -> list[bytes]:
+    """Return the encoded entries of an unpacked shipment. Raises ValueError."""
+    entries, offset, last_start, size_at = [], 0, len(plain) - 4, struct.Struct(">I").unpack_from
+    while offset <= last_start:
         start = offset + 4
-        offset = start + int.from_bytes(plain[offset:start], "big")
-        if offset > len(plain):
-            raise ValueError("its last entry is cut short")
-        yield plain[start:offset]
+        offset = start + size_at(plain, offset)[0]
+        entries.append(plain[start:offset])
+    if offset != len(plain):
+        raise ValueError("its last entry is cut short")
+    return entries
 
 
 def piece_of(series: Series, header: Header) -> Piece:

@@ -23,6 +23,7 @@ from requorum.hosts.connection import Connection
 
 if TYPE_CHECKING:
     from requorum.backups.archive.shipments import Archived
+    from requorum.datafiles.archived_log import ArchivedLog
 
 _PLAUSIBLE_TIMES = (1.4e9, 4.1e9)
 """The Unix times of 2014 and 2099. Reproducible archives date their entries to 1970 or 1980."""
@@ -38,6 +39,7 @@ class Content:
     has_wal: bool
     packing: Packing
     archived: "Archived | None" = None
+    log: "ArchivedLog | None" = None
 
 
 def unpack(host: Connection, probe: Probe, identities: Sequence[Path], workspace: Workspace) -> list[Content]:

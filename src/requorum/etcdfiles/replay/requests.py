@@ -22,6 +22,8 @@ AUTH_QUERIES = frozenset((1012, 1013, 1102, 1106, 1107, 1202))
 """The field numbers of login requests and of read-only user and role requests."""
 LOGIN_CHANGES = frozenset((AUTH_ENABLE, AUTH_DISABLE, 1100, 1101, 1103, 1104, 1105, 1201))
 """The field numbers of the requests that can change who can log in."""
+WRITE_TAGS = (b"\x32", b"\x22", b"\x2a", b"\x4a")
+"""How a transaction, a put, a delete and a lease revocation begin, so that they are recognized without being decoded."""
 
 
 @dataclass(frozen=True)

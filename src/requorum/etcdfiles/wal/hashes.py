@@ -9,6 +9,8 @@ from array import array
 from hashlib import blake2b
 from typing import List, Optional, Tuple
 
+from requorum.etcdfiles import messages
+
 MASK = (1 << 64) - 1
 
 
@@ -18,6 +20,14 @@ class EntryHashes:
     def __init__(self, key: bytes) -> None:
         self._key = key
         self._blocks: List[Tuple[int, "array[int]"]] = []
+
+    def add_entry(self, data: bytes, kind: int, index: int, term: int, payload: int) -> None:
+        """Like :meth:`add`, but without the part of a bootstrap entry in which members may differ."""
+        if term == messages.BOOTSTRAP_TERM:
+            shared = messages.comparable(messages.Entry(kind, term, index, data[payload:]))
+            data = messages.encode_entry(shared)
+            payload = len(data) - len(shared.data)
+        self.add(index, data, payload)
 
     def add(self, index: int, data: bytes, payload: int) -> None:
         """Hash the encoded entry ``data``, whose payload starts at offset ``payload``. Indexes must be ascending."""

@@ -350,12 +350,8 @@ class WalReader:
                 self.salvaged.append([index, index])
             if not record.checked:
                 self.unchecked.append(index)
-        if self.hashes is not None and term == messages.BOOTSTRAP_TERM:
-            shared = messages.comparable(Entry(kind, term, index, data[payload:]))
-            encoded = messages.encode_entry(shared)
-            self.hashes.add(index, encoded, len(encoded) - len(shared.data))
-        elif self.hashes is not None:
-            self.hashes.add(index, data, payload)
+        if self.hashes is not None:
+            self.hashes.add_entry(data, kind, index, term, payload)
         if index > self.keep_after or kind:
             entry = Entry(kind, term, index, data[payload:] if payload < len(data) else b"")
             if index > self.keep_after:

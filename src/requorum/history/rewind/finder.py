@@ -12,6 +12,7 @@ from requorum.backups.archive import layout
 from requorum.backups.timelines import points
 from requorum.datafiles.files import DataFiles
 from requorum.errors import Refused, RequorumError
+from requorum.etcdfiles.messages import decode_entry
 from requorum.etcdfiles.wal import first_start
 from requorum.evidence import ranges, revision_bumps
 from requorum.evidence.bases import Base, list_bases
@@ -195,7 +196,9 @@ class Finder:
                 merge.fetch_entries([part], locate, merge.MAX_REPLAY_BYTES)
                 for part in (replace(own[-1], first=archived.first), archived)
             )
-            if ours and ours == theirs and any(map(first_start.request_id_of, ours)):
+            # etcd's versions encode the same entry differently.
+            same = [*map(decode_entry, ours or ())] == [*map(decode_entry, theirs or ())]
+            if ours and same and any(map(first_start.request_id_of, ours)):
                 return Lineage(shared=route.source.revision, unbroken=True)
         return of_base
 

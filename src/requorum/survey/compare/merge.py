@@ -8,6 +8,7 @@ import contextlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
+from requorum.datafiles.files import as_archive
 from requorum.datafiles.workspace import UnpackedConnection
 from requorum.errors import RequorumError
 from requorum.etcdfiles.faults import EtcdFileError
@@ -83,6 +84,11 @@ def fetch_batches(slices: Iterable[WalSlice], locate_wal: WalLocator) -> Iterato
         host, wal_dir = locate_wal(wal_slice.member)
         wal_dir = wal_slice.wal_dir or wal_dir
         first = wal_slice.first
+        if archive := as_archive(host):
+            if not archive.log.has(first, wal_slice.last):
+                raise RequorumError(f"{wal_slice.member}: {wal_slice.entries} in {wal_dir} can no longer be read")
+            yield from archive.log.batches(first, wal_slice.last)
+            continue
         while first <= wal_slice.last:
             try:
                 batch = host.call(wal.read_entries, wal_dir, first, wal_slice.last, BATCH_BYTES)

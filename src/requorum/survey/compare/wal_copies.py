@@ -9,20 +9,21 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from requorum.datafiles.files import as_archive
 from requorum.errors import RequorumError
 from requorum.evidence.leftovers import CUT_OFF_LOG, FOREIGN, STRAY_WAL, LeftoverDir
-from requorum.evidence.model import MemberEvidence, SnapshotEvidence, WalCopy, known
+from requorum.evidence.model import IndexRange, LogEvidence, MemberEvidence, SnapshotEvidence, WalCopy, known
 from requorum.evidence.wal_timeline import Disk
+from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
 from requorum.hosts.parallel import parallel_map
 from requorum.survey.compare.merge import OpenPath
 from requorum.survey.readers import bases, data_dir
+from requorum.survey.readers import wal as wal_reader
 
 MAX_COPIES = 24
 MAX_PARALLEL_READS = 3
 """A WAL is held in memory while it is read, and all copies may be on one host."""
-_ARCHIVE_SEGMENTS = 4
-"""The WAL archive has no size limit, so only its end is held in memory."""
 _RENAMED_WAL_DIR = re.compile(r"wal[^/]*/$")
 _ELECTION_ENTRIES = 3
 """An allowance for the empty entries of the first leaders. Like bootstrap entries, they recur in every incarnation."""
@@ -48,7 +49,8 @@ def read_all(
     disks: list[Disk] = [*members, *copies]
     return tuple(
         replace(
-            copy, agrees_with=tuple(disk.name for disk in disks if disk is not copy and _agree(copy, disk, open_path))
+            copy,
+            agrees_with=tuple(disk.name for disk in disks if disk is not copy and _agree(copy, disk, open_path, key)),
         )
         for copy in copies
     )
@@ -57,13 +59,22 @@ def read_all(
 def read_one(place: Location, open_path: OpenPath, key: bytes) -> WalCopy | None:
     """Return a WAL copy, or None if it has no readable entry."""
     host, wal_dir = place.host, place.path
-    segments = _ARCHIVE_SEGMENTS if place.data_origin == "archive" else 0
     try:
-        reader = open_path(host, wal_dir)
-        wal = known(reader.call(bases.read_wal_copy, wal_dir, key, segments=segments)) if reader.has_python else None
+        wal = _read_wal(open_path(host, wal_dir), wal_dir, key)
     except (RequorumError, OSError):
         return None
     return WalCopy(host=host, path=wal_dir, wal=wal, data_origin=place.data_origin) if wal and wal.runs else None
+
+
+def _read_wal(reader: Connection, wal_dir: str, key: bytes) -> LogEvidence | None:
+    archive = as_archive(reader)
+    if archive is None:
+        return known(reader.call(bases.read_wal_copy, wal_dir, key)) if reader.has_python else None
+    outline = archive.log.outline(wal_dir)
+    if outline is None:
+        return None
+    writes = tuple(IndexRange(first=first, last=last) for first, last in archive.log.writes)
+    return replace(wal_reader.describe(outline, archive.log.notable), possible_writes=writes)
 
 
 def _host_of(member: MemberEvidence) -> str:
@@ -126,7 +137,7 @@ def _is_of_cluster(directory: LeftoverDir, members: Sequence[MemberEvidence]) ->
     return directory.member_id in ids or not urls.isdisjoint(directory.urls)
 
 
-def _agree(copy: WalCopy, other: Disk, open_path: OpenPath) -> bool:
+def _agree(copy: WalCopy, other: Disk, open_path: OpenPath, key: bytes) -> bool:
     """Return whether two WALs overlap, and have the same contents wherever they have the same index and term."""
     if other.wal is None or other.wal.cluster_id != copy.wal.cluster_id:
         return False
@@ -140,9 +151,17 @@ def _agree(copy: WalCopy, other: Disk, open_path: OpenPath) -> bool:
         return False
     try:
         own_sums, other_sums = (
-            open_path(host, wal.wal_dir).call(data_dir.hash_sums, wal.wal_dir, ranges)
+            _hash_sums(open_path(host, wal.wal_dir), wal.wal_dir, key, ranges)
             for host, wal in ((copy.host, copy.wal), (other.host, other.wal))
         )
     except (RequorumError, OSError):
         return False
     return own_sums == other_sums and None not in own_sums
+
+
+def _hash_sums(
+    reader: Connection, wal_dir: str, key: bytes, ranges: tuple[tuple[int, int], ...]
+) -> tuple[int | None, ...]:
+    if archive := as_archive(reader):
+        return tuple(archive.log.hash_sum(key, first, last) for first, last in ranges)
+    return reader.call(data_dir.hash_sums, wal_dir, ranges)

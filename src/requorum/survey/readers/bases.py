@@ -28,16 +28,11 @@ MAX_KEY_LENGTH = 60
 
 
 @time_limit(600.0)
-def read_wal_copy(wal_dir: str, key: bytes, *, segments: int = 0) -> LogEvidence | Unknown:
-    """Read a whole WAL, named by its directory or by a file. ``key`` is used to hash the entries.
-
-    With ``segments``, only the entries of that many last segments are held in memory and classified.
-    """
+def read_wal_copy(wal_dir: str, key: bytes) -> LogEvidence | Unknown:
+    """Read a whole WAL, named by its directory or by a file. ``key`` is used to hash the entries."""
     layout = datadir.layout_of(os.path.dirname(wal_dir), wal_dir, "")
-    found = waldir.segments_of(wal_dir) if segments else []
-    skip = found[-segments].first_index - 1 if len(found) > segments else 0
     # A file is read like a live WAL, so that the reader does not look for `.wal.broken` copies below it.
-    wal, evidence = wal_reader.read(layout, None, in_full=True, key=key, live=waldir.is_wal_file(wal_dir), skip=skip)
+    wal, evidence = wal_reader.read(layout, None, in_full=True, key=key, live=waldir.is_wal_file(wal_dir))
     data_dir.remember_hashes(wal, evidence)
     return evidence
 

@@ -74,16 +74,15 @@ def read_entries(wal_dir: str, first: int, last: int, max_bytes: int) -> tuple[b
 
 
 def read(
-    layout: datadir.Layout, facts: DbFacts | None, *, in_full: bool, key: bytes = b"", live: bool = False, skip: int = 0
+    layout: datadir.Layout, facts: DbFacts | None, *, in_full: bool, key: bytes = b"", live: bool = False
 ) -> tuple[Log | None, LogEvidence | Unknown]:
     """Return a member's parsed WAL and the evidence derived from it.
 
     Reading starts at the newest usable .snap file or, with ``in_full``, at the start of the WAL. ``key`` is used to
-    hash the entries. Set ``live`` if a running etcd may be writing to the WAL. The entries up to ``skip`` are
-    not loaded, and count as possible writes.
+    hash the entries. Set ``live`` if a running etcd may be writing to the WAL.
     """
     consistent = facts.consistent_index if facts else 0
-    keep_after = max(consistent - LOOK_BACK, skip)
+    keep_after = max(consistent - LOOK_BACK, 0)
     snaps: tuple[SnapFile, ...] = ()
     snap_damage: tuple[Damage, ...] = ()
     with contextlib.suppress(EtcdFileError):  # the db's evidence already reports a missing directory
@@ -110,19 +109,36 @@ def read(
     loaded = [wal.entries[index] for index in sorted(wal.entries)]
     if facts is None and v2log.is_v2_only(loaded):
         return None, Unknown(code="invalid", unknown=f"{layout.wal_dir}: {v2log.UNSUPPORTED_MESSAGE}")
-    term, index = wal.last
-    sets, peers = conf_changes.voter_sets(wal, start, facts)
-    commit = max(wal.hard_state.commit if wal.hard_state else 0, _snap_index_ahead_of_wal(layout, wal, snaps))
-    refusals = _refusals(wal, start, consistent, has_db=facts is not None)
+    evidence = describe(wal, loaded, start, facts)
     if before is not None:
         message = (
-            f"etcd has truncated the WAL; the removed entries (up to entry {index}) are still in "
+            f"etcd has truncated the WAL; the removed entries (up to entry {evidence.last_index}) are still in "
             f"{os.path.basename(wal_dir)}"
         )
-        refusals = {"wal-truncated-by-etcd": message, **refusals}
-    enabled_at, users_changed_at = permissions.last_login_changes(loaded)
-    return wal, LogEvidence(
+        evidence = dataclasses.replace(
+            evidence,
+            refusals=(message, *evidence.refusals),
+            refusal_codes=("wal-truncated-by-etcd", *evidence.refusal_codes),
+        )
+    return wal, dataclasses.replace(
+        evidence,
         wal_dir=wal_dir,
+        commit=max(evidence.commit, _snap_index_ahead_of_wal(layout, wal, snaps)),
+        end=end,
+        faults=(*evidence.faults, *map(to_fault, snap_damage)),
+        classified_above=keep_after,
+        cut_off=cut_off,
+    )
+
+
+def describe(wal: Log, loaded: list[Entry], start: SnapFile | None = None, facts: DbFacts | None = None) -> LogEvidence:
+    """Return what a log shows by itself. ``loaded`` are its entries in order, and ``start`` is the .snap file in use."""
+    term, index = wal.last
+    sets, peers = conf_changes.voter_sets(wal, start, facts)
+    refusals = _refusals(wal, start, facts.consistent_index if facts else 0, has_db=facts is not None)
+    enabled_at, users_changed_at = permissions.last_login_changes(loaded)
+    return LogEvidence(
+        wal_dir=wal.wal_dir,
         cluster_id=wal.cluster_id,
         member_id=wal.member_id,
         runs=_term_ranges(wal.runs),
@@ -130,16 +146,16 @@ def read(
         overwritten_writes=tuple(entries[0].index for entries in wal.overwritten if possible_writes(entries)),
         last_term=term,
         last_index=index,
-        commit=commit,
-        end=end,
+        commit=wal.hard_state.commit if wal.hard_state else 0,
+        end=wal.end,
         reads_from=start.index if start else 0,
         refusals=tuple(refusals.values()),
         refusal_codes=tuple(refusals),
         voter_sets=sets,
         possible_writes=possible_writes(loaded),
         unreadable=tuple(IndexRange(first=first, last=last) for first, last in wal.unreadable.ranges),
-        faults=tuple(to_fault(damage) for damage in (*wal.damage, *snap_damage)),
-        classified_above=keep_after,
+        faults=tuple(map(to_fault, wal.damage)),
+        classified_above=0,
         peers=peers,
         blank=_is_blank(wal),
         founders=conf_changes.initial_members(wal),
@@ -149,7 +165,6 @@ def read(
         shared_changes=shared_changes(loaded),
         auth_enabled_at=enabled_at,
         users_changed_at=users_changed_at,
-        cut_off=cut_off,
         behind=wal.behind,
         first_start=first_start.first_start(wal),
     )

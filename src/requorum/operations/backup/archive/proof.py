@@ -17,13 +17,10 @@ from requorum.datafiles.failures import BadCopy, CannotUnpack
 from requorum.datafiles.files import DataFiles
 from requorum.datafiles.workspace import Workspace
 from requorum.errors import RequorumError
-from requorum.evidence.model import WalSlice
-from requorum.hosts.connection import LocalConnection
 from requorum.operations.backup import trial_restore
 from requorum.operations.backup.targets import Target
 from requorum.operations.hosts import HostSelection
 from requorum.reports.backup_verify import CheckedArchive
-from requorum.survey.compare import merge
 
 
 def check_store(
@@ -74,16 +71,13 @@ def _check(
                 pass
             return replace(report, result="bad" if reader.problem else "digest-only", problem=reader.problem)
         with spool.open_spool(spool_dir) as directory, contextlib.closing(Workspace(directory)) as work:
-            found = archived.unpack([store], period.span.series, base.manifest, last, at.identities, work)
+            found, log = archived.unpack([store], period.span.series, base.manifest, last, at.identities, work)
             if found.problem or not following:
                 return replace(report, result="bad" if found.problem else "decrypted", problem=found.problem)
             snapshot = directory / "snapshot"
             with DataFiles(at.identities) as data:
                 data.unpack_stored(base.copies[0], base.manifest.snapshot, directory, snapshot)
-            entries, wal = [WalSlice(member="archive", first=first, last=last, why="")], str(work.root / "wal")
-            replay = trial_restore.Replay(
-                count=last - first + 1, batches=lambda: merge.fetch_batches(entries, lambda _: (LocalConnection(), wal))
-            )
+            replay = trial_restore.Replay(count=last - first + 1, batches=lambda: log.batches(first, last))
             check = trial_restore.trial_restore(
                 snapshot, following.manifest, target.access, "store", etcd_dir=at.etcd_dir, replay=replay
             )

@@ -1,0 +1,249 @@
+"""Hold the entries of an opened WAL archive on this machine, and serve them to the readers of WALs.
+
+There may be millions. They stay compressed in one private file, and only their headers are parsed when they are added.
+"""
+
+import os
+import sys
+import threading
+from bisect import bisect_left
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, TypeVar
+
+from requorum.backups.archive import shipments
+from requorum.backups.archive.shipments import Header
+from requorum.datafiles import copies
+from requorum.datafiles.failures import CannotUnpack, NotUnpacked
+from requorum.datafiles.workspace import BLOCK_BYTES, UnpackedConnection, Workspace
+from requorum.etcdfiles import messages
+from requorum.etcdfiles.messages import Entry, HardState
+from requorum.etcdfiles.replay import permissions, requests
+from requorum.etcdfiles.spans import NO_INDEXES
+from requorum.etcdfiles.wal import hashes, scan, writing
+from requorum.etcdfiles.wal.chain import parse_entry_header
+from requorum.etcdfiles.wal.waldir import Log, Segment, TermRange
+from requorum.hosts.connection import Connection
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Opened:
+    """A decrypted shipment. ``terms`` has the first index of each term, and ``others`` the entries that are no writes."""
+
+    header: Header
+    compressed: bytes
+    entries: list[bytes]
+    terms: list[tuple[int, int]]
+    others: list[Entry]
+
+
+def open_shipment(header: Header, compressed: bytes) -> Opened:
+    """Decompress a shipment. Raises ValueError unless it has the entries that its header names."""
+    entries = _decompress(header, compressed)
+    wrong = ValueError(f"it does not have the entries {header.first} to {header.last}")
+    if len(entries) != header.last - header.first + 1:
+        raise wrong
+    terms, others, current = [], [], 0
+    for expected, raw in enumerate(entries, header.first):
+        kind, index, term, start = parse_entry_header(raw) or (0, 0, 0, 0)
+        if index != expected or not term:
+            raise wrong
+        if term != current:
+            terms.append((index, current := term))
+        if kind or not raw.startswith(requests.WRITE_TAGS, start):
+            entry = Entry(kind, term, index, raw[start:])
+            if not requests.may_write(requests.request_or_undecodable(entry)):
+                others.append(entry)
+    return Opened(header, compressed, entries, terms, others)
+
+
+def _decompress(header: Header, compressed: bytes) -> list[bytes]:
+    try:
+        return shipments.split_entries(zstd.ZstdDecompressor().decompress(compressed, header.plain_size))
+    except zstd.ZstdError as err:
+        raise ValueError("it cannot be decompressed") from err
+
+
+@dataclass(frozen=True, slots=True)
+class _Part:
+    """The entries ``first`` to ``last`` of a shipment, and its place in the file."""
+
+    first: int
+    last: int
+    header: Header
+    offset: int
+    size: int
+
+
+class ArchivedLog:
+    """Consecutive, committed entries. Any thread may read them once the last has been added.
+
+    - ``writes``: the index ranges of the entries that may add a revision.
+    - ``notable``: the entries that concern the cluster itself: its members, users, alarms and compactions.
+    """
+
+    def __init__(self, work: Workspace, cluster_id: int) -> None:
+        self._work, self._cluster_id, self._file = work, cluster_id, work.new_file()
+        self._lock = threading.RLock()
+        self._results: dict[Hashable, Any] = {}
+        self._clear()
+
+    def _clear(self) -> None:
+        self._parts: list[_Part] = []
+        self._runs: list[TermRange] = []
+        self.writes: list[tuple[int, int]] = []
+        self.notable: list[Entry] = []
+
+    @property
+    def last(self) -> int:
+        """The index of the last entry, or 0."""
+        return self._parts[-1].last if self._parts else 0
+
+    def add(self, shipment: Opened, first: int, last: int) -> None:
+        """Add those of a shipment's entries from ``first`` to ``last`` that are new. A gap drops all earlier ones."""
+        header = shipment.header
+        first, last = max(first, header.first, self.last + 1), min(last, header.last)
+        if first > last:
+            return
+        if first != self.last + 1:
+            self._clear()
+        self._parts.append(_Part(first, last, header, self._file.tell(), len(shipment.compressed)))
+        self._work.append(self._file, shipment.compressed)
+        ends = [*(index - 1 for index, _ in shipment.terms[1:]), last]
+        for (begin, term), end in zip(shipment.terms, ends, strict=True):
+            self._add_run(max(begin, first), min(end, last), term)
+        start = first
+        for entry in shipment.others:
+            if first <= entry.index <= last:
+                self._add_writes(start, entry.index - 1)
+                start = entry.index + 1
+                if _is_notable(entry):
+                    self.notable.append(entry)
+        self._add_writes(start, last)
+
+    def _add_run(self, first: int, last: int, term: int) -> None:
+        if first <= last:
+            continues = self._runs and self._runs[-1].term == term
+            self._runs.append(TermRange(self._runs.pop().first if continues else first, last, term))
+
+    def _add_writes(self, first: int, last: int) -> None:
+        if first <= last:
+            continues = self.writes and self.writes[-1][1] == first - 1
+            self.writes.append((self.writes.pop()[0] if continues else first, last))
+
+    def once(self, key: Hashable, compute: Callable[[], T]) -> T:
+        """Return a result that depends only on these entries and on other data that cannot change."""
+        with self._lock:
+            if key not in self._results:
+                self._results[key] = compute()
+            result: T = self._results[key]
+            return result
+
+    def has(self, first: int, last: int) -> bool:
+        """Return whether every entry from ``first`` to ``last`` is here."""
+        return bool(self._parts) and self._parts[0].first <= first and last <= self.last
+
+    def batches(self, first: int, last: int) -> Iterator[tuple[bytes, ...]]:
+        """Yield the encoded entries from ``first`` to ``last``, one shipment at a time."""
+        for part in self._parts_with(first, last):
+            entries = _decompress(part.header, os.pread(self._file.fileno(), part.size, part.offset))
+            begin, end = max(first, part.first), min(last, part.last)
+            yield tuple(entries[begin - part.header.first : end - part.header.first + 1])
+
+    def _parts_with(self, first: int, last: int) -> Sequence[_Part]:
+        low, high = (bisect_left(self._parts, index, key=lambda part: part.last) for index in (first, last))
+        return self._parts[low : high + 1] if first <= last else ()
+
+    def hash_sum(self, key: bytes, first: int, last: int) -> int | None:
+        """Return the sum of some entries' hashes, as for a member's WAL, or None if one is missing."""
+        if not (key and self.has(first, last)):
+            return None
+        total = 0
+        for part in self._parts_with(first, last):
+            of_part = self.once((key, part.first), partial(self._hash, key, part))
+            total += of_part.sum(max(first, part.first), min(last, part.last)) or 0
+        return total & hashes.MASK
+
+    def _hash(self, key: bytes, part: _Part) -> hashes.EntryHashes:
+        found = hashes.EntryHashes(key)
+        for raw in next(self.batches(part.first, part.last)):
+            header = parse_entry_header(raw)
+            assert header
+            found.add_entry(raw, *header)
+        return found
+
+    def outline(self, path: str) -> Log | None:
+        """Return the log as the reader of a WAL at ``path`` would, but with only the notable entries."""
+        if not self._runs:
+            return None
+        first = self._runs[0].first
+        return Log(
+            wal_dir=path,
+            # A first segment with the number 0 would claim that the cluster began with these entries.
+            segments=(Segment(path, 1, first),),
+            read_from=first,
+            member_id=0,
+            cluster_id=self._cluster_id,
+            hard_state=HardState(self._runs[-1].term, 0, self.last),
+            marks=(),
+            runs=tuple(self._runs),
+            entries={entry.index: entry for entry in self.notable},
+            conf_changes=tuple(entry for entry in self.notable if entry.type != messages.ENTRY_NORMAL),
+            unreadable=NO_INDEXES,
+            damage=(),
+            end=scan.CLEAN,
+        )
+
+    def write_wal(self) -> None:
+        """Write the entries as the WAL directory ``wal`` in the workspace. Raises CannotUnpack or OSError."""
+        directory = self._work.root / "wal"
+        directory.mkdir(mode=0o700, exist_ok=True)
+        if not self._runs:
+            return
+        file, buffer, first = self._work.new_file(), bytearray(), self._runs[0].first
+        writer = writing.SegmentWriter(buffer.extend, self._cluster_id)
+        writer.begin_segment()
+        for batch in self.batches(first, self.last):
+            for raw in batch:
+                writer.add_entry(raw)
+            self._work.append(file, bytes(buffer))
+            buffer.clear()
+        writer.commit(self._runs[-1].term, self.last)
+        self._work.append(file, bytes(buffer) + bytes(BLOCK_BYTES))  # as in a preallocated segment
+        (directory / f"{1:016x}-{first:016x}.wal").symlink_to(copies.path_of(file))
+
+
+def _is_notable(entry: Entry) -> bool:
+    """Leave out the requests that clients repeat without limit, such as logins and lease grants."""
+    request = requests.request_of(entry)
+    if request == requests.AUTH:
+        return not permissions.is_query(entry)
+    if isinstance(request, requests.Other):
+        return request.membership or not entry.data
+    return isinstance(request, requests.Compaction | requests.AlarmChange)
+
+
+class ArchiveConnection(UnpackedConnection):
+    """The reader of an archive's path. Only a caller that needs WAL files, such as a salvage, has them written."""
+
+    def __init__(self, host: Connection, path: str, wal_dir: str, log: ArchivedLog, found: shipments.Archived) -> None:
+        super().__init__(host, {path: wal_dir})
+        self.log, self.found = log, found
+
+    def local_path(self, path: str) -> str:
+        """Return the WAL directory for the archive's path. Raises RequorumError or OSError."""
+        local = super().local_path(path)
+        if local != path:
+            try:
+                self.log.once("files", self.log.write_wal)
+            except CannotUnpack as err:
+                raise NotUnpacked(path, err) from err
+        return local
