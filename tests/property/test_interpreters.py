@@ -38,8 +38,8 @@ def encode(request, numbers=RAFT_FIELDS):
 
 def encode_compare(compare):
     operand = compare.value if compare.target == requests.BY_VALUE else compare.number
-    fields = [(1, compare.result), (2, compare.target), (3, compare.key), (64, compare.end)]
-    return message([*fields, (compare.target + 4, operand)])
+    fields = [(1, compare.result), (2, compare.target), (3, compare.key)]
+    return message([*fields, (compare.target + 4, operand), (64, compare.end)])
 
 
 def orders_values(txn):
