@@ -14,30 +14,23 @@ import threading
 import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import click
 import pyrage
 
-from lab import minio
+from lab import minio, replay_benchmark
 from lab.create_benchmark import REPORTING_PEAK
 from lab.options import Options
 from lab.programs import LabError, run
-from requorum.backups.archive import layout, shipments
 from requorum.backups.stores import signatures
-from requorum.backups.stores.directory import DirectoryStore
-from requorum.backups.stores.signed import SignedStore
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.protowire import bytes_field, int_field
-from requorum.inventory.backups import Signing
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
 from requorum.runtime.polling import attempts
 
 _TURN_SECONDS = 9.0
-_KEYS = 20_000
 _output = click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", show_default=True)
 
 
@@ -47,7 +40,6 @@ class _Site:
 
     root: Path
     members: list[cluster.Member]
-    recipient: str
     env: Mapping[str, str]
     writes: list[tuple[str, float, float]] = field(default_factory=list)
 
@@ -113,7 +105,7 @@ def _site(size: int, *, s3: bool = False) -> Iterator[_Site]:
         env |= {name: os.environ[name] for name in ("PYTHONPATH", "PYTHONPYCACHEPREFIX") if name in os.environ}
         stack.callback(cluster.kill_processes_under, root)
         stack.callback(cluster.kill_at_once, cluster.start(members, etcd_dir))
-        site = _Site(root, members, str(identity.to_public()), env | (server.env if server else {}))
+        site = _Site(root, members, env | (server.env if server else {}))
         site.write(100, 0.1)
         site.requorum("backup", "create", "--no-verify")
         yield site
@@ -138,12 +130,6 @@ def command(turns: int, entries: int, output: str) -> None:
         raise click.ClickException(str(err)) from err
 
 
-def _cpu_seconds(pid: int) -> float:
-    """Include the children, such as etcdctl."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
-    return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
-
-
 def _measure_follower(turns: int) -> dict[str, float]:
     latencies: dict[bool, list[float]] = {False: [], True: []}
     cpu = peak = 0.0
@@ -157,9 +143,9 @@ def _measure_follower(turns: int) -> dict[str, float]:
         for _ in range(turns):
             take_turn(site, archiving=False)
             with site.following(3) as process:
-                before = _cpu_seconds(process.pid)
+                before = replay_benchmark.cpu_seconds(process.pid)
                 take_turn(site, archiving=True)
-                cpu += _cpu_seconds(process.pid) - before
+                cpu += replay_benchmark.cpu_seconds(process.pid) - before
                 peak = max(peak, int(Path(f"/proc/{process.pid}/status").read_text().split("VmHWM:")[1].split()[0]))
     without, archiving = (statistics.median(latencies[state]) for state in (False, True))
     return {
@@ -171,68 +157,9 @@ def _measure_follower(turns: int) -> dict[str, float]:
 
 
 def _measure_replay(entries: int) -> dict[str, float]:
-    with _site(1) as site:
-        site.requorum("backup", "archive")
-        site.destroy()
-        revision = _extend_archive(site, entries)
-        began, peaks, done = time.monotonic(), [0], threading.Event()
-        watcher = threading.Thread(target=_watch_temporary_etcd, args=(site.root, peaks, done))
-        watcher.start()
-        try:
-            report, peak = site.restore(("recover",))
-        finally:
-            done.set()
-            watcher.join()
-        seconds = time.monotonic() - began
-        with contextlib.closing(Gateway(site.members[0].client_url)) as gateway:
-            if (reached := max(record.mod_revision for record in gateway.read_all("/replayed/"))) != revision:
-                raise LabError(f"{report['source']} reached revision {reached} instead of {revision}")
-    return {
-        "replay_entries": entries,
-        "replay_seconds": round(seconds),
-        "replay_peak_mb": peak,
-        "replay_etcd_peak_mb": max(peaks) * 1024 // 10**6,
-    }
-
-
-def _watch_temporary_etcd(root: Path, peaks: list[int], done: threading.Event) -> None:
-    """Sample its memory, without the db's pages, which the kernel can reclaim."""
-    while not done.wait(0.5):
-        for process in Path("/proc").glob("[0-9]*"):
-            with contextlib.suppress(OSError, IndexError):
-                if os.fsencode(root) in (argv := (process / "cmdline").read_bytes()) and b"requorum-workbench" in argv:
-                    peaks.append(int((process / "status").read_text().split("RssAnon:")[1].split()[0]))
-
-
-def _extend_archive(site: _Site, count: int) -> int:
-    """Append puts of 1 kB, with a compaction after every 30,000, and return the revision that they reach.
-
-    Sending them through etcd would take hours at the rate of the other measurements.
-    """
-    key = site.root / "signing"
-    signing = Signing(signers=(signatures.SigningKey(key).public,), key=str(key))
-    store = SignedStore(DirectoryStore("store", site.root / "store"), signing)
-    end = layout.spans_of(layout.pieces_in(store.objects()))[-1].end
-    header = [*shipments.read(store, end)][-1].header
-    index, revision, last = header.last, header.revision, header.last + count
-    while index < last:
-        batch = []
-        for number in range(index + 1, min(index + 4000, last) + 1):
-            if number % 30_000 == 0:
-                request = bytes_field(7, int_field(1, revision - 100))
-            else:
-                request = bytes_field(
-                    4, bytes_field(1, b"/replayed/%d" % (number % _KEYS)) + bytes_field(2, os.urandom(1000))
-                )
-                revision += 1
-            data = request + bytes_field(100, int_field(1, number))
-            batch.append(messages.encode_entry(messages.Entry(0, header.anchor.term, number, data)))
-        header = replace(header, first=index + 1, last=index + len(batch), revision=revision)
-        store.put(
-            shipments.piece_of(end.series, header).key, [shipments.pack(header, batch, [site.recipient]).encode()]
-        )
-        index += len(batch)
-    return revision
+    restore = replay_benchmark.measure(entries, 1, ["restore"])["restore"]
+    figures = {f"replay_{name}": round(restore[name]["median"]) for name in ("seconds", "peak_mb", "etcd_peak_mb")}
+    return {"replay_entries": entries, **figures}
 
 
 @click.command("archive-loss")
