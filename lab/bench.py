@@ -33,6 +33,7 @@ from lab import (
     nodes_benchmark,
     pods_benchmark,
     power_benchmark,
+    replay_benchmark,
     salvage_benchmark,
     unpack_benchmark,
 )
@@ -107,6 +108,7 @@ def bench(context: click.Context, output: str, against: str | None) -> None:
 
 bench.add_command(archive_benchmark.command)
 bench.add_command(archive_benchmark.loss_command)
+bench.add_command(replay_benchmark.command)
 bench.add_command(backups_benchmark.command)
 bench.add_command(create_benchmark.command)
 bench.add_command(fleet_benchmark.command)
