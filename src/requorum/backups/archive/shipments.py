@@ -52,6 +52,7 @@ class Header:
     - ``read_at``: a Unix time by which every entry up to ``last`` had been written.
     - ``size``, ``plain_size``: the bytes of the entries as they are stored, and when unpacked.
     - ``recipients``: :func:`recipient_names` of the keys that the archiver encrypts to. Earlier releases left it empty.
+    - ``reached``: the lowest and the highest revision that entry ``last`` can have led to, or zeros if unknown.
     """
 
     schema: str = SCHEMA
@@ -66,6 +67,7 @@ class Header:
     size: int = 0
     plain_size: int = 0
     recipients: tuple[str, ...] = ()
+    reached: tuple[int, int] = (0, 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +101,14 @@ class Archived:
     def complete_at(self) -> float:
         """The Unix time before which every acknowledged write is included, or 0."""
         return max((header.complete_at for header in self.headers), default=0.0)
+
+    def reached(self, index: int) -> tuple[int, int] | None:
+        """Return the bounds that the shipments record for the revision after an entry, if they agree on any."""
+        bounds = [header.reached for header in self.headers if header.last == index and header.reached[0]]
+        if not bounds:
+            return None
+        low, high = max(low for low, _ in bounds), min(high for _, high in bounds)
+        return (low, high) if low <= high else None
 
 
 def pack(header: Header, entries: Sequence[bytes], recipients: Sequence[str]) -> Shipment:
@@ -205,6 +215,7 @@ def _parse_header(line: bytes) -> Header:
         and all(0 <= size <= MAX_BYTES for size in (header.size, header.plain_size))
         and all(0 <= time < _MAX_TIME for time in (header.complete_at, header.read_at))
         and 0 <= header.revision < 1 << 49
+        and 0 <= header.reached[0] <= header.reached[1] < 1 << 49
         and 0 < anchor.index <= header.last
         and 0 <= anchor.offset < 1 << 40
         and (not anchor.segment or SEGMENT_NAME.fullmatch(anchor.segment))

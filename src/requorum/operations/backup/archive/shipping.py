@@ -335,11 +335,14 @@ class Archiver:
             complete_at=min(header.complete_at, now),
             read_at=round(now - min(state.ahead, 0) + 0.001, 3),
             anchor=_anchor_in(batch, member) or header.anchor,
+            reached=(0, 0) if batch else header.reached,
         )
         if header.last >= state.index:
             header = replace(
                 header, complete_at=round(state.time - max(state.ahead, 0) - 0.001, 3), revision=state.revision
             )
+            if not 0 < header.reached[0] == header.reached[1]:
+                header = replace(header, reached=source.revision_bounds(member, state, header.last))
         elif not batch:
             return
         stored = shipments.pack(header, [entry.raw for entry in batch], self._recipients).encode()

@@ -62,6 +62,20 @@ def sample(member: Member) -> Sample:
     )
 
 
+def revision_bounds(member: Member, before: Sample, last: int) -> tuple[int, int]:
+    """Return the lowest and the highest revision after entry ``last``, which was read since ``before``, or zeros.
+
+    etcd does not report an index and a revision of the same instant, so this takes a second sample. Its linearizable
+    read waits for entry ``last``, and for every write in the first sample. Each entry adds at most one revision.
+    """
+    try:
+        after = sample(member)
+    except RequorumError:  # the entries must be shipped all the more
+        return 0, 0
+    low = max(before.revision - (after.index - last), 1)
+    return (low, after.revision) if last <= after.index and low <= after.revision else (0, 0)
+
+
 def _clock_lead(member: Member) -> float:
     before = time.time()
     theirs = member.client.host.call(net.read_clock)
