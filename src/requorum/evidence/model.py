@@ -363,6 +363,8 @@ class ReplayResult:
       bounds.
     - ``unchecked_deletion``: the first entry that etcd may have applied without a permission check, or 0.
     - ``restore_bump``: the ``--bump-revision`` with which the db was restored before these entries, or 0.
+    - ``recorded_revision``: if the result is from the WAL archive's record and not from a simulation, the lowest
+      revision that the record allows. ``writes`` then includes any requests that failed.
     """
 
     from_index: int
@@ -373,6 +375,7 @@ class ReplayResult:
     doubts: tuple[str, ...]
     unchecked_deletion: int = 0
     restore_bump: int = 0
+    recorded_revision: int = 0
 
 
 NO_COMPARABLE_RECORDS = "nothing"

@@ -190,6 +190,7 @@ class Source:
     - ``enables_auth``: whether entries that a restore takes from the WAL archive turn authentication on.
     - ``since_restore``: whether a whole WAL is replayed onto the snapshot with whose restore it begins.
     - ``db_origin``: where the file ``db`` comes from.
+    - ``recorded_revision``: the lowest revision of the result according to the WAL archive, or 0 if it was predicted.
     """
 
     id: str
@@ -216,6 +217,7 @@ class Source:
     enables_auth: bool = False
     since_restore: bool = False
     db_origin: DataOrigin = field(default="file", compare=False)  # older plans lack it
+    recorded_revision: int = field(default=0, compare=False)
 
     def __post_init__(self) -> None:
         if self.db_origin == "file":

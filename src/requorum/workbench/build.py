@@ -73,6 +73,7 @@ class Recipe:
     - ``keeps``: a revision that no replayed compaction may remove, or 0.
     - ``bump``: the amount to add to the revision before the replay, or 0.
     - ``lacks_records``: whether to mark the result as a salvage that lost records.
+    - ``recorded``: the lowest revision of the result according to the WAL archive, or 0 if ``revision`` is predicted.
     """
 
     db: str
@@ -83,6 +84,7 @@ class Recipe:
     keeps: int = 0
     bump: int = 0
     lacks_records: bool = False
+    recorded: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -423,6 +425,9 @@ def digests(db: str, key: str, marks: tuple[int, ...]) -> Digests:
 
 def describe_mismatch(recipe: Recipe, revision: int) -> str:
     """Return how a built db's revision contradicts the recipe's prediction, or an empty string."""
+    if recipe.revision and recipe.recorded and not recipe.recorded <= revision <= recipe.revision:
+        bounds = recipe.revision if recipe.recorded == recipe.revision else f"{recipe.recorded} to {recipe.revision}"
+        return f"the temporary etcd reached revision {revision}, but the WAL archive recorded revision {bounds}"
     if recipe.revision is None or revision == recipe.revision or (revision < recipe.revision and not recipe.exact):
         return ""
     return (
@@ -433,7 +438,14 @@ def describe_mismatch(recipe: Recipe, revision: int) -> str:
 
 def check_revision(recipe: Recipe, revision: int) -> None:
     """Check a built db's revision. Raises RequorumError if it does not match the recipe's prediction."""
-    if mismatch := describe_mismatch(recipe, revision):
+    mismatch = describe_mismatch(recipe, revision)
+    if mismatch and recipe.recorded:
+        raise RequorumError(
+            mismatch,
+            hint="the backup and the archive may be from members whose data differed; to use etcd's result anyway, "
+            f"roll the run back, and run `requorum restore latest --at {revision}`",
+        )
+    if mismatch:
         raise RequorumError(
             mismatch,
             hint="keep the recovery source's files; use `--source ID` to try another source, or build a snapshot of "

@@ -18,4 +18,5 @@ def recipe_of(source: Source, parts: tuple[WalPart, ...] = ()) -> Recipe:
         exact=source.revision_exact,
         saved_snapshot=source.saved_snapshot,
         bump=source.restore_bump,
+        recorded=source.recorded_revision,
     )

@@ -45,7 +45,7 @@ from requorum.survey.readers import bases as base_reader
 from requorum.survey.snapshots import archives
 from requorum.survey.snapshots.stored import StoredBackups
 from requorum.verdict.model import Loss, Verdict
-from requorum.verdict.recovery.candidates import Candidate, unpredictable
+from requorum.verdict.recovery.candidates import Candidate
 
 FIRST_WRITE = 2
 
@@ -149,11 +149,12 @@ class Finder:
         slices = self._archived_slices(base, archive)
         if not slices and archive.last > base.db.consistent_index:
             return None
-        result = self._predict(base, slices) if slices else None
+        result = self._predict(base, slices, simulated=False) if slices else None
         self.revision = result.revision if result else base.db.revision
         route = self._route(base, slices, self.revision, "revision")
-        if result and result.doubts:
-            route = replace(route, candidate=unpredictable(route.candidate, result.doubts[0]))
+        if result:
+            end = replace(route.candidate.end, doubts=result.doubts[:1], recorded_revision=result.recorded_revision)
+            route = replace(route, candidate=replace(route.candidate, end=end))
         route = replace(
             route,
             rewind=replace(route.rewind, index=archive.last, kept_until=archive.complete_at),
@@ -287,7 +288,7 @@ class Finder:
             return self._route(base, needed, self.revision, "revision")
         return beyond
 
-    def _predict(self, base: Base | None, slices: tuple[WalSlice, ...]) -> ReplayResult:
+    def _predict(self, base: Base | None, slices: tuple[WalSlice, ...], *, simulated: bool = True) -> ReplayResult:
         disks: list[Disk] = [*self.survey.members, *self.survey.wal_copies, *self._copies]
         plan = MergePlan(
             follows=slices[0].member,
@@ -297,7 +298,7 @@ class Finder:
             to_term=0,
             slices=slices,
         )
-        return merge.predict(plan, disks, self._open, in_full=True).tail
+        return merge.predict(plan, disks, self._open, in_full=True, simulated=simulated).tail
 
     def _route(self, base: Base | None, slices: tuple[WalSlice, ...], reaches: int, users: Users) -> Route:
         holder = None if base else next((item for item in self.survey.members if item.name == slices[0].member), None)

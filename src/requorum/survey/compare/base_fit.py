@@ -13,6 +13,7 @@ from requorum.errors import RequorumError
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.replay import simulate
 from requorum.etcdfiles.replay.alignment import CONCLUSIVE_MATCHES, MIN_MATCHES
+from requorum.etcdfiles.replay.overlap import Overlap, References
 from requorum.etcdfiles.wal import first_start
 from requorum.evidence.backup_order import parse_time
 from requorum.evidence.bases import Base, KnownRestore
@@ -185,14 +186,20 @@ def _compare_data(
         if not host.has_python:
             raise RequorumError(f"{base.host} has no Python; copy the file to this machine and pass it to --snapshot")
         entries = _fetch_window(timeline, fit.index, open_path)
-        result = host.call(
-            bases.compare_with_entries,
-            base.db.path,
-            fit.index,
-            entries,
-            begins_empty=timeline.begins_empty,
-            bump=fit.bump,
-        )
+
+        def compare() -> tuple[Overlap, References] | Unknown:
+            return host.call(
+                bases.compare_with_entries,
+                base.db.path,
+                fit.index,
+                entries,
+                begins_empty=timeline.begins_empty,
+                bump=fit.bump,
+            )
+
+        slices = timeline.proven_slices(0, timeline.wal.last_index)
+        archive = merge.own_archive(base.db.path, slices, merge.locator(timeline.disks, open_path))
+        result = archive.log.once(("fit", fit.index, fit.bump), compare) if archive else compare()
         if isinstance(result, Unknown):
             raise RequorumError(result.unknown)
         unchecked = not base.has_checksum and fit.index == base.db.consistent_index

@@ -6,7 +6,9 @@ memory. They are not written to disk.
 
 import contextlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import TYPE_CHECKING
 
 from requorum.datafiles.files import as_archive
 from requorum.datafiles.workspace import UnpackedConnection
@@ -26,7 +28,12 @@ from requorum.evidence.ranges import count, union, within
 from requorum.evidence.wal_timeline import Disk
 from requorum.hosts import activity
 from requorum.hosts.connection import Connection
+from requorum.hosts.location import parse_archive_path
+from requorum.survey.compare import recorded
 from requorum.survey.readers import data_dir, wal
+
+if TYPE_CHECKING:
+    from requorum.datafiles.archived_log import ArchiveConnection
 
 BATCH_BYTES = 8 << 20
 """The number of bytes of entries to request in one call."""
@@ -60,13 +67,22 @@ def locator(disks: Sequence[Disk], open_path: OpenPath) -> WalLocator:
     return locate_wal
 
 
-def predict(plan: MergePlan, disks: Sequence[Disk], open_path: OpenPath, *, in_full: bool) -> MergedWal:
+def predict(
+    plan: MergePlan, disks: Sequence[Disk], open_path: OpenPath, *, in_full: bool, simulated: bool = False
+) -> MergedWal:
     """Return a plan's merged WAL, with the predicted result of replaying it.
 
-    Without ``in_full``, the revision that a member's db or an empty store would reach is only an upper bound.
+    Without ``in_full``, the revision that a member's db or an empty store would reach is only an upper bound. Set
+    ``simulated`` to learn which entries write, although the WAL archive has recorded the result.
     """
     replay, locate_wal = None, locator(disks, open_path)
-    if in_full or (plan.base and not plan.base.member):
+    if plan.base and (archive := own_archive(plan.base.db.path, plan.slices, locate_wal)):
+        if not simulated and plan.follows == plan.slices[0].member:
+            replay = recorded.result_of(plan, archive, disks)
+        key = "replay", plan.from_index, plan.to_index, plan.restore_bump
+        replay = replay or archive.log.once(key, partial(_simulate_replay, plan, locate_wal, open_path))
+        replay = replay and replace(replay, to_term=plan.to_term)
+    elif in_full or (plan.base and not plan.base.member):
         replay = _simulate_replay(plan, locate_wal, open_path)
     else:
         _announce_replay(plan, locate_wal)
@@ -76,6 +92,15 @@ def predict(plan: MergePlan, disks: Sequence[Disk], open_path: OpenPath, *, in_f
         pieces=plan.slices,
         tail=replay or _estimate_replay(plan, disks),
     )
+
+
+def own_archive(db: str, slices: Sequence[WalSlice], locate_wal: WalLocator) -> "ArchiveConnection | None":
+    """Return the archive of the stored backup ``db``, if it supplies every entry. Neither of the two can change."""
+    if len({part.member for part in slices}) != 1 or not has_archived(slices):
+        return None
+    reader, path = locate_wal(slices[0].member)
+    backup, _, after = parse_archive_path(path)
+    return as_archive(reader) if backup == db and not after else None
 
 
 def fetch_batches(slices: Iterable[WalSlice], locate_wal: WalLocator) -> Iterator[tuple[bytes, ...]]:

@@ -233,6 +233,7 @@ def to_source(candidate: Candidate) -> Source:
         last_resort=candidate.last_resort,
         salvage=candidate.salvage,
         restore_bump=end.restore_bump,
+        recorded_revision=end.recorded_revision,
         since_restore=candidate.since_restore,
         enables_auth=candidate.enables_auth,
         db_origin=base.data_origin if base else "file",

@@ -301,18 +301,30 @@ def _find_rival(
         is_newer = lead > 0 or (
             lead == 0 and any(own.base == other.base_name and own.tail.writes for own in survey.merged)
         )
-        if fit and is_newer and not other.last_resort and _contradicts(fit, other, merged):
+        if (
+            fit
+            and is_newer
+            and not other.last_resort
+            and _contradicts(fit, other, merged, bare.revision if bare else 1)
+        ):
             return other.id
     return ""
 
 
-def _contradicts(fit: BaseFit, other: Candidate, merged: MergedWal) -> bool:
-    """Return whether another base has different records than a replay, or a revision that the replay rules out."""
+def _contradicts(fit: BaseFit, other: Candidate, merged: MergedWal, start: int) -> bool:
+    """Return whether another base has different records than a replay from revision ``start``, or a revision that it
+    rules out.
+    """
     result = merged.tail
-    if fit.kind != "unconfirmed" or other.kind not in (BARE_DB, SNAPSHOT) or result.doubts:
+    is_bounded = result.recorded_revision or not result.doubts
+    if fit.kind != "unconfirmed" or other.kind not in (BARE_DB, SNAPSHOT) or not is_bounded:
         return fit.kind == "mismatch"
-    expected = result.revision - count(within(result.writes, fit.index + 1, result.to_index))
-    return not expected <= other.revision <= expected + max(fit.index - result.to_index, 0)
+    later = count(within(result.writes, fit.index + 1, result.to_index))
+    low = high = result.revision - later
+    if result.recorded_revision:  # any of the requests may have failed
+        low = result.recorded_revision - later
+        high = min(result.revision, start + count(result.writes) - later)
+    return not low <= other.revision <= high + max(fit.index - result.to_index, 0)
 
 
 def _separate_replay(candidate: Candidate, bare: Candidate | None, copy: WalCopy, rival: str) -> Candidate:
