@@ -121,7 +121,8 @@ def write_wal(write: Callable[[bytes], object], cluster: NewCluster, name: str, 
     """
     (own_id,) = (member.id for member in cluster.members if member.name == name)
     voters = cluster.conf_state.voters
-    record = writing.RecordWriter(write).write_record
+    writer = writing.RecordWriter(write)
+    record = writer.write_record
     record(scan.CRC, b"")
     record(scan.METADATA, messages.encode_wal_metadata(own_id, identity.cluster_id(voters)))
     record(scan.SNAPSHOT, messages.encode_snapshot_record(SnapshotRecord(0, 0, None)))
@@ -132,10 +133,7 @@ def write_wal(write: Callable[[bytes], object], cluster: NewCluster, name: str, 
     record(scan.STATE, messages.encode_hard_state(HardState(TERM, voters[0], cluster.index)))
     # The survey recognizes a restore by this record's place after the entries (waldir.restored_at).
     record(scan.SNAPSHOT, messages.encode_snapshot_record(SnapshotRecord(cluster.index, TERM, cluster.conf_state)))
-    last = cluster.index
-    for request in requests:
-        last += 1
-        record(scan.ENTRY, messages.encode_entry(Entry(messages.ENTRY_NORMAL, TERM, last, request)))
+    last = writer.write_requests(TERM, cluster.index, requests)
     if last > cluster.index:
         record(scan.STATE, messages.encode_hard_state(HardState(TERM, voters[0], last)))
     return last

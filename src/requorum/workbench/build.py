@@ -111,26 +111,52 @@ def build(recipe: Recipe, target: Path, build_dir: Path, binaries: Binaries, *, 
     :func:`verify_snapshot`. Raises RequorumError, without creating ``target``, if the input is unusable or the result
     has an unexpected revision.
     """
-    files.remove_created(build_dir)
-    files.make_dir(build_dir)
-    partial_file = target.with_name(f".{target.name}.part")
-    files.remove_created(partial_file)
     try:
-        data_dir, cluster = build_dir / "data", temporary_cluster()
-        _restore(recipe, build_dir, cluster, binaries)
-        files.make_dir(data_dir / "member/wal")
-        with (data_dir / "member/wal" / writing.FIRST_SEGMENT).open("xb") as segment:
-            last = write_wal(segment, cluster, recipe, _read_entries(recipe.parts))
-        _apply(last, data_dir, build_dir, binaries)
-        os.replace(data_dir / "member" / "snap" / "db", partial_file)
-        built = finish(recipe, partial_file, target, in_full=in_full)
-        os.chmod(partial_file, 0o600)
-        os.replace(partial_file, target)
-        _sync(target)
-        return built
+        cluster, segment = temporary_cluster(), build_dir / "entries.wal"
+        begin(recipe, build_dir, cluster, binaries)
+        with segment.open("xb") as file:
+            last = write_wal(file, cluster, recipe, _read_entries(recipe.parts))
+        apply_segment(segment, last, build_dir, cluster, binaries)
+        return end(recipe, target, build_dir, in_full=in_full)
     finally:
         files.remove_created(build_dir)
-        files.remove_created(partial_file)
+
+
+@time_limit(3600.0)
+def begin(recipe: Recipe, build_dir: Path, cluster: NewCluster, binaries: Binaries) -> None:
+    """Replace ``build_dir`` with one that has the working copy of the recipe's db. The caller removes it."""
+    files.remove_created(build_dir)
+    files.make_dir(build_dir)
+    _restore(recipe, build_dir, cluster, binaries)
+
+
+@time_limit(3600.0)
+def apply_segment(segment: Path, last: int, build_dir: Path, cluster: NewCluster, binaries: Binaries) -> None:
+    """Let etcd apply a new cluster's first WAL segment, which ends at ``last``, to the working copy."""
+    member = build_dir / "data/member"
+    if (member / "wal").exists():  # etcd would skip as many entries as the previous segment had
+        files.remove_created(member / "wal")
+        for snap in member.glob("snap/*.snap"):
+            snap.unlink()
+        with bbolt.Bolt(str(member / "snap/db")) as bolt:
+            writes = new_cluster.db_writes(bolt, cluster, 0)
+        for offset, pages in writes:
+            files.write_at(member / "snap/db", offset, pages)
+        restore.write_snap(member / "snap", cluster, binaries.version)
+    files.make_dir(member / "wal")
+    os.replace(segment, member / "wal" / writing.FIRST_SEGMENT)
+    _apply(last, member.parent, build_dir, binaries)
+
+
+@time_limit(3600.0)
+def end(recipe: Recipe, target: Path, build_dir: Path, *, in_full: bool) -> BuiltSnapshot:
+    """Check the working copy, and move it to ``target``."""
+    db = build_dir / "data/member/snap/db"
+    built = finish(recipe, db, target, in_full=in_full)
+    os.chmod(db, 0o600)
+    os.replace(db, target)
+    _sync(target)
+    return built
 
 
 def _sync(path: Path) -> None:
@@ -204,8 +230,12 @@ def _copy_past_bad_sectors(db: str, copy: Path) -> bool:
 
 def write_wal(segment: IO[bytes], cluster: NewCluster, recipe: Recipe, entries: Iterable[Entry]) -> int:
     """Write the temporary etcd's WAL with the entries to replay, and return its last index."""
-    replayed = map(_request_to_replay, rewind.keeping(recipe.keeps, entries))
-    return new_cluster.write_wal(segment.write, cluster, MEMBER_NAME, replayed)
+    return new_cluster.write_wal(segment.write, cluster, MEMBER_NAME, requests_to_replay(recipe, entries))
+
+
+def requests_to_replay(recipe: Recipe, entries: Iterable[Entry]) -> Iterator[bytes]:
+    """Return each entry's request, or empty bytes if the temporary etcd must not apply it."""
+    return map(_request_to_replay, rewind.keeping(recipe.keeps, entries))
 
 
 def _read_entries(parts: tuple[WalPart, ...]) -> Iterator[Entry]:

@@ -1,17 +1,37 @@
-"""Build a snapshot from a long run of entries, in stages, because etcd loads a whole WAL into memory."""
+"""Build a snapshot from a long run of entries, in stages, because etcd loads a whole WAL into memory.
 
+Every stage uses the same db. This machine writes the next stage's WAL while etcd applies the current one.
+"""
+
+import itertools
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from requorum.etcd.binaries import Binaries
+from requorum.etcdfiles import new_cluster
+from requorum.etcdfiles.new_cluster import NewCluster
+from requorum.etcdfiles.replay import requests
+from requorum.etcdfiles.wal.chain import parse_entry_header
 from requorum.hosts import activity
 from requorum.hosts.connection import Connection
+from requorum.hosts.parallel import in_background
 from requorum.hosts.system import files
 from requorum.workbench import build
-from requorum.workbench.build import BuiltSnapshot, Recipe, WalPart
+from requorum.workbench.build import BuiltSnapshot, Recipe
 
 STAGE_BYTES = 64 << 20
+_DB_SHARE = 4
+"""etcd indexes the whole db at each start, so a stage is at least this fraction of a large db."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Stage:
+    """A WAL segment on the host, and its last index."""
+
+    segment: Path
+    last: int
 
 
 def build_in_stages(
@@ -26,38 +46,57 @@ def build_in_stages(
 ) -> BuiltSnapshot:
     """Like :func:`requorum.workbench.build.build`, for ``count`` encoded entries. The host must have Python.
 
-    Each stage's db is the base of the next. The directory of ``target`` is the scratch space.
+    The directory of ``target`` is the scratch space.
     """
-    scratch, stage_db = target.with_name("stage"), target.with_name("stage.db")
-    rest = iter(batches)
-    batch = next(rest, ())
-    entry_bytes = sum(map(len, batch)) // max(len(batch), 1)
+    scratch, cluster = target.with_name("stage"), build.temporary_cluster()
     try:
+        host.call(build.begin, recipe, scratch, cluster, binaries)
+        db_bytes = host.call(files.read_size, str(scratch / "data/member/snap/db"))
+        limit = max(STAGE_BYTES, (db_bytes >> 20) // _DB_SHARE << 20)
+        stages = _write_stages(host, recipe, iter(batches), cluster, scratch, limit)
+        stage = next(stages, None)
+        assert stage
+        entry_bytes = host.call(files.read_size, str(stage.segment)) // stage.last
         with activity.transferring("replay the WAL", count * entry_bytes) as advance:
-            while True:
-                host.call(files.remove_created, scratch)
-                host.call(files.make_dir, scratch)
-                parts, batch = _write_stage(host, batch, rest, scratch)
-                recipe = replace(recipe, parts=parts)
-                if not batch:
-                    return host.call(build.build, recipe, target, scratch / "bench", binaries, in_full=in_full)
-                stage = replace(recipe, revision=None)
-                host.call(build.build, stage, stage_db, scratch / "bench", binaries, in_full=False)
-                recipe = replace(recipe, db=str(stage_db), saved_snapshot=False, bump=0)
-                advance(sum(part.last - part.first + 1 for part in parts) * entry_bytes)
+            while stage:
+                with in_background(partial(next, stages, None)) as following:
+                    host.call(build.apply_segment, stage.segment, stage.last, scratch, cluster, binaries)
+                advance((stage.last - cluster.index) * entry_bytes)
+                stage = following.result()
+        return host.call(build.end, recipe, target, scratch, in_full=in_full)
     finally:
         host.call(files.remove_created, scratch)
-        host.call(files.remove_created, stage_db)
 
 
-def _write_stage(
-    host: Connection, batch: tuple[bytes, ...], rest: Iterator[tuple[bytes, ...]], directory: Path
-) -> tuple[tuple[WalPart, ...], tuple[bytes, ...]]:
-    """Write one stage's entries on the host. Return them, and the first batch of the next stage."""
-    parts: list[WalPart] = []
-    size = 0
-    while batch and size < STAGE_BYTES:
-        parts.append(host.call(build.write_entries, directory / str(len(parts)), batch))
-        size += sum(map(len, batch))
-        batch = next(rest, ())
-    return tuple(parts), batch
+def _write_stages(
+    host: Connection, recipe: Recipe, rest: Iterator[tuple[bytes, ...]], cluster: NewCluster, scratch: Path, limit: int
+) -> Iterator[_Stage]:
+    """Write one stage's WAL at each step. There is at least one."""
+    batch = next(rest, None)
+
+    def requests_of_stage() -> Iterator[bytes]:
+        nonlocal batch
+        size = 0
+        while batch is not None and size < limit:
+            yield from _requests_in(batch, recipe)
+            size += sum(map(len, batch))
+            batch = next(rest, None)
+
+    for number in itertools.count():
+        segment = scratch / f"{number}.wal"
+        with host.append_to(str(segment)) as file:
+            last = new_cluster.write_wal(file.write, cluster, build.MEMBER_NAME, requests_of_stage())
+        yield _Stage(segment, last)
+        if batch is None:
+            return
+
+
+def _requests_in(batch: tuple[bytes, ...], recipe: Recipe) -> Iterator[bytes]:
+    """Yield what to replay for each entry. A write is passed on as it is, without being decoded."""
+    for raw in batch:
+        header = parse_entry_header(raw)
+        if header and not header[0] and raw.startswith(requests.WRITE_TAGS, header[3]):
+            yield raw[header[3] :]
+        else:
+            # An empty entry would start the leases' timers in a leader, and they could expire during the stage.
+            yield from filter(None, build.requests_to_replay(recipe, build.decode([raw])))

@@ -2,7 +2,8 @@
 
 import os
 import struct
-from typing import IO, Callable, Iterable
+from functools import lru_cache
+from typing import IO, Callable, Iterable, Tuple
 
 from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.checksum import crc32c
@@ -10,6 +11,8 @@ from requorum.etcdfiles.messages import Entry, HardState, SnapshotRecord
 from requorum.etcdfiles.wal.scan import CRC, ENTRY, METADATA, SNAPSHOT, STATE
 
 FIRST_SEGMENT = f"{0:016x}-{0:016x}.wal"
+_BUFFER_BYTES = 1 << 18
+_CACHED_SIZES = 1 << 14
 
 
 class RecordWriter:
@@ -27,9 +30,63 @@ class RecordWriter:
         else:
             self.crc = crc32c(data, self.crc)
             body += protowire.int_field(2, self.crc) + protowire.bytes_field(3, data)
-        pad = -len(body) % 8
-        length = len(body) | ((0x80 | pad) << 56 if pad else 0)
-        self.write(struct.pack("<Q", length) + body + b"\0" * pad)
+        self.write(_length_field(len(body)) + body + bytes(-len(body) % 8))
+
+    def write_requests(self, term: int, index: int, requests: Iterable[bytes]) -> int:
+        """Write each request as an entry after ``index``, and return the last index.
+
+        The bytes are those of :meth:`write_record`. There may be millions, so what depends only on a size is cached.
+        """
+        head = protowire.int_field(1, messages.ENTRY_NORMAL) + protowire.int_field(2, term) + b"\x18"
+        crc, buffer = self.crc, bytearray()
+        for request in requests:
+            index += 1
+            entry = b"".join((head, _varint(index), _data_tag(len(request)), request))
+            crc = crc32c(entry, crc)
+            stored = _varint(crc)
+            start, tag, padding = _frame(len(entry), len(stored))
+            buffer += b"".join((start, stored, tag, entry, padding))
+            if len(buffer) >= _BUFFER_BYTES:
+                self.write(bytes(buffer))
+                buffer.clear()
+        self.write(bytes(buffer))
+        self.crc = crc
+        return index
+
+
+def _varint(value: int) -> bytes:
+    """Encode a varint 14 bits at a time."""
+    if value < 1 << 14:
+        return _last_bits(value)
+    if value < 1 << 28:
+        return _low_bits(value & 0x3FFF) + _last_bits(value >> 14)
+    return _low_bits(value & 0x3FFF) + _low_bits(value >> 14 & 0x3FFF) + _last_bits(value >> 28)
+
+
+_last_bits = lru_cache(maxsize=None)(protowire.varint)
+
+
+@lru_cache(maxsize=None)
+def _low_bits(value: int) -> bytes:
+    return bytes((value & 0x7F | 0x80, value >> 7 | 0x80))
+
+
+@lru_cache(maxsize=_CACHED_SIZES)
+def _data_tag(size: int) -> bytes:
+    return b"\x22" + protowire.varint(size) if size else b""
+
+
+@lru_cache(maxsize=_CACHED_SIZES)
+def _frame(entry_size: int, crc_size: int) -> Tuple[bytes, bytes, bytes]:
+    """Return the bytes of an entry's frame before its CRC, before the entry, and after it."""
+    kind, tag = protowire.int_field(1, ENTRY) + b"\x10", b"\x1a" + protowire.varint(entry_size)
+    size = len(kind) + crc_size + len(tag) + entry_size
+    return _length_field(size) + kind, tag, bytes(-size % 8)
+
+
+def _length_field(size: int) -> bytes:
+    pad = -size % 8
+    return struct.pack("<Q", size | ((0x80 | pad) << 56 if pad else 0))
 
 
 class SegmentWriter(RecordWriter):
