@@ -13,7 +13,6 @@ from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles import new_cluster
 from requorum.etcdfiles.new_cluster import NewCluster
 from requorum.etcdfiles.replay import requests
-from requorum.etcdfiles.wal.chain import parse_entry_header
 from requorum.hosts import activity
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import in_background
@@ -94,9 +93,8 @@ def _write_stages(
 def _requests_in(batch: tuple[bytes, ...], recipe: Recipe) -> Iterator[bytes]:
     """Yield what to replay for each entry. A write is passed on as it is, without being decoded."""
     for raw in batch:
-        header = parse_entry_header(raw)
-        if header and not header[0] and raw.startswith(requests.WRITE_TAGS, header[3]):
-            yield raw[header[3] :]
+        if start := requests.match_write(raw):
+            yield raw[start.end() :]
         else:
             # An empty entry would start the leases' timers in a leader, and they could expire during the stage.
             yield from filter(None, build.requests_to_replay(recipe, build.decode([raw])))

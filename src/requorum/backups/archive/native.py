@@ -2,11 +2,12 @@
 
 Invariant: every result and error is that of :mod:`requorum.etcdfiles.replay.requests`. The two parsers treat repeated,
 unknown and mistyped fields differently, so a native result is used only if it encodes back to the same bytes. That
-holds for the puts, deletes and transactions that etcd writes. Everything else goes to the pure parser.
+holds for the puts, deletes and transactions that etcd writes. Everything else goes to the pure parser. The
+functions that take whole batches skip that test. They rely on etcd having encoded each request.
 """
 
 import functools
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
@@ -14,8 +15,9 @@ from google.protobuf.message import DecodeError
 
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.messages import Entry
+from requorum.etcdfiles.mvcc.records import KeyFilter
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import requests
+from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.replay.requests import Compare, DeleteRange, Op, Put, Range, Request, Txn
 
 _Field = descriptor_pb2.FieldDescriptorProto
@@ -61,8 +63,14 @@ _MESSAGES: dict[str, dict[str, tuple[int, Any]]] = {
     "UpdatePut": {"key": (1, _BYTES), "value": (2, _BYTES), "lease": (3, _INT)},
     "UpdateFailure": {"range": (1, "UpdateRange")},
     "UpdateRange": {"key": (1, _BYTES), "limit": (3, _INT)},
+    # Concatenated requests parse as one message, in which the operations of all transactions are merged.
+    "AllRequests": {"puts": (4, "Put"), "deletes": (5, "Delete"), "txn": (6, "AllTxns"), "revokes": (9, "Revoke")},
+    "AllTxns": {"compares": (1, "Compare"), "success": (2, "AllOps"), "failure": (3, "AllOps")},
+    "AllOps": {"puts": (2, "Put"), "deletes": (3, "Delete"), "txn": (4, "AllTxns")},
+    "Revoke": {"lease": (1, _INT)},
 }
 """The number and type of each field, from etcd's raft.proto, raft_internal.proto and rpc.proto."""
+_REPEATED = ("puts", "deletes", "revokes", "compares")
 _ONE_OF = {"Request": range(4, 7), "Op": range(1, 5), "Compare": range(4, 9)}
 _NUMERIC_OPERANDS = {
     requests.BY_VERSION: "version",
@@ -117,6 +125,68 @@ def request_of(entry: Entry) -> Request:
     return requests.request_of(entry)
 
 
+def decode(raw: bytes) -> Entry:
+    """Decode an entry together with its request, which the simulation then takes as it is. Raises WireError."""
+    entry = decode_entry(raw)
+    try:
+        return requests.Decoded(entry.type, entry.term, entry.index, entry.data, request_of(entry))
+    except WireError:
+        return entry
+
+
+def leased_puts(batch: Sequence[bytes]) -> list[Put]:
+    """Return the puts with a lease in every branch of some encoded entries. Raises WireError."""
+    merged, others = _merge(batch)
+    puts = [put for entry in others for put in requests.puts_of(requests.request_of(entry))]
+    puts += [put for operations in _branches(merged) for put in operations.puts[:] if put.lease]
+    return [Put(put.key, put.value, put.lease, put.ignore_value, put.ignore_lease) for put in puts if put.lease]
+
+
+def required_keys(batches: Iterable[Sequence[bytes]]) -> KeyFilter:
+    """Return a filter that covers :func:`simulate.required_keys` of some encoded entries. Raises WireError."""
+    keys: set[bytes] = set()
+    ranges: set[tuple[bytes, bytes]] = set()
+    leases: set[int] = set()
+    for batch in batches:
+        merged, others = _merge(batch)
+        rest = simulate.required_keys(others)
+        keys.update(rest.keys)
+        ranges.update(rest.ranges)
+        leases.update(rest.leases, (revoke.lease for revoke in merged.revokes))
+        for operations in _branches(merged):
+            for put in operations.puts[:]:
+                keys.add(put.key)
+                if put.lease:
+                    leases.add(put.lease)
+            for selection in operations.deletes[:] + operations.txn.compares[:]:
+                if selection.end:
+                    ranges.add((selection.key, selection.end))
+                else:
+                    keys.add(selection.key)
+    return KeyFilter(keys, tuple(sorted(ranges)), leases)
+
+
+def _merge(batch: Sequence[bytes]) -> tuple[Any, list[Entry]]:
+    """Parse the writes among some encoded entries with one call. Also return the entries that this leaves out."""
+    writes, others = [], []
+    for raw in batch:
+        if start := requests.match_write(raw):
+            writes.append(raw[start.end() :])
+        else:
+            others.append(decode_entry(raw))
+    try:
+        return _classes()["AllRequests"].FromString(b"".join(writes)), others
+    except DecodeError:
+        return _classes()["AllRequests"](), [*map(decode_entry, batch)]
+
+
+def _branches(operations: Any) -> Iterator[Any]:
+    yield operations
+    if operations.HasField("txn"):
+        yield from _branches(operations.txn.success)
+        yield from _branches(operations.txn.failure)
+
+
 def _parse(name: str, data: bytes) -> Any:
     """Return a parsed message, or None unless ``data`` is exactly the encoding of its known fields."""
     try:
@@ -166,7 +236,7 @@ def _classes() -> dict[str, Any]:
         if name in _ONE_OF:
             message.oneof_decl.add(name="kind")
         for field_name, (number, kind) in fields.items():
-            label = _Field.LABEL_REPEATED if name == "Txn" else _Field.LABEL_OPTIONAL
+            label = _Field.LABEL_REPEATED if name == "Txn" or field_name in _REPEATED else _Field.LABEL_OPTIONAL
             field = message.field.add(name=field_name, number=number, label=label)
             if isinstance(kind, str):
                 field.type, field.type_name = _Field.TYPE_MESSAGE, f".{kind}"

@@ -7,6 +7,7 @@ A request says what a client asked for. Which branch of a transaction ran is for
 functions here that list operations include every branch.
 """
 
+import re
 from dataclasses import dataclass
 from typing import Any, Iterator, List, Optional, Tuple, Union
 
@@ -24,6 +25,11 @@ LOGIN_CHANGES = frozenset((AUTH_ENABLE, AUTH_DISABLE, 1100, 1101, 1103, 1104, 11
 """The field numbers of the requests that can change who can log in."""
 WRITE_TAGS = (b"\x32", b"\x22", b"\x2a", b"\x4a")
 """How a transaction, a put, a delete and a lease revocation begin, so that they are recognized without being decoded."""
+_VARINT = rb"[\x80-\xff]*[\x00-\x7f]"
+match_write = re.compile(
+    rb"(?:\x08\x00)?\x10%b\x18%b\x22%b(?=[%b])" % (_VARINT, _VARINT, _VARINT, b"".join(WRITE_TAGS))
+).match
+"""Match an encoded entry up to its request, if that begins with one of the ``WRITE_TAGS``."""
 
 
 @dataclass(frozen=True)
@@ -147,8 +153,17 @@ _OTHERS = {
 MAX_NESTING = 32
 
 
+@dataclass(frozen=True)
+class Decoded(Entry):
+    """An entry whose request has been decoded already."""
+
+    request: Request
+
+
 def request_of(entry: Entry) -> Request:
     """Decode the request in a WAL entry. Raises WireError if it is malformed."""
+    if isinstance(entry, Decoded):
+        return entry.request
     if entry.type != messages.ENTRY_NORMAL:
         return Other("configuration change", True)
     if not entry.data:

@@ -11,6 +11,8 @@ An exact count needs the live keys that the entries touch. :func:`required_keys`
 :mod:`requorum.etcdfiles.mvcc.verify` reads them. Without them, :func:`possible_writes` gives an upper bound.
 """
 
+from array import array
+from bisect import bisect_left
 from dataclasses import dataclass, field
 from typing import Dict, Iterable, Iterator, List, NamedTuple, Optional, Sequence, Set, Tuple, TypeVar, Union
 
@@ -147,38 +149,63 @@ def first_contradicting(
     before it. Of the rest, one is enough if it expects a later revision than the key ever got. An earlier one may be a
     client's own mistake, so it takes several. With ``strict``, every objection counts.
     """
-    given: Dict[bytes, Set[int]] = {}
-    for key, revision in written:
-        given.setdefault(key, set()).add(revision)
-    highest = confirmed = start
-    put_keys: Set[bytes] = set()
-    objections: List[Tuple[int, int, bool]] = []  # entry, expected revision, whether it is later than the key's last
+    conditions = _Conditions(start)
+    for key, revision in sorted(written):
+        conditions.add_put(key, revision)
     for entry in entries:
-        request = requests.request_or_undecodable(entry)
+        conditions.add_entry(entry.index, requests.request_or_undecodable(entry))
+    return conditions.first_contradicting(strict=strict)
+
+
+class _Conditions:
+    """The state of :func:`first_contradicting`. It keeps only the conditions that no predicted put has met so far."""
+
+    def __init__(self, start: int) -> None:
+        self._start = self._highest = self._confirmed = start
+        self._given: Dict[bytes, "array[int]"] = {}
+        self._put_keys: Set[bytes] = set()
+        self._unmet: List[Tuple[int, bytes, int, bool]] = []  # entry, key, expected revision, whether it can object
+
+    def add_put(self, key: bytes, revision: int) -> None:
+        """Add a predicted put. A key's revisions must ascend."""
+        if key not in self._given:
+            self._given[key] = array("q")
+        self._given[key].append(revision)
+
+    def add_entry(self, index: int, request: Request, revision: int = 0) -> None:
+        """Add the next entry. With ``revision``, its puts are predicted to get that revision."""
         for compare in request.compares if isinstance(request, Txn) else ():
-            expected, revisions = requests.expected_revision(compare) or 0, given.get(compare.key, {0})
-            if expected in revisions:
-                confirmed = max(confirmed, expected)
-            elif compare.key in put_keys and start < expected <= highest:
-                objections.append((entry.index, expected, expected > max(revisions)))
-        highest += requests.may_write(request)
-        put_keys.update(put.key for put in requests.puts_of(request))
-    if not strict:
-        objections = [objection for objection in objections if objection[1] > confirmed]
-    is_many = len({expected for _, expected, _ in objections}) >= _MIN_OBJECTIONS
-    if strict or is_many or any(is_later for _, _, is_later in objections):
-        return objections[0][0] if objections else 0
-    return 0
+            expected = requests.expected_revision(compare) or 0
+            if expected > self._start and not self._confirm(compare.key, expected):
+                can_object = compare.key in self._put_keys and expected <= self._highest
+                self._unmet.append((index, compare.key, expected, can_object))
+        puts = requests.puts_of(request)
+        self._highest += bool(puts) or requests.may_write(request)
+        for put in puts:
+            self._put_keys.add(put.key)
+            if revision:
+                self.add_put(put.key, revision)
 
+    def _confirm(self, key: bytes, expected: int) -> bool:
+        revisions = self._given.get(key, ())
+        position = bisect_left(revisions, expected)
+        if position == len(revisions) or revisions[position] != expected:
+            return False
+        self._confirmed = max(self._confirmed, expected)
+        return True
 
-def _puts_with_revisions(entries: Iterable[Entry], writes: Sequence[int], start: int) -> Iterator[Tuple[bytes, int]]:
-    """Yield the key and revision of each put in the entries ``writes``, which follow revision ``start``."""
-    done = 0
-    for entry in entries:
-        if done < len(writes) and entry.index == writes[done]:
-            done += 1
-            for put in requests.puts_of(requests.request_or_undecodable(entry)):
-                yield put.key, start + done
+    def first_contradicting(self, *, strict: bool = False) -> int:
+        objections = [  # entry, expected revision, whether it is later than the key's last
+            (index, expected, expected > self._given.get(key, (0,))[-1])
+            for index, key, expected, can_object in self._unmet
+            if not self._confirm(key, expected) and can_object
+        ]
+        if not strict:
+            objections = [objection for objection in objections if objection[1] > self._confirmed]
+        is_many = len({expected for _, expected, _ in objections}) >= _MIN_OBJECTIONS
+        if strict or is_many or any(is_later for _, _, is_later in objections):
+            return objections[0][0] if objections else 0
+        return 0
 
 
 @dataclass
@@ -214,11 +241,19 @@ class Store:
     def predict(self, entries: Iterable[Entry]) -> Outcome:
         """Like :meth:`apply`, but return only an upper bound if a later condition contradicts the result.
 
-        ``entries`` is iterated several times.
+        Only in that case is ``entries`` iterated again.
         """
-        start, outcome = self.revision, self.apply(entries)
-        written = _puts_with_revisions(entries, outcome.writes, start)
-        if outcome.doubts or not first_contradicting(entries, start, written):
+        start, conditions = self.revision, _Conditions(self.revision)
+
+        def observed() -> Iterator[Entry]:
+            for entry in entries:
+                before, request = self.revision, requests.request_or_undecodable(entry)
+                is_ready = isinstance(entry, requests.Decoded) or request is requests.UNDECODABLE
+                yield entry if is_ready else requests.Decoded(entry.type, entry.term, entry.index, entry.data, request)
+                conditions.add_entry(entry.index, request, self.revision if self.revision > before else 0)
+
+        outcome = self.apply(observed())
+        if outcome.doubts or not conditions.first_contradicting():
             return outcome
         writes = possible_writes(entries)
         return Outcome(start + len(writes), writes, (CONDITION_DOUBT,))

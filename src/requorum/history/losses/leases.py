@@ -1,7 +1,9 @@
 """Read the leased keys of a recovery source, and compare them with those of the cluster's latest data."""
 
+import contextlib
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 
 from requorum.datafiles.files import DataFiles
 from requorum.datafiles.workspace import UnpackedConnection
@@ -39,8 +41,10 @@ def of_source(source: Source, survey: Survey, files: DataFiles, *, cut: bool = F
         if not host.has_python:
             return None
         if isinstance(host, UnpackedConnection):  # the db is on this machine, and an archive may not fit in memory
-            entries = merge.Refetched(source.slices, locate_wal) if source.slices else ()
-            return leased_keys.replay(replace(state, db=host.local_path(source.db), live=False), entries)
+            state = replace(state, db=host.local_path(source.db), live=False)
+            read = partial(_replay_here, state, merge.Refetched(source.slices, locate_wal))
+            archive = None if source.salvage else merge.own_archive(source.db, source.slices, locate_wal)
+            return archive.log.once((state, source.from_index, source.to_index), read) if archive else read()
         own = [part for part in source.slices if part.member == source.member and part.wal_dir in ("", source.wal_dir)]
         if own:
             ranges = tuple((part.first, part.last) for part in own)
@@ -50,6 +54,16 @@ def of_source(source: Source, survey: Survey, files: DataFiles, *, cut: bool = F
         return None if fetched is None else host.call(leased_keys.read, state, fetched)
     except _ERRORS:
         return None
+
+
+def _replay_here(state: State, entries: merge.Refetched) -> tuple[Held, ...]:
+    if not entries.slices:
+        return leased_keys.read(state)
+    from requorum.backups.archive import native  # slow to import
+
+    with contextlib.closing(entries.batches("look for leased keys")) as batches:
+        puts = (put for batch in batches for put in native.leased_puts(batch))
+        return leased_keys.replay(state, entries, puts, entries.required_keys)
 
 
 def _open_db(source: Source, files: DataFiles) -> Connection:

@@ -5,7 +5,7 @@ memory. They are not written to disk.
 """
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -14,7 +14,8 @@ from requorum.datafiles.files import as_archive
 from requorum.datafiles.workspace import UnpackedConnection
 from requorum.errors import RequorumError
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.messages import Entry, decode_entry
+from requorum.etcdfiles.messages import Entry
+from requorum.etcdfiles.mvcc.records import KeyFilter
 from requorum.etcdfiles.protowire import WireError
 from requorum.evidence.merge_plan import MergePlan
 from requorum.evidence.model import (
@@ -153,15 +154,26 @@ class Refetched:
     locate_wal: WalLocator
 
     def __iter__(self) -> Iterator[Entry]:
+        from requorum.backups.archive import native  # slow to import
+
+        for batch in self.batches("simulate the replay"):
+            yield from map(native.decode, batch)
+
+    def required_keys(self) -> KeyFilter:
+        """Return the keys that a simulation of the entries needs."""
+        from requorum.backups.archive import native  # slow to import
+
+        return native.required_keys(self.batches("list the keys in the WAL"))
+
+    def batches(self, purpose: str) -> Generator[tuple[bytes, ...]]:
+        """Yield the encoded entries, and show the progress."""
         count = sum(wal_slice.last - wal_slice.first + 1 for wal_slice in self.slices)
         with contextlib.ExitStack() as bar:
             advance, entry_bytes = None, 0
             for batch in fetch_batches(self.slices, self.locate_wal):
                 entry_bytes = entry_bytes or sum(map(len, batch)) // len(batch)
-                advance = advance or bar.enter_context(
-                    activity.transferring("simulate the replay", count * entry_bytes)
-                )
-                yield from map(decode_entry, batch)
+                advance = advance or bar.enter_context(activity.transferring(purpose, count * entry_bytes))
+                yield batch
                 advance(len(batch) * entry_bytes)
 
 
@@ -183,7 +195,12 @@ def _simulate_replay(plan: MergePlan, locate_wal: WalLocator, open_path: OpenPat
         if base and isinstance(host, UnpackedConnection) and has_archived(plan.slices):
             entries, last = Refetched(plan.slices, locate_wal), (plan.to_term, plan.to_index)
             return data_dir.replay_onto(
-                host.local_path(base.db.path), entries, plan.from_index, last, plan.restore_bump
+                host.local_path(base.db.path),
+                entries,
+                entries.required_keys(),
+                plan.from_index,
+                last,
+                plan.restore_bump,
             )
         fetched = fetch_entries(
             [wal_slice for wal_slice in plan.slices if wal_slice.member != local], locate_wal, MAX_REPLAY_BYTES

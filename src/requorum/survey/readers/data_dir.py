@@ -15,7 +15,7 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.mvcc import dbfile, restored, surviving_keys, usage
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
-from requorum.etcdfiles.mvcc.records import RevisionDigests
+from requorum.etcdfiles.mvcc.records import KeyFilter, RevisionDigests
 from requorum.etcdfiles.mvcc.surviving_keys import SurvivorMatch
 from requorum.etcdfiles.mvcc.verify import DbScan
 from requorum.etcdfiles.protowire import WireError
@@ -489,17 +489,19 @@ def replay(
                 doubts=outcome.doubts,
                 unchecked_deletion=auth_bypass.first_deletion(ordered) if outcome.doubts else 0,
             )
-        return replay_onto(db, ordered, after, (last.term, last.index), restore_bump)
+        return replay_onto(db, ordered, simulate.required_keys(ordered), after, (last.term, last.index), restore_bump)
     except (EtcdFileError, WireError) as err:
         return causes.unknown_of(err)
 
 
-def replay_onto(db: str, entries: Iterable[Entry], after: int, last: tuple[int, int], bump: int) -> ReplayResult:
+def replay_onto(
+    db: str, entries: Iterable[Entry], wanted: KeyFilter, after: int, last: tuple[int, int], bump: int
+) -> ReplayResult:
     """Simulate a replay that ends with the term and index ``last``. Raises EtcdFileError or WireError.
 
-    ``entries`` is iterated several times, and need not be in memory.
+    ``entries`` may be iterated again, but need not be in memory. ``wanted`` selects the keys that they use.
     """
-    verified = cache.read(db, simulate.required_keys(entries))
+    verified = cache.read(db, wanted)
     facts = applied_index.after_bump(dbfile.read_facts(db), bump)
     return replace(_replay_entries(facts, entries, verified, after, last[1], last[0]), restore_bump=bump)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
 from requorum.etcdfiles import messages
@@ -14,6 +14,7 @@ from requorum.etcdfiles.bolt.tree import Tree
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.mvcc import dbfile, live_db
+from requorum.etcdfiles.mvcc.records import KeyFilter
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import permissions, requests, simulate
 from requorum.etcdfiles.wal import waldir
@@ -83,15 +84,19 @@ def read(state: State, fetched: tuple[bytes, ...] = ()) -> tuple[Held, ...]:
                 if entry is None:
                     raise EtcdFileError(state.wal_dir, f"entry {index} can no longer be read", "changed")
                 entries.append(entry)
-    return replay(state, sorted(entries, key=lambda entry: entry.index))
+    entries.sort(key=lambda entry: entry.index)
+    puts = (put for entry in entries for put in _leased_puts(entry))
+    return replay(state, entries, puts, lambda: simulate.required_keys(entries))
 
 
-def replay(state: State, entries: Iterable[Entry]) -> tuple[Held, ...]:
-    """Like :func:`read`, given all the entries. They are iterated several times, and need not be in memory."""
+def replay(
+    state: State, entries: Iterable[Entry], leased_puts: Iterable[requests.Put], required_keys: Callable[[], KeyFilter]
+) -> tuple[Held, ...]:
+    """Like :func:`read`, given all the entries. They are simulated only if a client has a key on a lease."""
     try:
         records = _read_live_db(state) if state.live and not entries else _read_db(state)
-        if entries and (records or any(map(_leased_puts, entries))):
-            return _simulate(state, records, entries)
+        if entries and (records or any(not is_kubernetes(put.key, put.value) for put in leased_puts)):
+            return _simulate(state, records, entries, required_keys())
     except (BadPage, WireError) as err:
         raise EtcdFileError(state.db or state.wal_dir, str(err), "invalid") from err
     return _held(records.values())
@@ -223,13 +228,15 @@ def _leased_puts(entry: Entry) -> list[requests.Put]:
     return [put for put in puts if put.lease and not is_kubernetes(put.key, put.value)]
 
 
-def _simulate(state: State, records: dict[bytes, KeyValue], entries: Iterable[Entry]) -> tuple[Held, ...]:
+def _simulate(
+    state: State, records: dict[bytes, KeyValue], entries: Iterable[Entry], wanted: KeyFilter
+) -> tuple[Held, ...]:
     store = simulate.Store(1, 0, {}, set())
     if state.db:
         facts = applied_index.after_bump(dbfile.read_facts(state.db), state.bump)
         if 0 < state.revision <= facts.revision:
             return _held(records.values())
-        store = applied_index.store_of(facts, cache.read(state.db, simulate.required_keys(entries)))
+        store = applied_index.store_of(facts, cache.read(state.db, wanted))
         store.keys.update(records)
         if facts.alarms:
             store.add_doubt("an alarm is active")
