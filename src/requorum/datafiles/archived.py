@@ -5,6 +5,7 @@ at the first entry that no store can supply, and the result says why.
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
 from requorum.backups.archive import layout, shipments
@@ -22,9 +23,11 @@ from requorum.etcdfiles import messages
 from requorum.etcdfiles.replay import permissions
 from requorum.etcdfiles.wal import first_start
 from requorum.hosts import activity
+from requorum.hosts.parallel import in_background
 from requorum.messages.long_lists import abridged
 
 _RELISTS = 3
+_GROUP_BYTES = 12 << 20
 
 
 class Reader:
@@ -105,9 +108,9 @@ def unpack(
     decrypt, log = age.decryptor(identities), ArchivedLog(work, parse_id(series.cluster_id))
     after = base if isinstance(base, int) else base.index
     first, headers, problem = max(after - layout.OVERLAP, 1), [], ""
-    try:
-        reader = Reader(stores, series)
-        for shipment in reader.shipments(first, last, after + 1):
+
+    def add(group: Sequence[Shipment]) -> None:
+        for shipment in group:
             header = shipment.header
             if header.last >= max(header.first, first, log.last + 1):
                 opened = _open(shipment, decrypt) if header.last > after else _open_overlap(shipment, decrypt)
@@ -117,6 +120,15 @@ def unpack(
                     log.add(opened, first, last)
             if header.last <= max(log.last, after):
                 headers.append(header)
+
+    try:
+        reader = Reader(stores, series)
+        rest = reader.shipments(first, last, after + 1)
+        group = _next_group(rest)
+        while group:  # download the next shipments while these are unpacked
+            with in_background(partial(add, group)) as adding:
+                group = _next_group(rest)
+            adding.result()
         problem = reader.problem
     except ValueError as err:
         problem = f"a shipment in {series.key('')} cannot be used: {err}"
@@ -130,6 +142,14 @@ def unpack(
         auth_enabled_at=permissions.last_login_changes(log.notable)[0],
     )
     return found, log
+
+
+def _next_group(rest: Iterator[Shipment]) -> list[Shipment]:
+    group, size = [], 0
+    while size < _GROUP_BYTES and (shipment := next(rest, None)):
+        group.append(shipment)
+        size += shipment.header.size
+    return group
 
 
 def _require_entry_of(base: Manifest, shipment: Opened) -> None:

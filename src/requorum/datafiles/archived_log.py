@@ -3,6 +3,7 @@
 There may be millions. They stay compressed in one private file, and only their headers are parsed when they are added.
 """
 
+import itertools
 import os
 import sys
 import threading
@@ -12,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
 
-from requorum.backups.archive import shipments
+from requorum.backups.archive import native, shipments
 from requorum.backups.archive.shipments import Header
 from requorum.datafiles import copies
 from requorum.datafiles.failures import CannotUnpack, NotUnpacked
@@ -36,33 +37,29 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """A decrypted shipment. ``terms`` has the first index of each term, and ``others`` the entries that are no writes."""
+    """A decrypted shipment. ``others`` are the entries that cannot add a revision."""
 
     header: Header
     compressed: bytes
     entries: list[bytes]
-    terms: list[tuple[int, int]]
+    runs: list[TermRange]
     others: list[Entry]
 
 
 def open_shipment(header: Header, compressed: bytes) -> Opened:
     """Decompress a shipment. Raises ValueError unless it has the entries that its header names."""
     entries = _decompress(header, compressed)
-    wrong = ValueError(f"it does not have the entries {header.first} to {header.last}")
-    if len(entries) != header.last - header.first + 1:
-        raise wrong
-    terms, others, current = [], [], 0
-    for expected, raw in enumerate(entries, header.first):
-        kind, index, term, start = parse_entry_header(raw) or (0, 0, 0, 0)
-        if index != expected or not term:
-            raise wrong
-        if term != current:
-            terms.append((index, current := term))
-        if kind or not raw.startswith(requests.WRITE_TAGS, start):
-            entry = Entry(kind, term, index, raw[start:])
-            if not requests.may_write(requests.request_or_undecodable(entry)):
-                others.append(entry)
-    return Opened(header, compressed, entries, terms, others)
+    terms, indexes = native.positions(entries)
+    is_whole = len(entries) == len(terms) == header.last - header.first + 1 and 0 not in terms
+    if not is_whole or indexes != [*range(header.first, header.last + 1)]:
+        raise ValueError(f"it does not have the entries {header.first} to {header.last}")
+    runs, first = [], header.first
+    for term, group in itertools.groupby(terms):
+        runs.append(TermRange(first, first + len([*group]) - 1, term))
+        first = runs[-1].last + 1
+    rest = map(messages.decode_entry, itertools.filterfalse(requests.match_write, entries))
+    others = [entry for entry in rest if not requests.may_write(requests.request_or_undecodable(entry))]
+    return Opened(header, compressed, entries, runs, others)
 
 
 def _decompress(header: Header, compressed: bytes) -> list[bytes]:
@@ -117,9 +114,8 @@ class ArchivedLog:
             self._clear()
         self._parts.append(_Part(first, last, header, self._file.tell(), len(shipment.compressed)))
         self._work.append(self._file, shipment.compressed)
-        ends = [*(index - 1 for index, _ in shipment.terms[1:]), last]
-        for (begin, term), end in zip(shipment.terms, ends, strict=True):
-            self._add_run(max(begin, first), min(end, last), term)
+        for run in shipment.runs:
+            self._add_run(max(run.first, first), min(run.last, last), run.term)
         start = first
         for entry in shipment.others:
             if first <= entry.index <= last:
@@ -169,15 +165,16 @@ class ArchivedLog:
         total = 0
         for part in self._parts_with(first, last):
             of_part = self.once((key, part.first), partial(self._hash, key, part))
-            total += of_part.sum(max(first, part.first), min(last, part.last)) or 0
+            if (subtotal := of_part.sum(max(first, part.first), min(last, part.last))) is None:
+                return None
+            total += subtotal
         return total & hashes.MASK
 
     def _hash(self, key: bytes, part: _Part) -> hashes.EntryHashes:
         found = hashes.EntryHashes(key)
         for raw in next(self.batches(part.first, part.last)):
-            header = parse_entry_header(raw)
-            assert header
-            found.add_entry(raw, *header)
+            if header := parse_entry_header(raw):
+                found.add_entry(raw, *header)
         return found
 
     def outline(self, path: str) -> Log | None:

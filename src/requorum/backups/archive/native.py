@@ -63,14 +63,15 @@ _MESSAGES: dict[str, dict[str, tuple[int, Any]]] = {
     "UpdatePut": {"key": (1, _BYTES), "value": (2, _BYTES), "lease": (3, _INT)},
     "UpdateFailure": {"range": (1, "UpdateRange")},
     "UpdateRange": {"key": (1, _BYTES), "limit": (3, _INT)},
-    # Concatenated requests parse as one message, in which the operations of all transactions are merged.
+    # Concatenated messages parse as one, in which the operations of all transactions are merged.
+    "AllEntries": {"terms": (2, _UINT), "indexes": (3, _UINT)},
     "AllRequests": {"puts": (4, "Put"), "deletes": (5, "Delete"), "txn": (6, "AllTxns"), "revokes": (9, "Revoke")},
     "AllTxns": {"compares": (1, "Compare"), "success": (2, "AllOps"), "failure": (3, "AllOps")},
     "AllOps": {"puts": (2, "Put"), "deletes": (3, "Delete"), "txn": (4, "AllTxns")},
     "Revoke": {"lease": (1, _INT)},
 }
 """The number and type of each field, from etcd's raft.proto, raft_internal.proto and rpc.proto."""
-_REPEATED = ("puts", "deletes", "revokes", "compares")
+_REPEATED = ("terms", "indexes", "puts", "deletes", "revokes", "compares")
 _ONE_OF = {"Request": range(4, 7), "Op": range(1, 5), "Compare": range(4, 9)}
 _NUMERIC_OPERANDS = {
     requests.BY_VERSION: "version",
@@ -132,6 +133,15 @@ def decode(raw: bytes) -> Entry:
         return requests.Decoded(entry.type, entry.term, entry.index, entry.data, request_of(entry))
     except WireError:
         return entry
+
+
+def positions(batch: Sequence[bytes]) -> tuple[list[int], list[int]]:
+    """Return the terms and the indexes of some encoded entries. Raises WireError."""
+    try:
+        merged = _classes()["AllEntries"].FromString(b"".join(batch))
+    except DecodeError as err:
+        raise WireError("an entry is malformed") from err
+    return merged.terms[:], merged.indexes[:]
 
 
 def leased_puts(batch: Sequence[bytes]) -> list[Put]:

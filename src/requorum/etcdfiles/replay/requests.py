@@ -23,13 +23,9 @@ AUTH_QUERIES = frozenset((1012, 1013, 1102, 1106, 1107, 1202))
 """The field numbers of login requests and of read-only user and role requests."""
 LOGIN_CHANGES = frozenset((AUTH_ENABLE, AUTH_DISABLE, 1100, 1101, 1103, 1104, 1105, 1201))
 """The field numbers of the requests that can change who can log in."""
-WRITE_TAGS = (b"\x32", b"\x22", b"\x2a", b"\x4a")
-"""How a transaction, a put, a delete and a lease revocation begin, so that they are recognized without being decoded."""
 _VARINT = rb"[\x80-\xff]*[\x00-\x7f]"
-match_write = re.compile(
-    rb"(?:\x08\x00)?\x10%b\x18%b\x22%b(?=[%b])" % (_VARINT, _VARINT, _VARINT, b"".join(WRITE_TAGS))
-).match
-"""Match an encoded entry up to its request, if that begins with one of the ``WRITE_TAGS``."""
+match_write = re.compile(rb"(?:\x08\x00)?\x10%b\x18%b\x22%b(?=[\x22\x2a\x32\x4a])" % ((_VARINT,) * 3)).match
+"""Match an encoded entry up to its request, if that begins as a put, a delete, a transaction or a lease revocation."""
 
 
 @dataclass(frozen=True)
@@ -180,6 +176,14 @@ def request_of(entry: Entry) -> Request:
         if parsed is not None:
             return parsed
     return Other("nothing", False)
+
+
+def decoded(entry: Entry) -> Entry:
+    """Return an entry whose request, unless it is malformed, is not decoded again."""
+    request = request_or_undecodable(entry)
+    if isinstance(entry, Decoded) or request is UNDECODABLE:
+        return entry
+    return Decoded(entry.type, entry.term, entry.index, entry.data, request)
 
 
 def request_or_undecodable(entry: Entry) -> Request:

@@ -246,10 +246,9 @@ class Store:
         start, conditions = self.revision, _Conditions(self.revision)
 
         def observed() -> Iterator[Entry]:
-            for entry in entries:
+            for entry in map(requests.decoded, entries):
                 before, request = self.revision, requests.request_or_undecodable(entry)
-                is_ready = isinstance(entry, requests.Decoded) or request is requests.UNDECODABLE
-                yield entry if is_ready else requests.Decoded(entry.type, entry.term, entry.index, entry.data, request)
+                yield entry
                 conditions.add_entry(entry.index, request, self.revision if self.revision > before else 0)
 
         outcome = self.apply(observed())

@@ -11,7 +11,7 @@ from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import alignment, overlap, simulate
+from requorum.etcdfiles.replay import alignment, overlap, requests, simulate
 from requorum.etcdfiles.replay.overlap import Overlap, References
 from requorum.etcdfiles.wal import waldir
 from requorum.evidence.model import LogEvidence, Unknown
@@ -58,7 +58,7 @@ def compare_with_entries(
     """
     try:
         facts = dataclasses.replace(dbfile.read_facts(db), consistent_index=index)
-        entries = [messages.decode_entry(raw) for raw in encoded]
+        entries = [requests.decoded(messages.decode_entry(raw)) for raw in encoded]
         before = {entry.index: entry for entry in entries if entry.index <= index}
         result = overlap.compare_records(facts, before, index, begins_empty=begins_empty)
         after = entries[len(before) :]
