@@ -45,6 +45,19 @@ class DatedBackup:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreWork:
+    """What a restore must process: a db of ``db_bytes``, and the archived ``entries`` that follow the backup.
+
+    ``test_restore_seconds`` is how long the backup's last test restore took, if it is verified.
+    """
+
+    backup: str
+    db_bytes: int
+    entries: int
+    test_restore_seconds: float | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class StoreFreshness:
     """A cluster's newest backups in one store. If the store cannot be read, only ``error`` is known.
 
@@ -54,7 +67,7 @@ class StoreFreshness:
     - ``gone``: a description of the backups that this machine saw here and that have disappeared, if any.
     - ``archived_at``: the time before which ``latest`` and the WAL archive have every write, if the archive has any.
       ``archive_lag_seconds`` counts from then. ``archive_recipients`` are those of its last shipment, if it has any.
-    - ``latest``: the ID of the backup that ``latest`` names in this store.
+    - ``latest``: the ID of the backup that ``latest`` names in this store. ``work`` is what restoring it involves.
     - ``diverged``: why the serving cluster does not continue this store's history, if it does not.
     - ``unsigned``: the directories with objects that have no valid signature.
     """
@@ -75,6 +88,7 @@ class StoreFreshness:
     latest: str = ""
     diverged: str = ""
     unsigned: tuple[str, ...] = ()
+    work: RestoreWork | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -154,6 +168,7 @@ def scan(
         archive_lag_seconds=max(int(now - archived_at), 0) if archived_at else None,
         archive_recipients=_archive_recipients(store, history.span_after(latest) if latest else None),
         latest=next((backup.id for backup in (latest, history.latest) if backup), ""),
+        work=_work(history, latest) if latest else None,
         gone="".join(reason.text for reason in empty_stores.observe(store, cluster, [entry.id for entry in complete])),
     )
 
@@ -168,10 +183,21 @@ def with_divergence(found: StoreFreshness, history: History, reason: str, now: f
         found,
         diverged=reason,
         latest=latest.id,
+        work=_work(history, latest),
         newest=_dated(latest.copies[0], now),
         verified=next((_dated(it.copies[0], now) for it in history.backups if it.copies[0].verified), None),
         archived_at=format_time(archived_at) if archived_at else "",
         archive_lag_seconds=max(int(now - archived_at), 0) if archived_at else None,
+    )
+
+
+def _work(history: History, latest: Backup) -> RestoreWork:
+    span, test = history.span_after(latest), latest.copies[0].verified
+    return RestoreWork(
+        backup=latest.id,
+        db_bytes=latest.manifest.snapshot.plain_size,
+        entries=span.last - latest.manifest.index if span else 0,
+        test_restore_seconds=test.seconds if test else None,
     )
 
 

@@ -23,7 +23,7 @@ from requorum.inventory.inventory import Inventory
 from requorum.operations import plan as plans
 from requorum.operations import recovery_stores
 from requorum.operations import survey as surveys
-from requorum.operations.backup import monitor
+from requorum.operations.backup import monitor, restore_time
 from requorum.operations.hosts import ClusterAccess, unreachable_hint
 from requorum.procedures import outage, recover
 from requorum.procedures.authentication import user_store
@@ -82,6 +82,7 @@ def check_ready(world: ClusterAccess, *, powered_off: Sequence[str] = ()) -> Rea
     findings += backup_age.findings(backups)
     findings, accepted = check.without_accepted(findings, world.inventory.accepted)
     all_known = bool(members) and len(members) == len(survey.members) and not verdict.unsurveyed
+    pods = any(member.pod_image for member in members.values())
     report = Ready(
         cluster=verdict.cluster,
         at=survey.at,
@@ -96,6 +97,7 @@ def check_ready(world: ClusterAccess, *, powered_off: Sequence[str] = ()) -> Rea
         findings=tuple(findings),
         accepted=accepted,
         seconds=outage.estimate_seconds(list(members.values())) if members else 0,
+        restore=restore_time.estimate(backups.stores, pods=pods) if backups else None,
         losses=readiness.loss_by_disaster(survey, verdict, backups) if members else {},
         runbook=manual_recovery.runbook(
             list(members.values()), survey.hosts, run, auth_enabled=user_store(survey).enabled

@@ -2,12 +2,13 @@
 
 from dataclasses import dataclass
 
+from requorum.backups.freshness import RestoreWork
 from requorum.inventory.inventory import Accepted
 from requorum.proof.check import State
 from requorum.run.manual_recovery import Section
 from requorum.verdict.model import Finding
 
-__all__ = ["Ready", "ReadyHost"]
+__all__ = ["Ready", "ReadyHost", "RestoreEstimate"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,11 +25,22 @@ class ReadyHost:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreEstimate:
+    """The estimated ``seconds`` of a recovery from ``store``, which assume a replay at ``entries_per_second``."""
+
+    seconds: int
+    store: str
+    work: RestoreWork
+    entries_per_second: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Ready:
     """A report on whether this machine could recover the cluster.
 
     - ``at``, ``by``: when the check ran (UTC), and who ran it
-    - ``seconds``: the estimated duration of a recovery, or 0 if unknown
+    - ``seconds``: the estimated duration of a recovery from the members' disks, or 0 if unknown
+    - ``restore``: the estimate for a recovery from a store, or None if no usable backup was found
     - ``losses``: the data that would be lost if each kind of disaster happened now
     - ``runbook``: instructions for recovering without requorum; empty if any member's setup is unknown
     """
@@ -44,3 +56,4 @@ class Ready:
     seconds: int
     losses: dict[str, str]
     runbook: tuple[Section, ...]
+    restore: RestoreEstimate | None = None

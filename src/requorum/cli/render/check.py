@@ -8,9 +8,9 @@ from requorum.cli.render import finding_groups
 from requorum.cli.terminal import console
 from requorum.inventory.inventory import Accepted
 from requorum.messages import display_names
-from requorum.messages.phrases import format_duration
+from requorum.messages.phrases import format_count, format_duration, join_names
 from requorum.operations.check import CheckResult
-from requorum.reports.ready import Ready
+from requorum.reports.ready import Ready, RestoreEstimate
 from requorum.verdict.explain.summary import format_ago
 from requorum.verdict.model import Finding
 
@@ -50,6 +50,8 @@ def print_readiness(report: Ready) -> None:
         screen.item(
             "  time: ", f"about {format_duration(report.seconds)} for a recovery (estimated from the data size)"
         )
+    if report.restore:
+        screen.item("  time: ", describe_restore(report.restore))
     for disaster, loss in report.losses.items():
         screen.item("  loss: ", f"{display_names.label(display_names.LOSS_SCENARIOS, disaster)}: {loss}")
     table = render.new_table("host", "checks passed")
@@ -61,6 +63,21 @@ def print_readiness(report: Ready) -> None:
     screen.print("", table, "")
     _print_findings(report.findings, report.accepted)
     screen.print("rerun with `-o html` to get a printable page")
+
+
+def describe_restore(estimate: RestoreEstimate) -> str:
+    """Return the time of a recovery from a store, and what it was estimated from."""
+    work = estimate.work
+    inputs = [f"a db of {render.format_size(work.db_bytes)}"]
+    if work.test_restore_seconds is not None:
+        inputs.append(f"a test restore that took {format_duration(max(work.test_restore_seconds, 1))}")
+    if work.entries:
+        entries = format_count(work.entries, "archived entry", "archived entries")
+        inputs.append(f"{entries} at an assumed {estimate.entries_per_second} per second")
+    return (
+        f"about {format_duration(estimate.seconds)} to recover from the backup {work.backup} "
+        f"(estimated from {join_names(inputs)})"
+    )
 
 
 def _print_findings(findings: Sequence[Finding], accepted: Sequence[Accepted]) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from markdown_it import MarkdownIt
 
 from requorum import __version__
-from requorum.cli.render.check import READINESS_LABELS
+from requorum.cli.render.check import READINESS_LABELS, describe_restore
 from requorum.cli.terminal import console, wrapping
 from requorum.messages import display_names
 from requorum.messages.long_lists import group_subjects
@@ -69,7 +69,11 @@ def _blocks(report: Ready, host_args: Sequence[str]) -> Iterator[str]:
         f"Checked on {report.at[:10]} by {_escape(report.by)} with requorum {__version__}: "
         f"**{READINESS_LABELS[report.state]}**."
     )
-    items = [f"A recovery takes about {format_duration(report.seconds)}."] if report.seconds else []
+    items = []
+    if report.seconds:
+        items.append(f"A recovery takes about {format_duration(report.seconds)} (estimated from the data size).")
+    if report.restore:
+        items.append(f"If the members' data is lost, it takes {describe_restore(report.restore)}.")
     items += [
         f"Data loss {display_names.label(display_names.LOSS_SCENARIOS, disaster)}: {loss}."
         for disaster, loss in report.losses.items()
