@@ -13,9 +13,11 @@ from types import SimpleNamespace
 import pytest
 
 from lab import etcds
-from requorum.backups.archive import upkeep
+from requorum.backups.archive import claims, upkeep
+from requorum.cli.render import readiness_page
 from requorum.operations import hosts
 from requorum.operations.backup.archive import run, source
+from requorum.operations.ready import check_ready
 from requorum.operations.restore import plan_restore
 from requorum.operations.survey import survey_hosts
 from requorum.rehearsal import cluster, scenarios
@@ -190,6 +192,68 @@ def test_a_stalled_archive_fails_the_check(start):
     assert "wal-archive-lag" in finding_codes(site.json("check", code=(0, 1, 3), answers=True))
     (site.requorum.state / "fleet.yaml").write_text(f"fleet: all\nclusters: [{site.inventory}]\n")
     assert "archive lag" in site.requorum("fleet", "check", code=(0, 1, 3), answers=True).out
+
+
+def interim_bases(store):
+    manifests = [json.loads(path.read_text()) for path in store.glob("prod/*/manifest.json")]
+    return [manifest["id"] for manifest in manifests if manifest["interim"]]
+
+
+def test_two_archivers_take_one_interim_base_and_the_estimate_counts_from_it(start):
+    site = start()
+    site.back_up()
+    site.rounds(1)
+    site.configure("archive: {every: 1s, base_after: 100}")
+    site.configure(f"heartbeat: [touch, {site.root}/beat]")
+    site.write(100)
+    with contextlib.closing(run.follow(site.where)) as one, contextlib.closing(run.follow(site.where)) as other:
+        rounds = (report.stores[0] for _ in range(90) for report in (next(one), next(other)))
+        taken = next(shipped.interim_base for shipped in rounds if shipped.interim_base)
+    site.rounds(1)
+    assert interim_bases(site.store) == [taken]
+    assert len({path.parent for path in site.objects()}) == 1
+    assert not (site.root / "beat").exists()
+    with hosts.open_cluster(site.where) as access:
+        report = check_ready(access)
+    work = report.restore.work
+    assert work.backup == taken
+    assert 5 <= work.entries < 100
+    assert work.test_restore_seconds is not None
+    assert f"{work.entries} archived entries at an assumed" in readiness_page.markdown(report, ())
+    site.wipe()
+    assert site.restorable()[0] == site.keys()
+
+
+def test_a_failed_interim_base_warns_and_is_not_repeated_at_once(start):
+    site = start()
+    site.back_up()
+    site.configure("archive: {every: 1s, base_after: 100}")
+    spool = site.requorum.state / "spool"
+    spool.rmdir()
+    spool.touch()
+    site.write(100)
+    assert [reason.code for reason in site.ship().warning_reasons] == ["backup-not-stored"]
+    spool.unlink()
+    site.write(1)
+    assert site.ship().stores[0].entries
+    assert not interim_bases(site.store)
+
+
+@slow
+def test_two_stores_share_an_interim_base_despite_invalid_claims(start):
+    site = start()
+    stores = site.store, site.root / "second"
+    site.inventory.write_text(site.inventory.read_text().replace(f"[{site.store}]", f"[{stores[0]}, {stores[1]}]"))
+    site.back_up()
+    site.configure("archive: {every: 1s, base_after: 100}")
+    postdated = json.dumps({"schema": claims.SCHEMA, "token": "", "until": time.time() + 86400})
+    for store, claim in zip(stores, (postdated, "damaged"), strict=True):
+        (store / "prod/base-claim.json").write_text(claim)
+    site.write(100)
+    assert "took the interim base" in site("backup", "archive").out
+    assert interim_bases(stores[0]) == interim_bases(stores[1])
+    assert "verified, interim" in site("backup", "list").out
+    assert "to recover from the backup" in site("check", "--ready", code=3).out
 
 
 def test_the_archive_needs_a_recipient(start):

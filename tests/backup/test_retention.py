@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from requorum.backups import retention
+from requorum.backups import due, retention
 from requorum.backups.manifest import timestamp
 from requorum.inventory.backups import Retention
 from tests.backup.stored import DAY, NOW, history_of, in_memory, manifest
@@ -34,6 +34,20 @@ def cases(count=150):
         rules = rng.sample(["last", "hourly", "daily", "weekly", "monthly", "yearly", "within"], rng.randint(1, 3))
         keep = Retention(**{rule: rng.randint(1, 6) * (10 * DAY if rule == "within" else 1) for rule in rules})
         yield rng, keep, list(itertools.accumulate(rng.choices([0.125, 0.5, 1, 9], k=rng.randint(1, 30))))
+
+
+def test_interim_bases_displace_no_backup_and_only_the_newest_stays():
+    for _, keep, ages in cases(30):
+        regular, interim = daily(ages), [in_memory(manifest(age - 0.05, interim=True)) for age in ages]
+        assert kept(regular + interim, keep).keys() == kept(regular, keep).keys() | names(interim[:1])
+        assert kept(regular + interim[1:], keep) == kept(regular, keep)
+        assert kept(interim, keep).keys() == names(interim[:1])
+
+
+@pytest.mark.parametrize("interim", [False, True])
+def test_a_scheduled_backup_is_still_due_after_an_interim_base(interim):
+    backups = history_of([in_memory(manifest(0.1, interim=interim))], NOW).backups
+    assert (due.covering(backups, manifest(0), DAY, NOW, verified=True) is None) == interim
 
 
 def test_a_healthy_store_follows_the_documented_rules():

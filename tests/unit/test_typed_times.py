@@ -120,6 +120,16 @@ def test_fuzzed_times_are_never_misread(name):
                 assert repr(damaged) in str(err)  # noqa: PT017 - either outcome is right
 
 
+def test_the_number_of_entries_between_bases_is_checked_and_reaches_the_nodes(tmp_path):
+    def settings(text):
+        return load(tmp_path, f"{HOSTS}backups:\n  archive:\n    every: 1m\n    base_after: {text}\n").backups
+
+    for text, count in {"0": 0, "200_000": 200_000}.items():
+        assert backup_section.to_entry(settings(text))["archive"]["base_after"] == count
+    for text in ("-1", "6", "6h", "500k", "500,000", "500.000", "true", "off"):
+        assert "base_after" in settings(text).problem
+
+
 def test_schedules_are_written_in_forms_that_earlier_releases_read(tmp_path):
     section = "{every: '@daily', at: '03:30 +08:00', archive: {every: 15min, keep: 2 weeks}}"
     entry = backup_section.to_entry(load(tmp_path, f"{HOSTS}backups: {section}\n").backups)

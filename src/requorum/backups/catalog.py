@@ -1,7 +1,8 @@
 """Name and read the backups in a store. Objects are only ever added, so writers need no lock or delete permission.
 
 README.md
-CLUSTER/keys/HASH.json               see freshness.py; the only object that is replaced
+CLUSTER/keys/HASH.json               see freshness.py
+CLUSTER/base-claim.json              see archive/claims.py; only these two objects are replaced
 CLUSTER/ID/snapshot.db.zst[.age]     and the other files that the manifest lists
 CLUSTER/ID/SHA256SUMS
 CLUSTER/ID/verified-ID.json          one for each check

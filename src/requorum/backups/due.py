@@ -29,6 +29,8 @@ def covering(
     """Return a good backup from the current period, if there is one. The store's clock must confirm its date."""
     start = period_start(now, every, at)
     for backup in backups:
+        if backup.manifest.interim:  # the policy will not keep it, and no prune or heartbeat followed it
+            continue
         good = backup.copies[0].verified if verified else backup.usable
         in_period = start <= backup.taken <= min(now, backup.stored) + selection.SKEW
         same = backup.manifest.cluster_id == ours.cluster_id and ours.same_cluster(backup.manifest)

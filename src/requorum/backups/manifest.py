@@ -78,6 +78,7 @@ class Manifest:
     - ``encryption_keys``: the PROVIDER:NAME of each key that Kubernetes encrypted a value with. None if unknown.
     - ``recipients``: the public keys that the files are encrypted to. Empty if they are not encrypted.
     - ``hosts``: the hosts that have files in config.tar or secrets.tar. None if that was not recorded.
+    - ``interim``: whether the archiver took it only to shorten a replay. Schedules and policies do not count it.
     """
 
     schema: str = SCHEMA
@@ -104,6 +105,7 @@ class Manifest:
     hosts: tuple[BackupHost, ...] | None = None
     earlier_request: tuple[int, str] | None = None
     timeline: str = ""
+    interim: bool = False
 
     @property
     def last_request(self) -> tuple[int, str]:

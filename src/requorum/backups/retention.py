@@ -4,12 +4,13 @@ Invariants:
 - A rule only adds reasons to keep a backup. A backup expires if no rule gives one.
 - The policy counts back from the newest backup, not from the present, so nothing expires because backups have stopped.
 - The newest verified backup that the policy applies to is always kept.
+- An interim base never causes another kind of backup to expire.
 """
 
 import datetime
 import itertools
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.backups import selection
@@ -73,6 +74,16 @@ class Decision:
 
 def decide(backups: Sequence[Backup], keep: Retention, now: float) -> Decision:
     """Apply a policy to the backups in one store, given newest first. ``now`` can only protect a backup."""
+    regular = [backup for backup in backups if not backup.manifest.interim]
+    if len(regular) == len(backups):
+        return _decide(backups, keep, now)
+    # A busy cluster's interim bases would use up `last`, and fill the store under `within`. So the policy sees only
+    # the other backups. An interim base stays while it is the newest, or while a guard needs it.
+    guarded = _decide(backups, Retention(last=1), now)
+    return replace(guarded, kept=guarded.kept | _decide(regular, keep, now).kept)
+
+
+def _decide(backups: Sequence[Backup], keep: Retention, now: float) -> Decision:
     # A writer whose clock ran ahead would make every correctly dated backup look old.
     future = [backup for backup in backups if backup.taken > now + SKEW]
     marks = _mark(future, "future")

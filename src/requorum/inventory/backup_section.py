@@ -3,6 +3,7 @@
 Each setting is read on its own, so that a mistake in one does not hide the valid stores from a recovery.
 """
 
+import contextlib
 import difflib
 import os
 import re
@@ -27,6 +28,7 @@ _OPTIONS = tuple(dict.fromkeys(key for scheme in backups.SCHEMES.values() for ke
 _COUNTS = ("last", "hourly", "daily", "weekly", "monthly", "yearly")
 _KEEP_ALL = "all"
 _DAY = 86400.0
+_MIN_BASE_AFTER = 100
 _CREDENTIAL_KEY = re.compile(r"access.?key|secret.?key|^secret$|password|token|credential|identity", re.IGNORECASE)
 _PRIVATE_KEY = re.compile(r"AGE-SECRET-KEY-|AGE-PLUGIN-[A-Z0-9]+-1|PRIVATE KEY-", re.IGNORECASE)
 
@@ -109,13 +111,19 @@ def to_entry(settings: BackupSettings) -> dict[str, object]:
         "recipients": [*settings.recipients],
         "include_secrets": settings.include_secrets,
         "heartbeat": [*settings.heartbeat],
-        "archive": settings.archive
-        and {"every": backups.format_period(settings.archive.every), "keep": _duration_entry(settings.archive.keep)},
+        "archive": settings.archive and _archive_entry(settings.archive),
     }
     section: dict[str, object] = {key: value for key, value in entry.items() if value}
     if signing := settings.signing:
         section |= {"signers": [*signing.signers]} | ({"signing_key": signing.key} if signing.key else {})
     return section
+
+
+def _archive_entry(archive: ArchiveSettings) -> dict[str, object]:
+    entry: dict[str, object] = {"every": backups.format_period(archive.every), "keep": _duration_entry(archive.keep)}
+    if archive.base_after != backups.BASE_AFTER:  # a node may run an earlier release, which rejects this key
+        entry["base_after"] = archive.base_after
+    return entry
 
 
 def _keep_entry(keep: Retention) -> dict[str, object]:
@@ -258,14 +266,29 @@ def _archive(field: Field) -> ArchiveSettings | None:
         return None
     if not isinstance(field.value, dict) or field["every"].unset:
         raise field.invalid("expected an interval", "write `archive: {every: 1m}`")
-    field.allow("every", "keep")
+    field.allow("every", "keep", "base_after")
     if isinstance(field["keep"].value, dict | list):
         raise field["keep"].invalid("expected a period", "write `keep: 7d`")
-    settings = ArchiveSettings(every=backups.parse_archive_interval(field["every"].text()))
+    settings = ArchiveSettings(
+        every=backups.parse_archive_interval(field["every"].text()), base_after=_base_after(field["base_after"])
+    )
     return (
         settings
         if field["keep"].unset
         else replace(settings, keep=backups.parse_retention_period(field["keep"].text()))
+    )
+
+
+def _base_after(field: Field) -> int:
+    if field.unset:
+        return backups.BASE_AFTER
+    with contextlib.suppress(WrongType):  # that would also stop a recovery, for a slip such as `500k`
+        count = field.integer()
+        if count == 0 or count >= _MIN_BASE_AFTER:
+            return count
+    raise field.invalid(
+        f"expected a number of entries, at least {_MIN_BASE_AFTER}",
+        f"write digits without quotes, such as {backups.BASE_AFTER}, or 0 to take no interim bases",
     )
 
 

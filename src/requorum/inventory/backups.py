@@ -107,12 +107,20 @@ class TimeOfDay:
         return f"{self.minutes // 60:02}:{self.minutes % 60:02} {self.zone}"
 
 
+BASE_AFTER = 500_000
+"""About three hours of a modest Kubernetes cluster's entries, or a minute of replay."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ArchiveSettings:
-    """The seconds between two shipments of the WAL archive, and how far back in seconds any time stays restorable."""
+    """The seconds between two shipments of the WAL archive, and how far back in seconds any time stays restorable.
+
+    ``base_after`` is the number of entries after the newest backup at which the archiver takes another, or 0 for never.
+    """
 
     every: float
     keep: float = 7 * 86400.0
+    base_after: int = BASE_AFTER
 
 
 ARCHIVE_EXAMPLE = "set `archive: {every: 1m}` under `backups` in the inventory"

@@ -16,6 +16,7 @@ class Shipped:
     - ``entries``: how many entries were shipped, from ``member``. The archive now ends at entry ``last``.
     - ``complete_at``: the time before which every acknowledged write is archived, in RFC 3339 and UTC.
     - ``base``: the backup that the timeline began with. ``new_timeline`` is why it began in this round, if it did.
+    - ``interim_base``: the backup that this archiver has just taken to shorten a replay, if any.
     """
 
     store: str
@@ -26,6 +27,7 @@ class Shipped:
     base: str = ""
     new_timeline: str = ""
     error: BackupFailure | None = None
+    interim_base: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

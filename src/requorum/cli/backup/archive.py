@@ -52,6 +52,8 @@ def archive(
     If the archive cannot be continued, as on the first run or after a restore, the command takes a backup first.
     A cluster that came back empty is refused, until you restore it or run `requorum backup create --new-cluster`.
 
+    To keep a replay short, it also takes a backup once `backups.archive.base_after` entries follow the newest one.
+
     Exits with 3 if there are warnings, such as a gap or a failure of one of several stores, and fails if every store
     does. With --follow, it reports each failure and tries again.
     """
@@ -83,7 +85,7 @@ def _print_changes(rounds: Iterator[BackupArchive], output: str) -> None:
         # A message may name an object or a revision, which differs in every round.
         error = shipped.error and (shipped.error.code, re.sub(r"\S*[0-9]\S*", "", shipped.error.message))
         kind = error, shipped.base, shipped.member, [reason.code for reason in report.warning_reasons]
-        if previous.get((report.cluster, shipped.store)) != kind:
+        if previous.get((report.cluster, shipped.store)) != kind or shipped.interim_base:
             _print_report(report, output)
         elif options.is_machine_readable(output):
             _print_data(report, output)
@@ -116,3 +118,5 @@ def _describe(cluster: str, shipped: Shipped) -> Iterator[str]:
     yield f"  it has every write from before {shipped.complete_at} (entry {shipped.last}, from {shipped.member})"
     if shipped.new_timeline:
         yield f"  it starts from the backup {shipped.base}, because {shipped.new_timeline}"
+    if shipped.interim_base:
+        yield f"  took the interim base {shipped.interim_base}, so that a restore replays fewer entries"

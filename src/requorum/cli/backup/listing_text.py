@@ -40,7 +40,10 @@ def print_list(report: BackupList, *, wide: bool) -> None:
         relation = f", {backup.relation.replace('-', ' ')}" if backup.relation else ""
         pins = sum(copy.pinned for copy in backup.copies)
         pinned = "" if not pins else ", pinned" if pins == len(backup.copies) else ", partly pinned"
-        state = console.styled((backup.state, _STYLES.get(backup.state, "yellow")), (relation, "yellow"), pinned)
+        interim = ", interim" if manifest and manifest.interim else ""
+        state = console.styled(
+            (backup.state, _STYLES.get(backup.state, "yellow")), (relation, "yellow"), interim, pinned
+        )
         good = sum(copy.state in ("verified", "unverified") for copy in backup.copies)
         more = [f"{good}/{len(report.stores)}"] if several else []
         if wide and manifest:

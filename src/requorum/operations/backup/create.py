@@ -55,8 +55,11 @@ def create_each(at: HostSelection, options: CreateOptions) -> Iterator[BackupCre
         yield report
 
 
-def create(access: ClusterAccess, options: CreateOptions) -> BackupCreate:
-    """Back up one cluster. Raises RequorumError if no snapshot can be taken; later failures are in the report."""
+def create(access: ClusterAccess, options: CreateOptions, *, interim: bool = False) -> BackupCreate:
+    """Back up one cluster. Raises RequorumError if no snapshot can be taken; later failures are in the report.
+
+    An ``interim`` base of the WAL archive sends no heartbeat, which would hide that the schedule has stopped.
+    """
     began, inventory = time.monotonic(), access.inventory
     options = _with_settings(options, inventory.backups)
     settings = targets.store_settings(inventory, options.stores)
@@ -64,7 +67,7 @@ def create(access: ClusterAccess, options: CreateOptions) -> BackupCreate:
         signed.require_keys(stores)
         try:
             found = members.find(access, options.member)
-            report = _try_sources(access, options, found, stores)
+            report = _try_sources(access, options, found, stores, interim=interim)
         except Denied as err:
             raise Refused(err.message, code=err.code, hint=err.advice) from err
         report = _check_continuity(report, stores, [store.url for store in (*settings, *inventory.backups.stores)])
@@ -72,7 +75,7 @@ def create(access: ClusterAccess, options: CreateOptions) -> BackupCreate:
             report = _warn_unencrypted(report, stores, default=not (options.stores or inventory.backups.stores))
         if options.prune and report.manifest and any(policies := [*map(inventory.backups.keep_in, settings)]):
             report = _prune(report, stores, policies, inventory.backups.keep_archive, found.hidden)
-    if report.manifest and inventory.backups.heartbeat:
+    if report.manifest and inventory.backups.heartbeat and not interim:
         from requorum.operations.backup import heartbeat
 
         everywhere = set(inventory.backups.stores) <= set(settings) and not any(item.error for item in report.stores)
@@ -98,13 +101,13 @@ def _with_settings(options: CreateOptions, settings: BackupSettings) -> CreateOp
 
 
 def _try_sources(
-    access: ClusterAccess, options: CreateOptions, found: Members, stores: Sequence[Store]
+    access: ClusterAccess, options: CreateOptions, found: Members, stores: Sequence[Store], *, interim: bool
 ) -> BackupCreate:
     errors: dict[str, RequorumError] = {}
     for source in found.sources:
         try:
             with spool.open_spool(options.spool_dir) as directory:
-                report = _Attempt(access, options, found, source).run(stores, directory)
+                report = _Attempt(access, options, found, source, interim=interim).run(stores, directory)
         except (Denied, spool.SpoolError):
             raise
         except RequorumError as err:
@@ -124,12 +127,13 @@ def _try_sources(
 class _Attempt:
     """A backup from one member."""
 
-    def __init__(self, access: ClusterAccess, options: CreateOptions, found: Members, source: Member) -> None:
+    def __init__(
+        self, access: ClusterAccess, options: CreateOptions, found: Members, source: Member, *, interim: bool
+    ) -> None:
         self._access, self._options, self._found, self._source = access, options, found, source
         self._peers = describe.list_peers(source)
-        self._draft = describe.draft(
-            access.inventory.backup_name, source, self._peers, found.running, options.recipients
-        )
+        draft = describe.draft(access.inventory.backup_name, source, self._peers, found.running, options.recipients)
+        self._draft = replace(draft, interim=interim)
         self._warnings: list[Reason] = []
         self._notes: list[Reason] = []
         self._unread: list[Store] = []

@@ -6,7 +6,7 @@ import queue
 import threading
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from requorum.backups import packing
@@ -17,11 +17,12 @@ from requorum.backups.stores.base import Store, StoreError
 from requorum.backups.stores.opening import open_stores
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts.parallel import Task, parallel_map
-from requorum.inventory.backups import ARCHIVE_EXAMPLE, StoreSettings
+from requorum.inventory.backups import ARCHIVE_EXAMPLE, BASE_AFTER, StoreSettings
 from requorum.inventory.inventory import Inventory
 from requorum.messages.reasons import Reason, add_warnings, with_warnings
 from requorum.operations import hosts
 from requorum.operations.backup import create, targets
+from requorum.operations.backup.archive.interim import InterimBases
 from requorum.operations.backup.archive.shipping import Archiver
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.reports.backup_archive import BackupArchive, Shipped
@@ -37,10 +38,24 @@ _SLOW_SETTINGS_SECONDS = 1.0
 
 
 @dataclass(slots=True)
-class _Job:
-    """One cluster's settings. ``lock`` is held while a base is taken. ``base`` is the last one, and when it ended.
+class _Demand:
+    """The stores that share a base. ``lock`` is held while one is taken. ``base`` is the last one, and when it ended.
 
-    ``in_need`` has the URLs of the stores that wait for one, and ``old_keys`` of those whose base has earlier recipients.
+    ``in_need`` has the URLs of the stores that wait for one.
+    """
+
+    lock: threading.Lock = field(default_factory=threading.Lock)
+    base: tuple[float, BackupCreate] | None = None
+    in_need: set[str] = field(default_factory=set)
+
+
+@dataclass(slots=True)
+class _Job:
+    """One cluster's settings.
+
+    - ``required``, ``interim``: the two kinds of base. They are apart, so that no shipment waits for an interim one.
+    - ``old_keys``: the URLs of the stores whose base has earlier recipients.
+    - ``ended``: whether these settings no longer apply.
     """
 
     where: HostSelection
@@ -49,10 +64,16 @@ class _Job:
     stores: tuple[StoreSettings, ...]
     recipients: tuple[str, ...]
     every: float
-    lock: threading.Lock = field(default_factory=threading.Lock)
-    base: tuple[float, BackupCreate] | None = None
-    in_need: set[str] = field(default_factory=set)
+    required: _Demand = field(default_factory=_Demand)
+    interim: _Demand = field(default_factory=_Demand)
     old_keys: set[str] = field(default_factory=set)
+    ended: bool = False
+
+    @property
+    def base_after(self) -> int:
+        if self.inventory.backups.archive:
+            return self.inventory.backups.archive.base_after
+        return BASE_AFTER if self.every else 0
 
     @property
     def settings(self) -> tuple[object, ...]:
@@ -75,33 +96,42 @@ class _Bases:
         """
         if self.failure and time.monotonic() < self.failure[0] + self.pause:
             raise self.failure[1]
-        job = self.job
-        job.in_need.add(self.url)
         try:
-            with job.lock:
-                if not (job.base and job.base[0] > after and not _error_in(job.base[1], store)):
-                    report = create.create(access, CreateOptions(stores=self._receivers(), recipients=job.recipients))
-                    job.base = (time.monotonic(), report)
-                report = job.base[1]
-            if error := _error_in(report, store):
-                raise RequorumError(error.message, code=error.code, hint=error.hint)
+            manifest = self.share(access, store, after, interim=False)
         except RequorumError as err:
             err.message = f"the archive needs a new backup as its base, which failed: {err.message}"
             self.failure, self.pause = (time.monotonic(), err), min(max(2 * self.pause, 15.0), 3600.0)
             raise
-        finally:
-            job.in_need.discard(self.url)
         self.pause = 0.0
-        job.old_keys.discard(self.url)
+        self.job.old_keys.discard(self.url)
+        return manifest
+
+    def share(self, access: ClusterAccess, store: Store, after: float, *, interim: bool) -> Manifest:
+        """Take a backup, unless the store received one of this kind after a monotonic time. Raises RequorumError."""
+        demand = self.job.interim if interim else self.job.required
+        demand.in_need.add(self.url)
+        try:
+            with demand.lock:
+                if not (demand.base and demand.base[0] > after and not _error_in(demand.base[1], store)):
+                    options = CreateOptions(stores=self._receivers(demand), recipients=self.job.recipients)
+                    if self.job.ended:  # the newest backup must not be encrypted to a retired key
+                        raise RequorumError("the archiver has stopped, or its settings have changed")
+                    report = create.create(access, options, interim=interim)
+                    demand.base = (time.monotonic(), report)
+                report = demand.base[1]
+        finally:
+            demand.in_need.discard(self.url)
+        if error := _error_in(report, store):
+            raise RequorumError(error.message, code=error.code, hint=error.hint)
         assert report.manifest
         return report.manifest
 
-    def _receivers(self) -> tuple[str, ...]:
+    def _receivers(self, demand: _Demand) -> tuple[str, ...]:
         """Return this store, and the others that ask for a base soon. They have just been listed, so none is hung."""
         if self.pause:  # another store may have caused the failure
             return (self.url,)
-        polling.wait_until(lambda: len(self.job.in_need) == len(self.job.stores), _GATHER_SECONDS)
-        return (self.url, *sorted(self.job.in_need - {self.url}))
+        polling.wait_until(lambda: len(demand.in_need) == len(self.job.stores), _GATHER_SECONDS)
+        return (self.url, *sorted(demand.in_need - {self.url}))
 
 
 def _error_in(report: BackupCreate, store: Store) -> BackupFailure | None:
@@ -115,7 +145,8 @@ def archive(at: HostSelection, stores: Sequence[str] = (), recipients: Sequence[
     """Ship each selected cluster's new committed entries once. A failure is in the report. Raises UsageError."""
     for job in _jobs(at, stores, recipients):
         with hosts.open_cluster(job.where) as access, open_stores(job.stores, access.connections) as opened:
-            results = parallel_map(partial(_ship_once, job, access), opened, abandon=True)
+            pairs = [*zip(job.stores, opened, strict=True)]
+            results = parallel_map(partial(_ship_once, job, access), pairs, abandon=True)
         report = BackupArchive(cluster=job.cluster, stores=tuple(shipped for shipped, _ in results))
         yield with_warnings(report, dict.fromkeys(warning for _, warnings in results for warning in warnings))
 
@@ -172,6 +203,8 @@ def _follow_until_changed(
             due = began + max(every, 10 * seconds if seconds > _SLOW_SETTINGS_SECONDS else 0)
     finally:
         stop.set()
+        for job in jobs:
+            job.ended = True
         for task in tasks:
             task.wait(5)  # so that it can close its connections
 
@@ -213,13 +246,19 @@ def _archiver(bases: _Bases, access: ClusterAccess, store: Store, *, following: 
     return Archiver(access, store, bases.job.recipients, partial(bases.take, access, store), following=following)
 
 
-def _ship_once(job: _Job, access: ClusterAccess, store: Store) -> tuple[Shipped, list[Reason]]:
+def _interim_bases(job: _Job, store: StoreSettings) -> InterimBases:
+    return InterimBases(job.where, store, job.base_after, partial(_Bases(job, store.url).share, interim=True))
+
+
+def _ship_once(job: _Job, access: ClusterAccess, pair: tuple[StoreSettings, Store]) -> tuple[Shipped, list[Reason]]:
+    settings, store = pair
     archiver = _archiver(_Bases(job, store.url), access, store)
     try:
         shipped, warnings = archiver.ship()
     except RequorumError as err:
         return Shipped(store=store.url, error=create.failure_of(err)), []
-    return shipped, warnings + archiver.merge(_MERGE_SECONDS)
+    taken, problems = _interim_bases(job, settings).advance(archiver.base, shipped.last, wait=True)
+    return replace(shipped, interim_base=taken), warnings + problems + archiver.merge(_MERGE_SECONDS)
 
 
 def _follow(
@@ -228,12 +267,12 @@ def _follow(
     def tell(shipped: Shipped, warnings: Sequence[Reason] = ()) -> None:
         report(with_warnings(BackupArchive(cluster=job.cluster, stores=(shipped,)), warnings))
 
-    rounds, bases = _rounds(job.every, stop), _Bases(job, settings.url)
+    rounds, bases, interim = _rounds(job.every, stop), _Bases(job, settings.url), _interim_bases(job, settings)
     try:
         for _ in rounds:
             try:
                 with hosts.open_cluster(job.where) as access, open_stores([settings], access.connections) as (store,):
-                    _ship_each_round(bases, access, store, rounds, tell)
+                    _ship_each_round(bases, interim, access, store, rounds, tell)
             except RequorumError as err:  # the connections are made again, because a host may have restarted
                 tell(Shipped(store=settings.url, error=create.failure_of(err)))
     except BaseException as err:
@@ -241,9 +280,14 @@ def _follow(
 
 
 def _ship_each_round(
-    bases: _Bases, access: ClusterAccess, store: Store, rounds: Iterator[None], tell: Callable[..., None]
+    bases: _Bases,
+    interim: InterimBases,
+    access: ClusterAccess,
+    store: Store,
+    rounds: Iterator[None],
+    tell: Callable[..., None],
 ) -> None:
-    """Ship now and at each round. Merging runs beside the shipments, so that it does not delay them."""
+    """Ship now and at each round. Merges and interim bases run beside the shipments, so as not to delay them."""
     merge: Task[list[Reason]] | None = None
     archiver, every, merged_period = _archiver(bases, access, store, following=True), bases.job.every, -1.0
     for _ in itertools.chain([None], rounds):
@@ -260,7 +304,8 @@ def _ship_each_round(
             if period != merged_period and not merge:
                 merge = Task(lambda: archiver.merge(upkeep.MERGE_SECONDS), daemon=True)
             merged_period = period
-            tell(shipped, [*warnings, *_renew_base(bases, access, store)])
+            taken, problems = interim.advance(archiver.base, shipped.last)
+            tell(replace(shipped, interim_base=taken), [*warnings, *problems, *_renew_base(bases, access, store)])
 
 
 def _renew_base(bases: _Bases, access: ClusterAccess, store: Store) -> list[Reason]:

@@ -86,6 +86,11 @@ class Archiver:
         self._warnings: list[Reason] = []
         self._count = 0
 
+    @property
+    def base(self) -> Manifest | None:
+        """The newest usable backup on the cluster's timeline, if the store was listed since the series began."""
+        return self._base.manifest if self._base else None
+
     def reconsider(self) -> None:
         """Find the members and read the store again at the next shipment."""
         self._members, self._position = [], None
@@ -177,7 +182,7 @@ class Archiver:
         if self._following and not self._base:
             self._wait_for_backup_of_run()
         # Archivers that find the same backup begin the same series.
-        manifest = self._base.manifest if self._base else None
+        manifest = self.base
         is_spent = cause not in resuming.EXPECTED_CAUSES and any(
             manifest and span.series.base == manifest.id and span.first <= manifest.index + 1
             for span in self._view.history.spans
