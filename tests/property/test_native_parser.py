@@ -1,12 +1,14 @@
 """The native parser gives the pure parser's result, or fails where that does, for any bytes."""
 
 import os
+from collections import Counter
 from random import Random
 
 from requorum.backups.archive import native
 from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.replay import requests
+from requorum.etcdfiles.replay import requests, simulate
+from requorum.etcdfiles.wal import scan, writing
 from tests.contract.differential import Client
 from tests.property.test_interpreters import encode, message
 
@@ -81,3 +83,26 @@ def test_the_limit_on_nesting_is_the_same():
     for depth in range(70):
         assert agreed(entry_of(encode(request))) == (request if depth <= requests.MAX_NESTING else None)
         request = requests.Txn((), (request,), ())
+
+
+def test_a_batch_shows_the_keys_and_leased_puts_of_its_entries():
+    client = Client(Random(SEED))
+    for size in (0, 1, 2, 5, 40) * 20:
+        batch = [entry_of(encode(client.request()[-1])) for _ in range(size)]
+        entries = [*map(messages.decode_entry, batch)]
+        assert native.required_keys([batch]).covers(simulate.required_keys(entries))
+        puts = [put for entry in entries for put in requests.puts_of(requests.request_of(entry)) if put.lease]
+        assert Counter(native.leased_puts(batch)) == Counter(puts)
+        assert native.positions(batch) == ([2] * size, [9] * size)
+
+
+def test_many_requests_are_framed_like_single_records():
+    rng = Random(SEED)
+    for start in (1, (1 << 14) - 50, (1 << 28) - 50):
+        bodies = [rng.randbytes(rng.choice((rng.randrange(140), rng.randrange(16300, 16400)))) for _ in range(300)]
+        together, singly = bytearray(), bytearray()
+        assert writing.RecordWriter(together.extend).write_requests(3, start, [b"", *bodies]) == start + 301
+        writer = writing.RecordWriter(singly.extend)
+        for index, body in enumerate([b"", *bodies], start + 1):
+            writer.write_record(scan.ENTRY, messages.encode_entry(Entry(0, 3, index, body)))
+        assert together == singly
