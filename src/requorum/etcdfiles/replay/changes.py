@@ -42,6 +42,7 @@ class Reconstruction:
     - ``undecided``: the number of entries that may have made changes that ``versions`` lacks.
     - ``uncommitted``: the number of writes at the end of the WAL that are not known to be committed.
     - ``bump``: the revision that the db's last ``--bump-revision`` skipped to, or 0.
+    - ``contradicted``: whether the db and the WAL contradict each other.
     """
 
     versions: Dict[bytes, List[Change]] = field(default_factory=dict)
@@ -58,6 +59,7 @@ class Reconstruction:
     settled: settling.Settled = field(default_factory=settling.Settled)
     backups: Dict[str, int] = field(default_factory=dict)
     cluster_id: int = 0
+    contradicted: bool = False
 
 
 def reconstruct(
@@ -101,6 +103,7 @@ def reconstruct(
         job.add_backup(path, backup)
     result = job.result(job.replay(wal) if wal and job.wal.steps else None)
     result.cluster_id = wal.cluster_id if wal else 0
+    result.contradicted = job.contradicted
     return result
 
 
@@ -130,6 +133,7 @@ class _Job:
         self.backups: Dict[str, Stored] = {}
         self.notes: List[str] = []
         self.settled = settling.Settled()
+        self.contradicted = False
 
     def read_wal(self, wal: waldir.Log, after: int) -> None:
         self.wal = steps.read(wal, self.db, self.reader, after=after, committed=self.committed)
@@ -189,6 +193,7 @@ class _Job:
                     self.notes.append(f"backup {path} is not used: it does not fit the db and the WAL")
         if sweep:
             self.db = sweep.evidence.db
+        self.contradicted = not sweep
         return sweep or self._solve_without_records() or self._solve_tail(wal)
 
     def _solve(self, db: Stored, backups: Iterable[Stored], origin: Optional[Stored] = None) -> Optional[Sweep]:

@@ -91,7 +91,7 @@ def required_keys(entries: Iterable[Entry]) -> KeyFilter:
     for entry in entries:
         try:
             request = requests.request_of(entry)
-            _collect_keys(request, wanted, ranges)
+            collect_keys(request, wanted, ranges)
             leases = {put.lease for put in requests.puts_of(request) if put.lease}
             if leases and permissions.sender(entry)[1] > 1:  # users exist, so a lease's other keys may forbid the put
                 wanted.leases.update(leases)
@@ -100,7 +100,8 @@ def required_keys(entries: Iterable[Entry]) -> KeyFilter:
     return KeyFilter(wanted.keys, tuple(sorted(set(ranges))), wanted.leases)
 
 
-def _collect_keys(request: Union[Request, Op], wanted: KeyFilter, ranges: List[Tuple[bytes, bytes]]) -> None:
+def collect_keys(request: Union[Request, Op], wanted: KeyFilter, ranges: List[Tuple[bytes, bytes]]) -> None:
+    """Add the keys and leases that a request may use to ``wanted``, and its key ranges to ``ranges``."""
     if isinstance(request, Put):
         wanted.keys.add(request.key)
     elif isinstance(request, (DeleteRange, Compare)):
@@ -117,7 +118,7 @@ def _collect_keys(request: Union[Request, Op], wanted: KeyFilter, ranges: List[T
             else:
                 wanted.keys.add(compare.key)
         for operation in (*request.success, *request.failure):
-            _collect_keys(operation, wanted, ranges)
+            collect_keys(operation, wanted, ranges)
 
 
 def possible_writes(entries: Iterable[Entry]) -> Tuple[int, ...]:

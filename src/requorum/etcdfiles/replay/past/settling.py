@@ -8,7 +8,7 @@ if someone asks for it.
 import itertools
 import operator
 from bisect import bisect_left, bisect_right
-from typing import Dict, Iterable, Iterator, List, Mapping, Optional, Sequence, Set, Tuple
+from typing import Collection, Dict, Iterable, Iterator, List, Mapping, Optional, Sequence, Set, Tuple
 
 from requorum.etcdfiles.mvcc.records import KeyFilter
 from requorum.etcdfiles.replay import requests
@@ -22,10 +22,12 @@ class Settled(Mapping[bytes, List[Change]]):
     """The one version of each settled key. ``positions`` are those in the table of ``db``, in order."""
 
     def __init__(self, db: Optional[Stored] = None, positions: Optional[Dict[bytes, int]] = None) -> None:
-        self._db, self.positions = db or Stored(), positions or {}
+        self.db, self.positions = db or Stored(), positions or {}
+        # The newest is left out, and stands for all: it links the backups, and bounds the WAL's first revision.
+        self._stand_in = self.positions.popitem()[0] if self.positions else b""
 
     def __getitem__(self, key: bytes) -> List[Change]:
-        return self._db.load([self.positions[key]])
+        return self.db.load([self.positions[key]])
 
     def __contains__(self, key: object) -> bool:
         return key in self.positions
@@ -38,11 +40,19 @@ class Settled(Mapping[bytes, List[Change]]):
 
     def load(self, keys: Iterable[bytes]) -> List[Change]:
         """Return the versions of those ``keys`` that are settled, oldest first. Raises EtcdFileError."""
-        return self._db.load(sorted(self.positions[key] for key in keys if key in self.positions))
+        return self.db.load(sorted(self.positions[key] for key in keys if key in self.positions))
+
+    def release(self, keys: Collection[bytes]) -> List[Change]:
+        """Remove what :func:`find` would have left out if steps had used ``keys``, and return its versions."""
+        released = [self.positions.pop(key) for key in keys if key in self.positions]
+        if self._stand_in in keys and self.positions:
+            self._stand_in, position = self.positions.popitem()
+            released.append(position)
+        return self.db.load(sorted(released))
 
     def between(self, after: int, before: int) -> Iterator[Tuple[int, bytes]]:
         """Yield the revision and the key of each put between two revisions, oldest first."""
-        table = self._db.table
+        table = self.db.table
         for position in range(bisect_right(table.revisions, after), bisect_left(table.revisions, before)):
             if table.keys[position] in self.positions:
                 yield table.revisions[position], table.keys[position]
@@ -70,8 +80,6 @@ def find(db: Stored, backups: Sequence[Stored], steps: Sequence[Step]) -> Settle
         unsettled.add(next((key for key, deleted in newest_first if key and not deleted), b""))
     for key in unsettled:
         positions.pop(key, None)
-    if positions:
-        positions.popitem()  # the newest stands for all: it links the backups, and bounds the WAL's first revision
     return Settled(db, positions)
 
 

@@ -1,12 +1,13 @@
 """Reduce a WAL to the committed entries that affect keys, without keeping their values."""
 
+import functools
 from dataclasses import dataclass, field
-from typing import Dict, Iterator, List, NamedTuple, Optional, Sequence, Tuple, Union
+from typing import Callable, Dict, Iterator, List, NamedTuple, Optional, Sequence, Tuple, Union
 
 from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.replay import permissions, requests
 from requorum.etcdfiles.replay.past.stored import Reader, Stored
-from requorum.etcdfiles.replay.past.versions import digest_of
+from requorum.etcdfiles.replay.past.versions import Values, digest_of
 from requorum.etcdfiles.replay.requests import AlarmChange, Compaction, DeleteRange, Grant, Range, Revoke
 from requorum.etcdfiles.spans import ENDLESS
 from requorum.etcdfiles.wal import chain, waldir
@@ -101,7 +102,7 @@ def read(wal: waldir.Log, db: Stored, reader: Reader, *, after: int, committed: 
     result = Steps(restored_at=None if after else waldir.restored_at(wal))
     start = result.restored_at or after
     found: Dict[int, Optional[Step]] = {}
-    commit, decoder = 0, _Decoder(reader, db.policy if db.facts and db.facts.auth_enabled else None)
+    commit, decoder = 0, Decoder(db, reader.keys)
     for record in waldir.records_of(wal.wal_dir):
         reader.advance(record.end - record.offset)
         if not (record.sound and record.checked):
@@ -110,7 +111,8 @@ def read(wal: waldir.Log, db: Stored, reader: Reader, *, after: int, committed: 
             if record.type == chain.ENTRY:
                 entry = messages.decode_entry(record.data)
                 if entry.index > start and wal.term_at(entry.index) == entry.term and entry.index not in wal.superseded:
-                    found[entry.index] = decoder.step(entry, record)
+                    refer = functools.partial(_refer, reader.values, record)
+                    found[entry.index] = decoder.step(entry, requests.request_of(entry), refer)
             elif record.type == chain.STATE:
                 index = messages.decode_hard_state(record.data).commit
                 commit = max(commit, index) if index in found else commit
@@ -156,14 +158,21 @@ def _committed_by_db(wal: waldir.Log, db: Stored) -> int:
     return db.index if term and (not facts or facts.term in (0, term)) else 0
 
 
-class _Decoder:
-    def __init__(self, reader: Reader, policy: Optional[permissions.Policy]) -> None:
-        self.values, self.keys, self.policy = reader.values, reader.keys, policy
+def _refer(values: Values, record: Record, value: bytes) -> int:
+    header = 12 + len(protowire.varint(record.crc)) + len(protowire.varint(len(record.data)))
+    return values.refer(record.path, record.offset + header + record.data.rfind(value), value)
+
+
+class Decoder:
+    """A converter of consecutive entries to steps. Equal keys are shared through ``keys``."""
+
+    def __init__(self, db: Stored, keys: Dict[bytes, bytes]) -> None:
+        self.keys, self.policy = keys, db.policy if db.facts and db.facts.auth_enabled else None
         self.senders: Dict[Tuple[bytes, int], Tuple[bytes, int]] = {}
         self.attached: Dict[int, List[bytes]] = {}
 
-    def step(self, entry: messages.Entry, record: Record) -> Optional[Step]:
-        request = requests.request_of(entry)
+    def step(self, entry: messages.Entry, request: requests.Request, refer: Callable[[bytes], int]) -> Optional[Step]:
+        """Return an entry's step, if it has one. ``refer`` returns the reference to a value. Raises WireError."""
         if isinstance(request, Grant) and self.policy:
             self.attached.setdefault(request.lease, [])
         if isinstance(request, (Grant, Compaction, AlarmChange)):
@@ -182,21 +191,20 @@ class _Decoder:
         sender = self.senders.setdefault(sender, sender)
         if isinstance(request, Revoke):
             return Step(entry.index, request, sender, permitted)
-        operations = self._operations([request], record)
+        operations = self._operations([request], refer)
         txn = operations[0] if isinstance(operations[0], Txn) else Txn((), operations, ())
         return Step(entry.index, txn, sender, permitted)
 
-    def _operations(self, operations: Sequence[requests.Op], record: Record) -> Tuple[Op, ...]:
+    def _operations(self, operations: Sequence[requests.Op], refer: Callable[[bytes], int]) -> Tuple[Op, ...]:
         result: List[Op] = []
         for op in operations:
             if isinstance(op, requests.Put):
-                header = 12 + len(protowire.varint(record.crc)) + len(protowire.varint(len(record.data)))
-                ref = self.values.refer(record.path, record.offset + header + record.data.rfind(op.value), op.value)
+                ref = refer(op.value)
                 key = self.keys.setdefault(op.key, op.key)
                 result.append(Put(key, None if op.ignore_value else ref, None if op.ignore_lease else op.lease))
                 self.attached.get(op.lease, []).append(key)
             elif isinstance(op, requests.Txn):
-                branches = self._operations(op.success, record), self._operations(op.failure, record)
+                branches = self._operations(op.success, refer), self._operations(op.failure, refer)
                 result.append(Txn(tuple(map(self._condition, op.compares)), *branches))
             elif isinstance(op, DeleteRange) or op.revision:
                 result.append(op)
