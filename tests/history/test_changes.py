@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from lab import etcds
+from requorum.datafiles.files import DataFiles
 from requorum.etcdfiles.bolt.bbolt import Bolt
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import HardState
@@ -18,7 +19,10 @@ from requorum.etcdfiles.replay.past.steps import Hole, Step
 from requorum.etcdfiles.replay.past.stored import Stored
 from requorum.etcdfiles.replay.requests import Grant, Revoke
 from requorum.etcdfiles.wal import waldir, writing
+from requorum.evidence.model import WalSlice
 from requorum.history import reading
+from requorum.history.archive.entries import Entries
+from requorum.hosts.connection import LocalConnection
 from tests.history.workload import DB, WAL, record, rewrite_wal
 
 SEED = int(os.environ.get("REQUORUM_SEED", "0"))
@@ -86,6 +90,75 @@ def test_setting_keys_aside_changes_no_result(shop, mixed, tmp_path, monkeypatch
                 assert getattr(whole, name) == getattr(settled, name), name
             set_aside += len(settled.settled)
     assert set_aside
+
+
+@pytest.fixture
+def files(tmp_path, monkeypatch):
+    monkeypatch.setenv("REQUORUM_STATE_DIR", str(tmp_path / "state"))
+    with DataFiles(()) as result:
+        yield result
+
+
+def as_archive(files, db, wal):
+    log, after = waldir.read_log(str(wal)), dbfile.read_facts(str(db)).consistent_index
+    entries = Entries(
+        slices=[WalSlice(member="m", first=after - 64, last=max(log.entries), why="")],
+        locate_wal=lambda _: (LocalConnection(), str(wal)),
+        after=after,
+        workspace=files.workspace,
+        cluster_id=log.cluster_id,
+    )
+    return reading.Files("archive", db, entries=entries)
+
+
+def answers(history):
+    names = ("revision", "known", "complete", "expiries", "undecided", "notes", "backups", "cluster_id")
+    return {name: getattr(history, name) for name in names} | {
+        "changes": [(*item[:-2], item.value) for item in history.changes()],
+        "deletions": [replace(item, last=item.last and item.last.revision) for item in history.deletions()],
+        "puts": [sorted(history.puts_between(after, after + 40)) for after in range(0, history.revision, 30)],
+        "indexes": [(history.index_of(at), history.revision_by(at)) for at in range(1000)],
+    }
+
+
+@pytest.mark.parametrize(
+    ("name", "db", "overlap", "backups", "streams"),
+    [
+        ("mixed", "early.db", 65, [], True),
+        ("mixed", "early.db", 0, [], True),
+        ("mixed", f"middle/{DB}", 9, ["early.db"], True),
+        ("shop", f"middle/{DB}", 65, [], True),  # denied writes, and an alarm
+        ("shop", "early.db", 65, [], False),  # authentication is enabled later
+        ("mixed", "early.db", 65, [f"middle/{DB}"], False),
+    ],
+)
+def test_streamed_entries_give_the_history_of_their_wal(request, files, tmp_path, name, db, overlap, backups, streams):
+    recording = request.getfixturevalue(name)
+    db, backups = recording.root / db, [recording.root / backup for backup in backups]
+    wal = purged(recording, tmp_path, dbfile.read_facts(str(db)).consistent_index - overlap)
+    for past in (True, False):
+        streamed = reading.read_files(as_archive(files, db, wal), backups, past=past)
+        whole = reading.read(db, wal, backups=backups, past=past)
+        assert bool(streamed.spool) == streams
+        assert answers(streamed) == answers(whole)
+        assert [*streamed.settled] == [*whole.settled]
+        recording.check(streamed)
+
+
+def test_entries_that_contradict_the_db_are_not_streamed(shop, mixed, files, tmp_path):
+    history = reading.read_files(as_archive(files, shop.root / "early.db", purged(mixed, tmp_path, 10)))
+    assert history.notes == ("the WAL is not used: it contradicts the db",)
+    shop.check(history)
+
+
+def test_a_truncated_spool_gives_the_history_of_fewer_entries(mixed, files, tmp_path):
+    db, wal = mixed.root / "early.db", purged(mixed, tmp_path)
+    spool = reading.read_files(as_archive(files, db, wal), past=False).spool
+    spool.truncate(300)
+    shorter = rewrite_wal(wal, tmp_path / "shorter", lambda index: index <= 300)
+    found = replace(as_archive(files, db, shorter), spool=spool)
+    assert answers(reading.read_files(found)) == answers(reading.read(db, shorter))
+    assert [*found.entries.at([60, 61, 200, 300, 301])] == [61, 200, 300]
 
 
 @pytest.mark.parametrize(("lease", "blind"), [(1, [2]), (0x694D77AA9E38260F, [])])

@@ -5,13 +5,14 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from itertools import chain
+from itertools import chain, takewhile
 from operator import attrgetter
 
 from requorum.etcdfiles.replay.past.settling import Settled
 from requorum.etcdfiles.replay.past.versions import INFERRED, Change
-from requorum.etcdfiles.spans import Span, covers, span_at
+from requorum.etcdfiles.spans import ENDLESS, Span, covers, span_at
 from requorum.evidence.revision_bumps import may_include_bump
+from requorum.history.archive.spool import Spool
 
 Version = Change
 _REVISION = attrgetter("revision")
@@ -63,12 +64,15 @@ class History:
     - ``revision``: the newest known revision.
     - ``complete``: the revisions at which every key and value is known.
     - ``known``: the revisions of which every change is known.
-    - ``indexes``: the WAL entry that wrote each revision, where known.
+    - ``indexes``: the WAL entry that wrote each revision before those in ``spool``, where known.
     - ``expiries``: the revisions at which an etcd lease ended.
     - ``undecided``: the number of WAL entries left out because their effect or revision cannot be established.
     - ``uncommitted``: the number of writes left out because the WAL does not show that they were committed.
     - ``notes``: what the user should know about damaged or unused input. The two counts above are not repeated.
     - ``bump``: the revision that the last restore with a revision bump skipped to, or 0.
+    - ``contradicted``: whether the db and the WAL contradict each other.
+    - ``spool``: the changes from the WAL archive. ``versions`` includes them, but reads each from disk, so do not
+      collect them all.
     """
 
     versions: Mapping[bytes, Sequence[Version]]
@@ -85,6 +89,8 @@ class History:
     settled: Settled = field(default_factory=Settled)
     backups: Mapping[str, int] = field(default_factory=dict)
     cluster_id: int = 0
+    contradicted: bool = False
+    spool: Spool | None = None
 
     def __contains__(self, key: bytes) -> bool:
         return key in self.versions or key in self.settled
@@ -117,8 +123,16 @@ class History:
         above = [max(first, revision + 1) for first, last in self.complete if last > revision]
         return (*below[-1:], *above[:1])
 
+    def index_of(self, revision: int) -> int:
+        """Return the WAL entry that wrote a revision, or 0 if it is unknown."""
+        if self.spool and self.spool.start < revision <= self.spool.revision:
+            return self.spool.indexes[revision - self.spool.start - 1]
+        return self.indexes.get(revision, 0)
+
     def revision_by(self, index: int) -> int:
         """Return the last revision that an entry up to ``index`` is known to have written, or 0."""
+        if self.spool and (count := bisect_right(self.spool.indexes, index)):
+            return self.spool.start + count
         position = bisect_right(self._indexed, index, key=self.indexes.__getitem__)
         return self._indexed[position - 1] if position else 0
 
@@ -130,25 +144,34 @@ class History:
         """Return the last write before ``revision`` if a restore's revision bump may have skipped ``revision``."""
         if revision >= self.bump:
             return None
-        written = {self.bump, 1, *(version.revision for versions in self.versions.values() for version in versions)}
+        written = {self.bump, 1, *(version.revision for version in self._until(self.bump))}
         written.update(at for at, _ in self.settled.between(0, self.bump))
         before, after = max(at for at in written if at <= revision), min(at for at in written if at > revision)
         return before if before < revision and (after == self.bump or may_include_bump(after - before)) else None
 
     def changes(self, after: int = 0, keys: Collection[bytes] | None = None) -> list[Version]:
         """Return the puts and deletions of ``keys``, or of all keys, after a revision, oldest first."""
-        found = (version for _, versions in self._of(keys) for version in versions if version.revision > after)
+        found: list[Version] = []
+        for _, versions in self._of(keys):
+            found += versions[bisect_right(versions, after, key=_REVISION) :]
         return sorted(found, key=lambda version: (version.revision, version.sub or 0))
 
     def puts_between(self, after: int, before: int) -> Iterator[tuple[int, bytes]]:
         """Yield the revision and the key of each put between two revisions, oldest first."""
         puts = self._unsettled_puts
         within = range(bisect_left(puts, (after + 1,)), bisect_left(puts, (before,)))
-        return heapq.merge(map(puts.__getitem__, within), self.settled.between(after, before))
+        spooled = self.spool.puts_between(after, before) if self.spool else ()
+        return chain(heapq.merge(map(puts.__getitem__, within), self.settled.between(after, before)), spooled)
 
     @cached_property
     def _unsettled_puts(self) -> list[tuple[int, bytes]]:
-        return sorted((put.revision, key) for key, found in self.versions.items() for put in found if not put.deleted)
+        in_memory = self._until(self.spool.start if self.spool else ENDLESS)
+        return sorted((put.revision, put.key) for put in in_memory if not put.deleted)
+
+    def _until(self, revision: int) -> Iterator[Version]:
+        """Yield the changes up to a revision, except those of settled keys."""
+        for versions in self.versions.values():
+            yield from takewhile(lambda version: version.revision <= revision, versions)
 
     def _of(self, keys: Collection[bytes] | None) -> Iterator[tuple[bytes, Sequence[Version]]]:
         yield from (item for item in self.versions.items() if keys is None or item[0] in keys)

@@ -1,27 +1,39 @@
 """Build a History from a db, its WAL and older backups, in files on this machine that do not change."""
 
+import contextlib
 import functools
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from itertools import chain
 from operator import attrgetter
 from pathlib import Path
 
+from requorum.backups.archive.layout import OVERLAP
+from requorum.backups.identity import parse_id
+from requorum.backups.selection import Backup
 from requorum.backups.timelines.points import Mark, mark_of_shipment
 from requorum.datafiles import layouts
+from requorum.datafiles.failures import CannotUnpack, NotUnpacked
 from requorum.datafiles.files import DataFiles, label
 from requorum.distributions import detect
 from requorum.errors import RequorumError, UsageError
 from requorum.etcdfiles.faults import EtcdFileError
+from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.replay import changes
 from requorum.etcdfiles.replay.past.stored import Stored
 from requorum.etcdfiles.replay.past.versions import INFERRED
 from requorum.etcdfiles.spans import Span, merged, span_at
 from requorum.etcdfiles.wal import waldir
+from requorum.evidence.model import WalSlice
 from requorum.evidence.stores import archive_path
+from requorum.history.archive.entries import Entries
+from requorum.history.archive.spool import Spool
 from requorum.history.model import History, Version
+from requorum.hosts import activity
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system.files import check_exists, list_dir, read_head
+from requorum.survey.snapshots import stored
 
 _REVISION = attrgetter("revision")
 
@@ -72,6 +84,7 @@ def read(
         settled=found.settled,
         backups=found.backups,
         cluster_id=found.cluster_id,
+        contradicted=found.contradicted,
     )
 
 
@@ -120,6 +133,7 @@ class Files:
     """A db and a WAL on this machine. Entries up to ``committed`` are committed, whatever the WAL says.
 
     ``marks`` has the times that the stores recorded. ``note`` is set if it was cut at a time, and says where.
+    ``entries`` takes the place of ``wal_dir`` for the WAL archive. ``spool`` has their changes, if those are known.
     """
 
     label: str
@@ -130,6 +144,81 @@ class Files:
     problems: tuple[str, ...] = ()
     marks: tuple[Mark, ...] = ()
     note: str = ""
+    entries: Entries | None = None
+    spool: Spool | None = None
+
+
+def read_files(found: Files, backups: Sequence[Path] = (), *, past: bool = True) -> History:
+    """Read the history of fetched files, and show the progress. Raises EtcdFileError or RequorumError."""
+    if not (entries := found.entries):
+        return _read_with_bar(found, backups, past=past)
+    try:
+        overlap = entries.overlap()
+        if _is_newest(found.db, backups):
+            # The entries that the db has applied must fit it, and may show a little of its compacted past.
+            wal_dir = entries.write_wal([overlap]) if overlap else None
+            history = _streamed(
+                _read_with_bar(replace(found, wal_dir=wal_dir), backups, past=past), entries, found.spool
+            )
+            if history:
+                return history
+        # One pass cannot decide these entries. The deduction needs all of them at once.
+        with entries.unapplied("copy the WAL archive") as batches:
+            wal_dir = entries.write_wal(chain([overlap], batches))
+    except CannotUnpack as err:
+        raise NotUnpacked(found.label, err) from err
+    return _read_with_bar(replace(found, wal_dir=wal_dir), backups, past=past)
+
+
+def _read_with_bar(found: Files, backups: Sequence[Path], *, past: bool) -> History:
+    with contextlib.ExitStack() as bar:
+        advance, shown = None, 0
+
+        def progress(done: int, total: int) -> None:
+            nonlocal advance, shown
+            advance = advance or bar.enter_context(activity.transferring("read the history", total))
+            advance(done - shown)
+            shown = done
+
+        return read(found.db, found.wal_dir, backups=backups, committed=found.committed, past=past, progress=progress)
+
+
+def _is_newest(db: Path | None, backups: Sequence[Path]) -> bool:
+    """Return whether a db is readable, and no backup is ahead of it. Such a backup is checked against the entries."""
+    try:
+        revision = dbfile.read_facts(str(db)).revision
+        return all(dbfile.read_facts(str(backup)).revision <= revision for backup in backups)
+    except EtcdFileError:
+        return False
+
+
+def _streamed(base: History, entries: Entries, spool: Spool | None) -> History | None:
+    """Extend the history of a db by the entries after it. Return None if one pass cannot decide them."""
+    from requorum.history.archive import replaying  # protobuf is slow to import
+
+    db = base.settled.db
+    if not db.intact or db.leases is None or db.index != entries.after or base.contradicted:
+        return None
+    if spool is None or spool.last != entries.last:
+        spool = replaying.replay(base.settled, entries)
+    if spool is None:
+        return None
+    versions = dict(base.versions)
+    versions.update((put.key, [put]) for put in base.settled.release(spool.keys))
+    for key in spool.keys:
+        if extended := spool.versions_of(key, versions.get(key, ())):
+            versions[key] = extended
+    added = (spool.start + 1, spool.revision)
+    return replace(
+        base,
+        versions=versions,
+        revision=spool.revision,
+        complete=tuple(merged([*base.complete, added])),
+        known=tuple(merged([*base.known, added])),
+        expiries=base.expiries | spool.expiries,
+        cluster_id=entries.cluster_id,
+        spool=spool,
+    )
 
 
 def files_of_path(files: DataFiles, host: Connection, path: Path) -> Files:
@@ -173,22 +262,29 @@ def files_of_backup(files: DataFiles, host: Connection, path: str) -> Files:
     return Files(name, db, wal_dir, problems=tuple(problems))
 
 
-def files_of_archive(files: DataFiles, backup: str, index: int, *, hole: str = "", exact: bool = False) -> Files:
+def files_of_archive(files: DataFiles, base: Backup, index: int, *, hole: str = "", exact: bool = False) -> Files:
     """Fetch a stored backup, and the archived entries up to ``index``. ``hole`` describes what is missing after them.
 
     With ``exact``, raises RequorumError if the entries end earlier.
     """
+    backup = stored.path_of(base)
     found, path = files_of_backup(files, LocalConnection(), backup), archive_path(backup, index)
-    content = files.contents(LocalConnection(), path)[path]
-    archived = content.archived
+    archived = files.contents(LocalConnection(), path)[path].archived
     assert archived
     problem = archived.problem or hole
     if exact and archived.last < index:
         raise RequorumError(f"cannot reach entry {index} of the WAL archive: {problem}", hint="choose an earlier time")
+    entries = Entries(
+        slices=[WalSlice(member=path, first=max(archived.after - OVERLAP, 1), last=archived.last, why="")],
+        locate_wal=lambda _: (files.open("", path), path),
+        after=archived.after,
+        workspace=files.workspace,
+        cluster_id=parse_id(base.manifest.cluster_id),
+    )
     return replace(
         found,
         label=f"backup {backup} and the WAL archive",
-        wal_dir=files.local_path(LocalConnection(), path, wal=True) if content.has_wal else None,
+        entries=entries if archived.last > archived.after else None,
         problems=(f"the WAL archive ends at entry {archived.last}: {problem}",) if problem else (),
         marks=tuple(map(mark_of_shipment, archived.headers)),
     )

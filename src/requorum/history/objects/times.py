@@ -9,6 +9,7 @@ widens a period, but does not falsify it.
 
 import datetime
 import math
+from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -171,7 +172,7 @@ class Clock:
         if (unchanged_until := self.period(revision + 1).earliest) <= time:
             current = Period(max(current.earliest, unchanged_until), max(current.latest, unchanged_until))
         enclosed = last < self._newest and self._bump <= revision and covers(history.known, revision + 1, last + 1)
-        return Moment(revision, note, current, history.cluster_id, history.indexes.get(revision, 0), enclosed)
+        return Moment(revision, note, current, history.cluster_id, history.index_of(revision), enclosed)
 
     def _dated(self) -> list[int]:
         """Return the revisions at which a bound changes."""
@@ -224,8 +225,9 @@ def _renewals(catalog: Catalog) -> Iterator[tuple[str, int, float]]:
     """Yield the node, the revision and the time of a sample of Lease renewals."""
     keys = catalog.objects_of(_LEASES).keys() & catalog.history.versions.keys()  # a settled one was not renewed
     for key in sorted(keys, key=lambda key: (-len(catalog.history.versions[key]), key))[:_MAX_LEASES]:
-        previous = None
-        for version in _sample([item for item in catalog.history.versions[key] if not item.deleted]):
+        previous, versions = None, catalog.history.versions[key]
+        puts = array("I", (position for position, item in enumerate(versions) if not item.deleted))
+        for version in (versions[position] for position in _sample(puts)):
             lease = catalog.document(version) or {}
             time = _parse(text(lease, "spec", "renewTime"))
             # Only a changed time was set by this write. A Lease that was edited or applied keeps its old one.

@@ -25,6 +25,8 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.etcdfiles.wal import first_start, waldir
 from requorum.history import reading
+from requorum.history.archive.entries import Entries
+from requorum.history.archive.spool import Spool
 from requorum.history.model import History
 from requorum.history.objects.catalog import Catalog
 from requorum.history.objects.times import Clock, Moment, Period, format_time
@@ -44,6 +46,7 @@ class Dated:
 
     - ``gap``: set if the stores lack entries that may be from before the time.
     - ``unread``: why data that might be closer to the time could not be opened.
+    - ``spool``: the changes up to ``index``, if they were worked out for the dating, and kept.
     """
 
     base: Backup
@@ -51,6 +54,7 @@ class Dated:
     index: int = 0
     gap: str = ""
     unread: str = ""
+    spool: Spool | None = None
 
     @property
     def path(self) -> str:
@@ -71,10 +75,12 @@ def in_stores(
     keyring: Keyring | None = None,
     *,
     partial: bool = False,
+    keep_spool: bool = False,
 ) -> Dated | None:
     """Return the newest state without a write after ``time`` that one of ``backups`` leads to. Raises RequorumError.
 
     With ``partial``, a state whose history was compacted is preferred to an older backup that has no archive.
+    ``keep_spool`` is for a caller that will read the state, and so need not replay the entries again.
     """
     point = archive_points.at_time(listed, backups, time)
     problems: list[str] = []
@@ -83,7 +89,7 @@ def in_stores(
         try:
             found = fetch()
             problems.extend(found.problems)
-            history = reading.read(found.db, found.wal_dir, past=False)
+            history = reading.read_files(found, past=False)
             with contextlib.suppress(UsageError):  # nothing in it is known to be that old
                 return history, Clock(Catalog(history, keyring), shipped=samples(history, marks)).moment(time)
         except (RequorumError, EtcdFileError) as err:
@@ -92,9 +98,16 @@ def in_stores(
 
     best = _of_point(point, time) if point else None
     if point and best and point.limit > point.index:
-        path, limit = best.path, point.limit
-        if dated := read(lambda: reading.files_of_archive(files, path, limit), point.marks):
-            best = replace(best, moment=dated[1], index=dated[1].index) if dated[1].index > point.index else best
+        base, limit = best.base, point.limit
+        if dated := read(lambda: reading.files_of_archive(files, base, limit), point.marks):
+            history, moment = dated
+            if moment.index > point.index:
+                best = replace(best, moment=moment, index=moment.index)
+            if history.spool and keep_spool:
+                history.spool.truncate(best.index)
+                best = replace(best, spool=history.spool)
+            elif history.spool:
+                history.spool.close()
     elif best and best.index:  # the members may still have what the archive cannot supply
         problems += filter(None, [archives.read(files, best.path, best.index).problem])
     if best and point and point.covered:
@@ -132,18 +145,27 @@ def samples(history: History, marks: Sequence[Mark]) -> tuple[Sample, ...]:
     return tuple((max(mark.revision, history.revision_by(mark.index)), mark.began, mark.read) for mark in marks)
 
 
-def on_timeline(marks: Sequence[Mark], db: DbFacts, wal_dir: Path | None) -> list[Mark]:
+def on_timeline(marks: Sequence[Mark], db: DbFacts, wal: Path | Entries | None) -> list[Mark]:
     """Return the marks that a member's files continue. The caller has compared the cluster IDs."""
-    anchors, wal = [mark.anchor for mark in marks if mark.request_id], None
-    if wal_dir and anchors:
-        with contextlib.suppress(EtcdFileError):
-            wal = waldir.read_log(str(wal_dir), keep_after=min(anchors) - 1, until=max(anchors))
+    anchors = [mark.anchor for mark in marks if mark.request_id]
+    found = _entries_at(wal, anchors) if wal and anchors else {}
 
     def is_continued(mark: Mark) -> bool:
-        if wal and mark.request_id and (entry := wal.entries.get(mark.anchor)):
-            return first_start.request_id_of(messages.encode_entry(entry)) == mark.request_id
+        if mark.request_id and mark.anchor in found:
+            return first_start.request_id_of(found[mark.anchor]) == mark.request_id
         # A manual restore can keep the cluster ID, but it resets the index. An entry adds at most one revision.
         entries = db.consistent_index - mark.index
         return entries >= 0 and 0 <= db.revision - mark.revision <= entries + mark.uncounted
 
     return [*filter(is_continued, marks)]
+
+
+def _entries_at(wal: Path | Entries, indexes: Sequence[int]) -> dict[int, bytes]:
+    """Return the encoded entries at those ``indexes`` that a WAL has."""
+    if isinstance(wal, Entries):
+        return wal.at(indexes)
+    try:
+        entries = waldir.read_log(str(wal), keep_after=min(indexes) - 1, until=max(indexes)).entries
+    except EtcdFileError:
+        return {}
+    return {index: messages.encode_entry(entry) for index in indexes if (entry := entries.get(index))}

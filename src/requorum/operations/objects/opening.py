@@ -18,11 +18,11 @@ from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.replay.past import versions
 from requorum.evidence import source_ids
 from requorum.history import reading
+from requorum.history.archive.entries import Entries
 from requorum.history.model import Deletion, History
 from requorum.history.objects.catalog import Catalog
 from requorum.history.objects.times import Clock
 from requorum.history.reading import Files
-from requorum.hosts import activity
 from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
 from requorum.kubernetes.storage import encryption
@@ -72,6 +72,7 @@ class Opened:
     note: str = ""
     wal_dir: Path | None = None
     marks: tuple[Mark, ...] = ()
+    entries: Entries | None = None
 
 
 @contextlib.contextmanager
@@ -115,14 +116,14 @@ class Opener:
             found, expected = self._surveyed(source) if surveyed else (self._locate(source, past=past, reach=reach), 0)
             if self._inputs.wal_dir:
                 wal_dir = reading.fetch_wal(self._files, *self._place(self._inputs.wal_dir))
-                found = replace(found, wal_dir=wal_dir, committed=0)
+                found = replace(found, wal_dir=wal_dir, committed=0, entries=None, spool=None)
                 if not found.wal_dir:
                     raise UsageError(f"--wal-dir: {self._inputs.wal_dir} has no WAL files")
         read_at = time.time() if source == LIVE else math.inf
         for path in kept.snapshots(self._names.require_cluster(LIVE).inventory) if source == LIVE and past else ():
             self._inputs.where.tell(f"note: also reading the kept snapshot {path}")
             backups.append(Files(str(path), path))
-        history = _read(found, backups, past=past)
+        history = reading.read_files(found, [backup.db for backup in backups if backup.db], past=past)
         problems = [*found.problems, *(problem for backup in backups for problem in backup.problems), *history.notes]
         if found.needs_wal and not found.wal_dir:
             problems.append("its WAL was not found, so writes may be missing")
@@ -144,13 +145,14 @@ class Opener:
             found.label,
             history,
             source == LIVE,
-            bool(found.wal_dir),
+            bool(found.wal_dir or found.entries),
             found.db,
             read_at,
             shipped,
             found.note,
             found.wal_dir,
             found.marks,
+            found.entries,
         )
 
     def preserve(self, opened: Opened, deletions: Iterable[Deletion]) -> tuple[str, tuple[str, ...]]:
@@ -200,7 +202,8 @@ class Opener:
             return []
         self._names.used_stores = True
         marks = stored_sources.marks_of(opened.history.cluster_id, self._inputs.where, cluster, self._files, around)
-        return dating.on_timeline(marks, dbfile.read_facts(str(opened.db)), None if around is None else opened.wal_dir)
+        wal = None if around is None else opened.entries or opened.wal_dir
+        return dating.on_timeline(marks, dbfile.read_facts(str(opened.db)), wal)
 
     def _report_unused(self) -> None:
         """Name the options that no source needed."""
@@ -250,19 +253,3 @@ class Opener:
             else f"the source comes first: {_FORMS}; a member needs `-i INVENTORY`"
         )
         raise UsageError(f"{source}: no such file on this machine, and no such source", hint=hint)
-
-
-def _read(found: Files, backups: list[Files], *, past: bool) -> History:
-    with contextlib.ExitStack() as bar:
-        advance, shown = None, 0
-
-        def progress(done: int, total: int) -> None:
-            nonlocal advance, shown
-            advance = advance or bar.enter_context(activity.transferring("read the history", total))
-            advance(done - shown)
-            shown = done
-
-        dbs = [backup.db for backup in backups if backup.db]
-        return reading.read(
-            found.db, found.wal_dir, backups=dbs, committed=found.committed, past=past, progress=progress
-        )

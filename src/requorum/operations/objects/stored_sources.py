@@ -95,7 +95,8 @@ def _in_the_past(search: StoreSearch, fetcher: DataFiles, reach: Reach, keyring:
         revision = reach.revision or 0
         chosen = archive_points.around_revision(listed, ours, revision) if time is None else _since(listed, ours, time)
         return _with_archive(chosen, listed, fetcher) if chosen else None
-    if dated := dating.in_stores(listed, ours, fetcher, reach.time, keyring, partial=not reach.required):
+    dated = dating.in_stores(listed, ours, fetcher, reach.time, keyring, partial=not reach.required, keep_spool=True)
+    if dated:
         found = _files_at(dated, fetcher, cut=reach.required)
         unread = [f"cannot read {store.subject}: {store.text}" for store in listed.failures if dated.gap]
         return replace(found, problems=(*found.problems, *filter(None, (dated.gap, dated.unread)), *unread))
@@ -123,7 +124,8 @@ def _since(listed: StoredBackups, ours: list[Backup], time: float) -> Chosen | N
 def _files_at(dated: dating.Dated, fetcher: DataFiles, *, cut: bool) -> Files:
     """Fetch the state at a time. Without ``cut``, a backup that has later writes is returned whole, with no note."""
     if dated.index:
-        return replace(reading.files_of_archive(fetcher, dated.path, dated.index, exact=True), note=dated.moment.note)
+        found = reading.files_of_archive(fetcher, dated.base, dated.index, exact=True)
+        return replace(found, note=dated.moment.note, spool=dated.spool)
     found = _backup_alone(dated.path, fetcher)
     if dated.cut_at:
         if not cut:
@@ -140,9 +142,9 @@ def _backup_alone(path: str, fetcher: DataFiles) -> Files:
 
 
 def _with_archive(chosen: Chosen, listed: StoredBackups, fetcher: DataFiles) -> Files:
-    found = reading.files_of_archive(fetcher, chosen.backup, chosen.index, hole=chosen.hole)
-    base = (points.mark_of_backup(backup) for backup in listed.backups if stored.path_of(backup) == chosen.backup)
-    return replace(found, marks=(*base, *found.marks))
+    base = next(backup for backup in listed.backups if stored.path_of(backup) == chosen.backup)
+    found = reading.files_of_archive(fetcher, base, chosen.index, hole=chosen.hole)
+    return replace(found, marks=(points.mark_of_backup(base), *found.marks))
 
 
 def marks_of(

@@ -11,6 +11,7 @@ from requorum.etcdfiles.messages import Entry, HardState
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import writing
 from requorum.history import reading
+from requorum.history.archive.entries import Entries
 from requorum.history.reading import Files
 from requorum.hosts.connection import Connection
 from requorum.operations import survey as surveys
@@ -41,7 +42,7 @@ def fetch(
             return fetcher.host(members[name].host), members[name].wal_dir
         return merge.locator(survey.wal_copies, fetcher.open)(name)
 
-    db = wal_dir = None
+    db = wal_dir = archived = None
     if source.salvage:
         db = Path(fetcher.salvaged(source.salvage.sha256))
     elif source.db:
@@ -56,11 +57,17 @@ def fetch(
     elif source.slices:
         # After a restore, the WAL's indexes do not continue those of the backup.
         shift = (dbfile.read_facts(str(db)).consistent_index if db else 0) - source.from_index
-        entries = (entry for batch in merge.fetch_batches(source.slices, locate) for entry in build.decode(batch))
-        renumbered = (replace(entry, index=entry.index + shift) for entry in entries)
-        wal_dir = _write_wal(renumbered, HardState(source.to_term, 0, source.to_index + shift), fetcher)
+        if db and not shift and merge.has_archived(source.slices):
+            archived = Entries(
+                slices=source.slices, locate_wal=locate, after=source.from_index, workspace=fetcher.workspace
+            )
+        else:
+            entries = (entry for batch in merge.fetch_batches(source.slices, locate) for entry in build.decode(batch))
+            renumbered = (replace(entry, index=entry.index + shift) for entry in entries)
+            wal_dir = _write_wal(renumbered, HardState(source.to_term, 0, source.to_index + shift), fetcher)
     problems = tuple(warning.text for warning in salvage.warnings(source.salvage))
-    return Files(source.id, db, wal_dir, committed, problems=problems), source.revision if source.revision_exact else 0
+    found = Files(source.id, db, wal_dir, committed, problems=problems, entries=archived)
+    return found, source.revision if source.revision_exact else 0
 
 
 def _write_wal(entries: Iterable[Entry], state: HardState, fetcher: DataFiles) -> Path:

@@ -1,0 +1,1 @@
+"""Replay the WAL archive in one pass, and keep its changes on disk."""
