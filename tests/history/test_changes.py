@@ -143,6 +143,8 @@ def test_streamed_entries_give_the_history_of_their_wal(request, files, tmp_path
         assert answers(streamed) == answers(whole)
         assert [*streamed.settled] == [*whole.settled]
         recording.check(streamed)
+        listed = streamed.changes(50)
+        assert streamed.newest_changes(7, 50, {*streamed}) == (listed[-7:], len(listed) - 7)
 
 
 def test_entries_that_contradict_the_db_are_not_streamed(shop, mixed, files, tmp_path):

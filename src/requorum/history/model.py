@@ -1,7 +1,7 @@
 """The surviving versions and deletions of every key, and how far back they reach."""
 
 import heapq
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -16,6 +16,10 @@ from requorum.history.archive.spool import Spool
 
 Version = Change
 _REVISION = attrgetter("revision")
+
+
+def _position(version: Version) -> tuple[int, int]:
+    return version.revision, version.sub or 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +158,20 @@ class History:
         found: list[Version] = []
         for _, versions in self._of(keys):
             found += versions[bisect_right(versions, after, key=_REVISION) :]
-        return sorted(found, key=lambda version: (version.revision, version.sub or 0))
+        return sorted(found, key=_position)
+
+    def newest_changes(self, limit: int, after: int, keys: Collection[bytes]) -> tuple[list[Version], int]:
+        """Return the last ``limit`` results of :meth:`changes`, and the number of older ones, which are not collected."""
+        found: list[Version] = []
+        total = 0
+        for _, versions in self._of(keys):
+            first = bisect_right(versions, after, key=_REVISION)
+            total += len(versions) - first
+            for position in range(max(first, len(versions) - limit), len(versions)):
+                insort(found, versions[position], key=_position)
+                if len(found) > limit:
+                    del found[0]
+        return found, total - len(found)
 
     def puts_between(self, after: int, before: int) -> Iterator[tuple[int, bytes]]:
         """Yield the revision and the key of each put between two revisions, oldest first."""

@@ -83,6 +83,7 @@ class ObjectHistory:
 
     Nothing is missing from revision ``complete_from`` on. Some changes are known from ``partial_from`` on.
     ``kept_snapshot`` is the file that preserves the deleted values which only the running cluster's db has.
+    ``omitted_versions`` counts the older versions that the Python API's ``limit`` left out.
     """
 
     schema: str = "requorum/ObjectHistory/v1"
@@ -98,6 +99,7 @@ class ObjectHistory:
     warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
     kept_snapshot: str = ""
+    omitted_versions: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

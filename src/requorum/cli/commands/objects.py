@@ -132,7 +132,8 @@ def history(source: str, selector: Selector, inputs: Inputs, deleted: bool, sinc
     from requorum.cli.render import objects as render
     from requorum.operations.objects import queries
 
-    report = queries.history(source, selector, inputs, deleted=deleted, since=since)
+    limit = None if output == "wide" or options.is_machine_readable(output) else render.MAX_VERSIONS
+    report = queries.history(source, selector, inputs, deleted=deleted, since=since, limit=limit)
     advice = (
         "to print the newest burst as YAML, repeat this command with `extract` in place of `history`; "
         "add `--at REVISION` for everything deleted since that revision"

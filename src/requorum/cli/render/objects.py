@@ -10,7 +10,7 @@ from requorum.messages.phrases import format_count
 from requorum.reports.objects import DeletionBurst, Diff, Extraction, ObjectHistory
 from requorum.serialization import yaml_writer
 
-_MAX_VERSIONS, _MAX_DELETIONS = 500, 30
+MAX_VERSIONS, _MAX_DELETIONS = 500, 30
 
 
 def print_rows(rows: Iterable[str]) -> None:
@@ -46,7 +46,7 @@ def history_rows(report: ObjectHistory, *, deleted: bool, wide: bool) -> Iterato
         elif not shown:
             yield "no deletions were found"
     else:
-        versions = report.versions if wide else report.versions[-_MAX_VERSIONS:]
+        versions = report.versions if wide else report.versions[-MAX_VERSIONS:]
         width = max((len(item.latest) + 2 for item in versions if item.latest), default=0)
         heading = f"{'revision':>12}  {'written by' if width else '':{width}}change   found in    object"
         yield heading if versions else "no versions were found"
@@ -54,7 +54,7 @@ def history_rows(report: ObjectHistory, *, deleted: bool, wide: bool) -> Iterato
             revision = f"{'<=' if item.origin == INFERRED else ''}{item.revision}"
             yield f"{revision:>12}  {item.latest:{width}}{item.change}  {item.origin:10}  {item.object.title}"
         yield ""
-        if older := len(report.versions) - len(versions):
+        if older := report.omitted_versions + len(report.versions) - len(versions):
             yield f"`-o wide` also lists {format_count(older, 'older version')}"
     reach = [] if report.complete_from is None else [f"complete from revision {report.complete_from}"]
     if report.complete_from is None or report.partial_from < report.complete_from:

@@ -38,11 +38,18 @@ def diff(
 
 
 def history(
-    source: str, selector: Selector, inputs: Inputs, *, deleted: bool = False, since: float | None = None
+    source: str,
+    selector: Selector,
+    inputs: Inputs,
+    *,
+    deleted: bool = False,
+    since: float | None = None,
+    limit: int | None = None,
 ) -> reports.ObjectHistory:
     """List the surviving versions of the selected keys or, with ``deleted``, their bursts of deletions.
 
-    With ``since``, a Unix time, omit what is known to be older.
+    With ``since``, a Unix time, omit what is known to be older. With ``limit``, list at most that many
+    versions, the newest, and count the rest.
     """
     keyring = _keyring(inputs)
     with opener(inputs) as sources:
@@ -52,8 +59,14 @@ def history(
         keys, clock = select(selector, catalog).keys, sources.clock(opened, catalog, since)
         first = 0 if since is None else clock.first_since(since)
         found = bursts.find(catalog, [item for item in past.deletions() if item.key in keys]) if deleted else []
+        changes: list[Version] = []
+        omitted = 0
+        if not deleted and limit is not None:
+            changes, omitted = past.newest_changes(limit, first - 1, keys)
+        elif not deleted:
+            changes = past.changes(first - 1, keys)
         # Names and versions are read from the files, so the lists must be made before those are closed.
-        versions = () if deleted else tuple(_version(catalog, clock, item) for item in past.changes(first - 1, keys))
+        versions = tuple(_version(catalog, clock, item) for item in changes)
         listed = tuple(_burst(catalog, clock, burst) for burst in found if burst.last >= first)
     if not clock.has_times:
         notes += ("no times are shown, because the data has no Kubernetes timestamps, and no stored backup dates it",)
@@ -68,6 +81,7 @@ def history(
         bursts=listed,
         notes=notes,
         kept_snapshot=snapshot,
+        omitted_versions=omitted,
     )
     return with_warnings(report, sources.warnings)
 
