@@ -8,16 +8,17 @@ import os
 import sys
 import threading
 from bisect import bisect_left
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Any, TypeVar
 
 from requorum.backups.archive import native, shipments
 from requorum.backups.archive.shipments import Header
 from requorum.datafiles import copies
 from requorum.datafiles.failures import CannotUnpack, NotUnpacked
-from requorum.datafiles.workspace import BLOCK_BYTES, UnpackedConnection, Workspace
+from requorum.datafiles.workspace import UnpackedConnection, Workspace
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.messages import Entry, HardState
 from requorum.etcdfiles.replay import permissions, requests
@@ -26,6 +27,7 @@ from requorum.etcdfiles.wal import hashes, scan, writing
 from requorum.etcdfiles.wal.chain import parse_entry_header
 from requorum.etcdfiles.wal.waldir import Log, Segment, TermRange
 from requorum.hosts.connection import Connection
+from requorum.hosts.system import files
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -33,6 +35,8 @@ else:
     from backports import zstd
 
 T = TypeVar("T")
+_SEGMENT_BYTES = 512 << 20
+"""Each segment needs a file descriptor."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,23 +203,34 @@ class ArchivedLog:
             end=scan.CLEAN,
         )
 
-    def write_wal(self) -> None:
-        """Write the entries as the WAL directory ``wal`` in the workspace. Raises CannotUnpack or OSError."""
-        directory = self._work.root / "wal"
-        directory.mkdir(mode=0o700, exist_ok=True)
-        if not self._runs:
-            return
-        file, buffer, first = self._work.new_file(), bytearray(), self._runs[0].first
-        writer = writing.SegmentWriter(buffer.extend, self._cluster_id)
-        writer.begin_segment()
-        for batch in self.batches(first, self.last):
-            for raw in batch:
-                writer.add_entry(raw)
-            self._work.append(file, bytes(buffer))
-            buffer.clear()
-        writer.commit(self._runs[-1].term, self.last)
-        self._work.append(file, bytes(buffer) + bytes(BLOCK_BYTES))  # as in a preallocated segment
-        (directory / f"{1:016x}-{first:016x}.wal").symlink_to(copies.path_of(file))
+    def write_wal(self) -> Path:
+        """Write the entries as WAL files, and return their directory. Raises CannotUnpack or OSError."""
+        return write_wal(self._work, self._cluster_id, self.batches(0, self.last))
+
+
+def write_wal(work: Workspace, cluster_id: int, batches: Iterable[Sequence[bytes]]) -> Path:
+    """Write committed entries as the directory ``wal`` of a workspace. Raises CannotUnpack or OSError."""
+    directory, buffer = work.root / "wal", bytearray()
+    files.remove_created(directory)
+    files.make_dir(directory)
+    writer = writing.SegmentWriter(buffer.extend, cluster_id)
+    file, number = None, 0
+    for batch in filter(None, batches):
+        if file is None or file.tell() >= _SEGMENT_BYTES:
+            # A segment with the number 0 would claim that the cluster began with these entries.
+            file, number = work.new_file(), number + 1
+            name = f"{number:016x}-{messages.decode_entry(batch[0]).index:016x}.wal"
+            (directory / name).symlink_to(copies.path_of(file))
+            writer.begin_segment()
+        for raw in batch:
+            writer.add_entry(raw)
+        last = messages.decode_entry(batch[-1])
+        writer.commit(last.term, last.index)
+        work.append(file, bytes(buffer))
+        buffer.clear()
+    if file:
+        work.append(file, bytes(1 << 20))  # as in a preallocated segment
+    return directory
 
 
 def _is_notable(entry: Entry) -> bool:

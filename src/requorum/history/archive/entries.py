@@ -7,16 +7,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.datafiles import copies
 from requorum.datafiles.workspace import Workspace
 from requorum.errors import RequorumError
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.wal import writing
 from requorum.evidence.model import WalSlice
-from requorum.hosts import activity
 from requorum.survey.compare import merge
-
-_SEGMENT_BYTES = 64 << 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,8 +34,11 @@ class Entries:
 
     def batches(self, first: int, last: int) -> Iterator[Sequence[bytes]]:
         """Yield the encoded entries ``first`` to ``last``, in batches."""
+        return merge.fetch_batches(self._between(first, last), self.locate_wal)
+
+    def _between(self, first: int, last: int) -> list[WalSlice]:
         parts = (replace(part, first=max(part.first, first), last=min(part.last, last)) for part in self.slices)
-        return merge.fetch_batches([part for part in parts if part.first <= part.last], self.locate_wal)
+        return [part for part in parts if part.first <= part.last]
 
     def overlap(self) -> list[bytes]:
         """Return the last entries that the db has applied, as far back as they can be read without a gap."""
@@ -65,40 +62,13 @@ class Entries:
             found.update((index, raw) for index, raw in enumerate(entries, min(later)) if index in wanted)
         return found
 
-    @contextlib.contextmanager
-    def unapplied(self, label: str) -> Iterator[Iterator[Sequence[bytes]]]:
-        """Yield the batches after the db, and show the progress through them under ``label``."""
-
-        def counted() -> Iterator[Sequence[bytes]]:
-            advance, entry_bytes = None, 0
-            for batch in self.batches(self.after + 1, self.last):
-                if advance is None:  # the bar counts bytes, so the first batch stands for all
-                    entry_bytes = sum(map(len, batch)) // len(batch)
-                    advance = bar.enter_context(activity.transferring(label, (self.last - self.after) * entry_bytes))
-                yield batch
-                advance(len(batch) * entry_bytes)
-
-        with contextlib.ExitStack() as bar:
-            yield counted()
+    def unapplied(self, label: str) -> contextlib.AbstractContextManager[Iterator[Sequence[bytes]]]:
+        """Return the batches after the db, and show the progress through them under ``label``."""
+        parts = self._between(self.after + 1, self.last)
+        return contextlib.closing(merge.Refetched(parts, self.locate_wal).batches(label))
 
     def write_wal(self, batches: Iterable[Sequence[bytes]]) -> Path:
         """Write some of these entries as a WAL in which all are committed. Raises CannotUnpack."""
-        work, buffer = self.workspace(), bytearray()
-        writer = writing.SegmentWriter(buffer.extend, self.cluster_id)
-        file, number = None, 0
-        for batch in filter(None, batches):
-            if file is None or file.tell() >= _SEGMENT_BYTES:
-                # A segment with the number 0 would claim that the cluster began with these entries.
-                file, number = work.new_file(), number + 1
-                name = f"{number:016x}-{messages.decode_entry(batch[0]).index:016x}.wal"
-                (work.root / name).symlink_to(copies.path_of(file))
-                writer.begin_segment()
-            for raw in batch:
-                writer.add_entry(raw)
-            last = messages.decode_entry(batch[-1])
-            writer.commit(last.term, last.index)
-            work.append(file, bytes(buffer))
-            buffer.clear()
-        if file:
-            work.append(file, bytes(1 << 20))  # as in a preallocated segment
-        return work.root
+        from requorum.datafiles import archived_log  # slow to import
+
+        return archived_log.write_wal(self.workspace(), self.cluster_id, batches)
