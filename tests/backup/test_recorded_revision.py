@@ -12,6 +12,8 @@ from requorum.backups.archive import shipments
 from requorum.etcdfiles.replay import simulate
 from requorum.etcdfiles.wal import waldir
 from requorum.hosts.parallel import in_background
+from requorum.operations import hosts, restore
+from requorum.operations.operator import Operator
 from requorum.rehearsal.gateway import b64
 from requorum.survey.compare import recorded
 from tests.backup import test_archive
@@ -103,3 +105,21 @@ def test_a_replay_that_misses_the_recorded_revision_moves_no_data(start):
         words = shlex.split(re.search(f"`requorum ({command} .*?)`", error)[1])
         site.requorum(*words, *site.yes(), code=(0, 3))
     assert site.served() == site.keys()
+
+
+@pytest.mark.slow
+def test_a_range_is_restored_after_an_earlier_bump(start, monkeypatch):
+    monkeypatch.setattr(recorded, "QUICK_ENTRIES", 0)
+    site = start()
+    for _ in range(2):
+        site.rounds(1)
+        write_and_fail(site)
+        site.ship()
+        revision = site.writes[-1].revision
+        record(site, (revision - 1, revision + 1))
+        site.wipe()
+        with hosts.open_cluster(site.where) as access:
+            plan = restore.plan_restore(access, "latest").plan
+            assert plan.least_revision == revision - 1 + plan.bump
+            restore.restore(access, "latest", Operator(yes=True, confirm=plan.cluster))
+        assert site.served() == site.keys()

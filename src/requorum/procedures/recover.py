@@ -237,15 +237,17 @@ def unproven_warning(unproven: str) -> tuple[Reason, ...]:
 
 def _min_revision(survey: Survey, source: Source, bump: int) -> int:
     """Return the minimum revision that the rebuilt cluster is guaranteed to reach."""
-    if not source.revision_exact or (bump and (source.salvage or source.revision == 1)):  # 1: there is no record
+    if not source.lowest_revision or (
+        bump and (source.salvage or source.lowest_revision == 1)
+    ):  # 1: there is no record
         return bump
     if not bump:
-        return source.revision
+        return source.lowest_revision
     # A restore adds the bump to the revision of the db's last record. Compacting at the latest revision can remove the
     # newest records, so the last remaining record may be below the db's revision.
     dbs = [*(member.readable_db for member in survey.members), *(snapshot.readable_db for snapshot in survey.snapshots)]
     last = [db.last_revision for db in dbs if db and db.path == source.db]
-    return min([source.revision, *last]) + bump
+    return min([source.lowest_revision, *last]) + bump
 
 
 def _divergence_warnings(verdict: Verdict) -> tuple[Reason, ...]:

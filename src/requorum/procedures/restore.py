@@ -211,7 +211,7 @@ def _as_restore(plan: Plan, restore: Restore, source: Source, survey: Survey) ->
     full = any("NOSPACE" in alarm for alarm in source.alarms) or bool(source.slices and plan.full)
     plan = replace(
         plan,
-        summary=f"restore revision {source.revision}" if restore.at else f"restore {restore.snapshot}",
+        summary=f"restore revision {_format_revision(source)}" if restore.at else f"restore {restore.snapshot}",
         proof=(),
         named=bool(restore.snapshot),
         snapshots=(restore.snapshot,) if restore.snapshot else (),
@@ -219,8 +219,8 @@ def _as_restore(plan: Plan, restore: Restore, source: Source, survey: Survey) ->
         full=full,
         restore=restore,
     )
-    if restore.at and source.revision_exact:
-        plan = replace(plan, least_revision=source.revision + plan.bump)
+    if restore.at and source.lowest_revision:
+        plan = replace(plan, least_revision=source.lowest_revision + plan.bump)
     if restore.serving:  # clients are still writing, so the plan must promise no number
         return replace(plan, source=source, loss_at_most=source.loss.at_most)
     if not gates.is_down(survey):
@@ -264,11 +264,10 @@ def statement(plan: Plan) -> str:
     if restore.at:
         holder = source.base if source.from_snapshot else f"{source.member}'s db"
         origin = describe_source(source) if source.slices else f"the history in {holder}"
-        revision = source.revision if source.revision_exact else f"{source.revision} at most"
         if restore.at.index:
             origin = f"{restore.snapshot} and the WAL archive up to entry {restore.at.index}"
         lines = [
-            f"{plan.cluster} will go back to revision {revision}, using {origin}.",
+            f"{plan.cluster} will go back to revision {_format_revision(source)}, using {origin}.",
             *([f"Only {describe_kept_until(restore.at.kept_until)}."] if restore.at.kept_until else []),
             f"etcd's users and roles, and whether authentication is enabled, {_USERS[restore.at.users]}.",
         ]
@@ -297,7 +296,7 @@ def statement(plan: Plan) -> str:
             else "A large db is compared only in part. The number may rise when the disks are read in full."
         )
     lines.append(
-        f"The revision will be bumped to {plan.least_revision}."
+        f"The revision will be bumped to {'' if source.revision_exact else 'at least '}{plan.least_revision}."
         if plan.bump
         else f"This etcd cannot bump the revision, so it will restart at {source.revision}, and clients may see "
         "revision numbers reused. Restart every client that watches or caches keys."
@@ -306,6 +305,10 @@ def statement(plan: Plan) -> str:
     lines.append(f"The current data will be set aside in {places}, and a rollback puts it back.")
     lines += key_files.statement(plan)
     return "\n".join(lines)
+
+
+def _format_revision(source: Source) -> str:
+    return str(source.revision) if source.revision_exact else f"{source.revision} at most"
 
 
 def update(agreed: Plan, current: Plan, survey: Survey) -> Plan:

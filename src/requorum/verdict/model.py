@@ -224,6 +224,11 @@ class Source:
             object.__setattr__(self, "db_origin", "member-disk" if self.member else origin_of(self.db))
 
     @property
+    def lowest_revision(self) -> int:
+        """The revision that the result is known to reach, or 0."""
+        return self.revision if self.revision_exact else self.recorded_revision
+
+    @property
     def data_origin(self) -> DataOrigin:
         """Where the db to start from comes from: the file itself, or its salvage."""
         return "salvage" if self.salvage else self.db_origin

@@ -50,7 +50,7 @@ def run_of(journal: "Journal") -> Run:
         timeline=f"{built_cluster_id(plan):x}",
         cause="restore" if plan.restore else "rebuild",
         parent=f"{plan.cluster_id:x}" if plan.cluster_id else "",
-        fork=Fork(revision=source.revision, index=source.to_index, backup=backup),
+        fork=Fork(revision=source.recorded_revision or source.revision, index=source.to_index, backup=backup),
         time=journal.last_activity,
         run=plan.run,
         first_revision=plan.least_revision,

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 QUICK_ENTRIES = 20_000
 """The number of entries whose simulation takes about a second."""
-BUSY_DOUBT = "the result is an upper bound: clients were writing while the archiver read the last entries"
+BUSY_DOUBT = "the result is an upper bound: the cluster committed more entries while the archiver read the last ones"
 
 
 def result_of(plan: MergePlan, archive: "ArchiveConnection", disks: Sequence[Disk]) -> ReplayResult | None:
