@@ -121,5 +121,6 @@ def test_a_range_is_restored_after_an_earlier_bump(start, monkeypatch):
         with hosts.open_cluster(site.where) as access:
             plan = restore.plan_restore(access, "latest").plan
             assert plan.least_revision == revision - 1 + plan.bump
+            assert plan.start_over == "requorum restore latest"
             restore.restore(access, "latest", Operator(yes=True, confirm=plan.cluster))
         assert site.served() == site.keys()

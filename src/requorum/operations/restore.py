@@ -63,6 +63,7 @@ class _Request:
     from_other_cluster: bool
     replace_keys: bool
     drop_leased_keys: bool
+    at_time: float | None
 
 
 def restore(
@@ -146,7 +147,7 @@ def plan_restore(
     fails or ``at`` is out of reach.
     """
     request = _Request(
-        snapshot, powered_off, without, seen_revision, from_other_cluster, replace_keys, drop_leased_keys
+        snapshot, powered_off, without, seen_revision, from_other_cluster, replace_keys, drop_leased_keys, at_time
     )
     if at_time is not None:
         return _plan_at_time(world, request, at_time)
@@ -198,6 +199,9 @@ def _plan(
     plan = _with_key_repairs(plan, repairs, search, replace_keys=replace_keys)
     if stored:
         plan = add_warnings(replace(plan, stores=search), *stored.caveats, *archive_warnings)
+    if plan.restore and route and not route.source.revision_exact:  # a hint cannot name it by its revision
+        time = () if request.at_time is None else ("--at", datetime.fromtimestamp(request.at_time, UTC).isoformat())
+        plan = replace(plan, restore=replace(plan.restore, selector=(*filter(None, [request.snapshot]), *time)))
     if request.drop_leased_keys:
         plan = leased_keys.with_drop(plan)
     return plans.complete(world, judged, access.check_for_recovery(plan, judged.survey, world.connections))

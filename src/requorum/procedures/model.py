@@ -226,6 +226,7 @@ class Restore:
     - ``at``: set if the restore goes to a revision.
     - ``from_other_cluster``: whether the operator allowed another cluster's snapshot to replace this one's data.
     - ``replace_keys``: whether the operator asked for the backup's CAs and keys in place of the hosts' own.
+    - ``selector``: the arguments that chose the data, if its revision is not known exactly.
     """
 
     snapshot: str
@@ -238,6 +239,7 @@ class Restore:
     at: Rewind | None = None
     from_other_cluster: bool = False
     replace_keys: bool = False
+    selector: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -321,7 +323,8 @@ class Plan:
         at = ("--at", str(self.restore.at.revision)) if self.restore.at else ()
         other = ("--from-other-cluster",) if self.restore.from_other_cluster else ()
         keys = ("--replace-keys",) if self.restore.replace_keys else ()
-        return suggest("restore", *filter(None, [self.restore.snapshot]), *at, *other, *keys, *drop)
+        selector = self.restore.selector or (*filter(None, [self.restore.snapshot]), *at)
+        return suggest("restore", *selector, *other, *keys, *drop)
 
     @property
     def switches(self) -> bool:

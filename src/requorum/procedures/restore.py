@@ -328,4 +328,5 @@ def update(agreed: Plan, current: Plan, survey: Survey) -> Plan:
             f"the cluster reached revision {highest}, so a new restore needs `--seen-revision {highest}`",
             code="plan-outdated",
         )
-    return replace(current, restore=replace(after, serving=before.serving, replace_keys=before.replace_keys))
+    after = replace(after, serving=before.serving, replace_keys=before.replace_keys, selector=before.selector)
+    return replace(current, restore=after)
