@@ -101,9 +101,8 @@ def test_a_replay_that_misses_the_recorded_revision_moves_no_data(start):
     error = " ".join(site("restore", "latest", *site.yes(), code=7).err.split())
     assert f"reached revision {revision}, but the WAL archive recorded revision {revision + 1}" in error
     assert not (site.members[0].data_dir / "member").exists()
-    for command in ("rollback", "restore"):
-        words = shlex.split(re.search(f"`requorum ({command} .*?)`", error)[1])
-        site.requorum(*words, *site.yes(), code=(0, 3))
+    site.requorum(*shlex.split(re.search("`requorum (rollback .*?)`", error)[1]), *site.yes(), code=(0, 3))
+    site("restore", "latest", *re.search("repeat your command with `(.*?)`", error)[1].split(), *site.yes(), code=3)
     assert site.served() == site.keys()
 
 

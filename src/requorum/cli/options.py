@@ -17,7 +17,7 @@ from click.core import ParameterSource
 
 from requorum.cli import auth_options, completion
 from requorum.user_input import times_and_names
-from requorum.verdict.start_checks import START_CHECKS
+from requorum.verdict.start_checks import RECORDED_REVISION, START_CHECKS
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
@@ -414,14 +414,14 @@ def snapshots(func: F) -> F:
     )(func)
 
 
-_CHECK_NAMES = [check.name for check in START_CHECKS]
+_CHECK_NAMES = [*(check.name for check in START_CHECKS), RECORDED_REVISION]
 ignore_check = click.option(
     "--ignore-check",
     "ignored_checks",
     metavar="NAME",
     type=click.Choice(_CHECK_NAMES),
     multiple=True,
-    help=f"Treat a failure of this start check as a warning. Can be repeated. The checks: {', '.join(_CHECK_NAMES)}.",
+    help=f"Do not stop for a failure of this check. Can be repeated. The checks: {', '.join(_CHECK_NAMES)}.",
 )
 
 

@@ -62,7 +62,8 @@ class DataFiles:
     Everything that it brings to this machine is private, and is removed when it closes.
 
     ``allowed_unsigned`` has the stored backups that may be opened without a valid signature. With None, the caller
-    asks for such a backup only if the operator has named it.
+    asks for such a backup only if the operator has named it. ``trusts_records`` says whether a plan may take the
+    revision that the WAL archive has recorded.
     """
 
     def __init__(self, identities: Sequence[Path] = ()) -> None:
@@ -70,6 +71,7 @@ class DataFiles:
         self.identities = tuple(map(Path, identities))
         self.connections: Connections | None = None
         self.allowed_unsigned: set[str] | None = None
+        self.trusts_records = True
         self._mirrors: Mapping[str, Mirror] = {}
         self._backups: dict[tuple[str, str], _Backup] = {}
         self._clients: dict[StoreSettings, Client] = {}
@@ -200,7 +202,8 @@ class DataFiles:
             if content.archived and content.log:
                 from requorum.datafiles.archived_log import ArchiveConnection  # slow to import
 
-                return ArchiveConnection(host, name, layout.wal_dir, content.log, content.archived)
+                found = content.archived if self.trusts_records else replace(content.archived, headers=())
+                return ArchiveConnection(host, name, layout.wal_dir, content.log, found)
             paths |= {name: layout.db, f"{name}#wal": layout.wal_dir, f"{name}#snap": layout.snap_dir}
         return UnpackedConnection(host, paths) if paths else host
 

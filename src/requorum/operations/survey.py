@@ -24,6 +24,7 @@ from requorum.survey import gather
 from requorum.survey.readers import backups
 from requorum.verdict.checks import leftovers
 from requorum.verdict.decide import decide
+from requorum.verdict.start_checks import RECORDED_REVISION
 from requorum.workbench.salvaged import with_salvaged_dbs
 
 __all__ = [
@@ -212,6 +213,7 @@ def survey_hosts(
     - ``salvage``: whether a full survey salvages damaged dbs on this machine if the intact sources lose writes
     """
     files = files_of(world.connections)
+    files.trusts_records = RECORDED_REVISION not in world.where.ignored_checks
     snapshots = [_resolve_backup(world, name) if inputs.is_backup_name(name) else name for name in snapshots]
     if not isinstance(stores, StoreSearch):
         wanted = in_full if stores is None else stores

@@ -53,6 +53,9 @@ START_CHECKS = (
 )
 """The checks, in the order in which their failures are reported as the cause of an outage."""
 
+RECORDED_REVISION = "recorded-revision"
+"""The value for ``--ignore-check`` that makes a plan simulate a replay, whatever the WAL archive has recorded."""
+
 
 def check_of(code: FindingCode) -> str:
     """Return the name of the check that reports a finding, or an empty string."""

@@ -473,7 +473,7 @@ def check_revision(recipe: Recipe, revision: int) -> None:
         raise RequorumError(
             mismatch,
             hint="the backup and the archive may be from members whose data differed; to use etcd's result anyway, "
-            f"roll the run back, and run `requorum restore latest --at {revision}`",
+            "roll the run back, and repeat your command with `--ignore-check recorded-revision`",
         )
     if mismatch:
         raise RequorumError(

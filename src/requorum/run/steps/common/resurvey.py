@@ -43,6 +43,7 @@ from requorum.survey.snapshots.stored import StoredBackups
 from requorum.verdict import model
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Source, Verdict
+from requorum.verdict.start_checks import RECORDED_REVISION
 from requorum.workbench.salvaged import with_salvaged_dbs
 
 
@@ -320,6 +321,7 @@ def survey_again(
 ) -> Survey:
     """Survey the plan's members again, reading every disk in full and listing the hosts in their original order."""
     files, order = files or files_of(connections), [host.name for host in plan.hosts]
+    files.trusts_records = RECORDED_REVISION not in plan.ignored_checks
     included = [*(member for member in plan.members if member.role != "left out"), *plan.only_read]
     hosts = tuple(
         Host(name=member.host, roles=("etcd",), etcd=member.deployment.named, address=plan.host(member.host).address)
