@@ -45,6 +45,7 @@ from requorum.workbench import restore, rewind
 START_SECONDS = 120.0
 STOP_SECONDS = 30.0
 MAX_STARTS = 5
+_MIN_ENTRIES_PER_SECOND = 2000
 MIN_QUOTA = 8 << 30
 _PEER_URL = "http://127.0.0.1:1"
 _BLOCK = 4 << 20
@@ -352,7 +353,8 @@ def unclean_exit_error() -> RequorumError:
 
 def _wait_applied(last: int, binaries: Binaries, build_dir: Path, sockets: str) -> None:
     last_state: object = ""
-    for _ in attempts(START_SECONDS, 0.02):
+    seconds = START_SECONDS + last // _MIN_ENTRIES_PER_SECOND
+    for _ in attempts(seconds, 0.02):
         if not Path(sockets, CLIENT).exists():  # etcdctl would wait a second before its second try
             last_state = "etcd is not listening yet"
             _fail_if_fatal(build_dir)
@@ -374,7 +376,7 @@ def _wait_applied(last: int, binaries: Binaries, build_dir: Path, sockets: str) 
         except (KeyError, IndexError, TypeError, ValueError) as err:
             last_state = f"the status response cannot be parsed: {err!r}"
         _fail_if_fatal(build_dir)
-    raise RequorumError(f"the temporary etcd did not become ready within {START_SECONDS:.0f} s: {last_state}")
+    raise RequorumError(f"the temporary etcd did not become ready within {seconds:.0f} s: {last_state}")
 
 
 def _serves_reads(binaries: Binaries, sockets: str) -> bool:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from requorum.errors import RequorumError
 from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles import new_cluster
 from requorum.etcdfiles.new_cluster import NewCluster
@@ -21,8 +22,8 @@ from requorum.workbench import build
 from requorum.workbench.build import BuiltSnapshot, Recipe
 
 STAGE_BYTES = 64 << 20
-_DB_SHARE = 4
-"""etcd indexes the whole db at each start, so a stage is at least this fraction of a large db."""
+_DB_SHARE, _MAX_STAGE_MIB = 4, 256
+"""etcd indexes the whole db at each start, so a stage grows to this fraction of a large db."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +52,7 @@ def build_in_stages(
     try:
         host.call(build.begin, recipe, scratch, cluster, binaries)
         db_bytes = host.call(files.read_size, str(scratch / "data/member/snap/db"))
-        limit = max(STAGE_BYTES, (db_bytes >> 20) // _DB_SHARE << 20)
+        limit = max(STAGE_BYTES, min((db_bytes >> 20) // _DB_SHARE, _MAX_STAGE_MIB) << 20)
         stages = _write_stages(host, recipe, iter(batches), cluster, scratch, limit)
         stage = next(stages, None)
         assert stage
@@ -83,8 +84,15 @@ def _write_stages(
 
     for number in itertools.count():
         segment = scratch / f"{number}.wal"
-        with host.append_to(str(segment)) as file:
-            last = new_cluster.write_wal(file.write, cluster, build.MEMBER_NAME, requests_of_stage())
+        try:
+            with host.append_to(str(segment)) as file:
+                last = new_cluster.write_wal(file.write, cluster, build.MEMBER_NAME, requests_of_stage())
+        except OSError as err:
+            free = host.call(files.measure_free_space, scratch)  # if the connection has dropped, this makes a run retry
+            raise RequorumError(
+                f"{host.name}: cannot write {segment}: {err.strerror or err}; {free >> 20} MiB are free",
+                hint="check the connection and the disk's free space, then try again",
+            ) from err
         yield _Stage(segment, last)
         if batch is None:
             return
