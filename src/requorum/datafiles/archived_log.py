@@ -26,6 +26,7 @@ from requorum.etcdfiles.spans import NO_INDEXES
 from requorum.etcdfiles.wal import hashes, scan, writing
 from requorum.etcdfiles.wal.chain import parse_entry_header
 from requorum.etcdfiles.wal.waldir import Log, Segment, TermRange
+from requorum.evidence.model import Unknown
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files
 
@@ -142,9 +143,9 @@ class ArchivedLog:
     def once(self, key: Hashable, compute: Callable[[], T]) -> T:
         """Return a result that depends only on these entries and on other data that cannot change."""
         with self._lock:
-            if key not in self._results:
-                self._results[key] = compute()
-            result: T = self._results[key]
+            result: T = self._results[key] if key in self._results else compute()
+            if result is not None and not isinstance(result, Unknown):  # a failed read may succeed next time
+                self._results[key] = result
             return result
 
     def has(self, first: int, last: int) -> bool:
