@@ -5,6 +5,7 @@ import json
 import signal
 import subprocess
 import time
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from random import Random
@@ -17,9 +18,11 @@ from requorum.backups.archive import claims, upkeep
 from requorum.cli.render import readiness_page
 from requorum.operations import hosts
 from requorum.operations.backup.archive import run, source
+from requorum.operations.check import check
 from requorum.operations.ready import check_ready
 from requorum.operations.restore import plan_restore
 from requorum.operations.survey import survey_hosts
+from requorum.proof import backup_age
 from requorum.rehearsal import cluster, scenarios
 from requorum.rehearsal.gateway import Gateway, b64
 from requorum.verdict.decide import decide
@@ -214,7 +217,12 @@ def test_two_archivers_take_one_interim_base_and_the_estimate_counts_from_it(sta
     assert len({path.parent for path in site.objects()}) == 1
     assert not (site.root / "beat").exists()
     with hosts.open_cluster(site.where) as access:
-        report = check_ready(access)
+        report, backups = check_ready(access), check(access).report.backups
+    (store,) = backups.stores
+    assert store.interim_seconds >= store.newest.age_seconds
+    assert "backup-overdue" not in {finding.code for finding in backup_age.findings(backups)}
+    stopped = replace(backups, stores=(replace(store, interim_seconds=backups.max_age_seconds + 1),))
+    assert "backup-overdue" in {finding.code for finding in backup_age.findings(stopped)}
     work = report.restore.work
     assert work.backup == taken
     assert 5 <= work.entries < 100

@@ -70,6 +70,7 @@ class StoreFreshness:
     - ``latest``: the ID of the backup that ``latest`` names in this store. ``work`` is what restoring it involves.
     - ``diverged``: why the serving cluster does not continue this store's history, if it does not.
     - ``unsigned``: the directories with objects that have no valid signature.
+    - ``interim_seconds``: for at least how long the only new backups have been the archiver's interim bases.
     """
 
     store: str
@@ -89,6 +90,7 @@ class StoreFreshness:
     diverged: str = ""
     unsigned: tuple[str, ...] = ()
     work: RestoreWork | None = None
+    interim_seconds: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -162,6 +164,7 @@ def scan(
         failed=dict(failed),
         foreign=foreign,
         future=len(listing.trusted) - len(past),
+        interim_seconds=_interim_seconds(past, listing, now) if latest and latest.manifest.interim else 0,
         unsigned=unsigned.directories(history.unsigned),
         key_opened_at=key_opened_at,
         archived_at=format_time(archived_at) if archived_at else "",
@@ -189,6 +192,15 @@ def with_divergence(found: StoreFreshness, history: History, reason: str, now: f
         archived_at=format_time(archived_at) if archived_at else "",
         archive_lag_seconds=max(int(now - archived_at), 0) if archived_at else None,
     )
+
+
+def _interim_seconds(entries: Sequence[catalog.Entry], listing: Listing, now: float) -> int:
+    since = now
+    for entry in sorted(entries, key=lambda entry: entry.date, reverse=True)[:MAX_MANIFESTS]:
+        manifest, since = (listing.loaded.get(entry.id) or catalog.load(entry)).manifest, entry.date
+        if manifest and not manifest.interim:
+            break
+    return max(int(now - since), 0)
 
 
 def _work(history: History, latest: Backup) -> RestoreWork:

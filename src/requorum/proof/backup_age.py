@@ -43,6 +43,13 @@ def findings(backups: BackupFreshness | None) -> Iterator[Finding]:
         text += " (not every store could be read)"
     if not recent:
         text += _advice(backups)
+    interim = min((store.interim_seconds for store in backups.stores if backups.is_recent(store.newest)), default=0)
+    if recent and interim > backups.max_age_seconds:  # nothing prunes the store either
+        recent = False
+        text += (
+            f"; only the archiver has taken backups for {format_duration(interim)}; run "
+            "`requorum backup schedule --show` to check the schedule"
+        )
     if recent or not backups.configured:
         yield Finding(code="last-backup", level="info", subject="cluster", text=text, name="backup")
     else:
