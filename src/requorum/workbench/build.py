@@ -117,7 +117,10 @@ def build(recipe: Recipe, target: Path, build_dir: Path, binaries: Binaries, *, 
         begin(recipe, build_dir, cluster, binaries)
         with segment.open("xb") as file:
             last = write_wal(file, cluster, recipe, _read_entries(recipe.parts))
-        apply_segment(segment, last, build_dir, cluster, binaries)
+        # etcd changes few pages, so most of the copy can reach the disk while it runs.
+        with in_background(lambda: _sync(build_dir / "data/member/snap/db")) as syncing:
+            apply_segment(segment, last, build_dir, cluster, binaries)
+        syncing.result()
         return end(recipe, target, build_dir, in_full=in_full)
     finally:
         files.remove_created(build_dir)
@@ -303,7 +306,8 @@ def etcd_command(data_dir: Path, db_bytes: int, binaries: Binaries) -> list[str]
         *("--listen-client-urls", f"unix://{CLIENT}", "--advertise-client-urls", f"unix://{CLIENT}"),
         *("--listen-peer-urls", f"unix://{_PEER}", "--initial-advertise-peer-urls", _PEER_URL),
         *("--initial-cluster", f"{MEMBER_NAME}={_PEER_URL}", "--initial-cluster-state", "existing"),
-        *("--heartbeat-interval", "50", "--election-timeout", "250", "--unsafe-no-fsync"),
+        # Even a lone member waits for up to one election timeout before it elects itself.
+        *("--heartbeat-interval", "10", "--election-timeout", "50", "--unsafe-no-fsync"),
     ]
 
 
