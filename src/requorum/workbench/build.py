@@ -75,6 +75,7 @@ class Recipe:
     - ``bump``: the amount to add to the revision before the replay, or 0.
     - ``lacks_records``: whether to mark the result as a salvage that lost records.
     - ``recorded``: the lowest revision of the result according to the WAL archive, or 0 if ``revision`` is predicted.
+    - ``disposable``: whether ``db`` is a scratch copy on the build's file system, which the build may use up.
     """
 
     db: str
@@ -86,6 +87,7 @@ class Recipe:
     bump: int = 0
     lacks_records: bool = False
     recorded: int = 0
+    disposable: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -181,7 +183,7 @@ def restore_base(recipe: Recipe, build_dir: Path, cluster: NewCluster, version: 
     db, snap_dir = Path(recipe.db or build_dir / "empty.db"), build_dir / "data/member/snap"
     if not recipe.db:
         files.write_durably(db, emptydb.content())
-    restore.write_db(db, snap_dir, cluster, bump=recipe.bump, checksum=recipe.saved_snapshot)
+    restore.write_db(db, snap_dir, cluster, bump=recipe.bump, checksum=recipe.saved_snapshot, move=recipe.disposable)
     restore.write_snap(snap_dir, cluster, version)
 
 

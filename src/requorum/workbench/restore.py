@@ -7,6 +7,7 @@ The directories must be new. The caller removes them after a failure, and syncs 
 from __future__ import annotations
 
 import io
+import os
 from pathlib import Path
 
 from requorum.errors import RequorumError
@@ -40,9 +41,12 @@ class _HostBolt(Bolt):
 
 @composite
 @time_limit(3600.0)
-def write_db(snapshot: Path, snap_dir: Path, cluster: NewCluster, *, bump: int, checksum: bool) -> None:
-    """Create the db of ``cluster`` in ``snap_dir``, from a snapshot or a stopped member's db, which is only read.
+def write_db(
+    snapshot: Path, snap_dir: Path, cluster: NewCluster, *, bump: int, checksum: bool, move: bool = False
+) -> None:
+    """Create the db of ``cluster`` in ``snap_dir``, from a snapshot or a stopped member's db.
 
+    ``snapshot`` is only read, unless ``move`` is set: then it becomes the db, which needs Python on the host.
     With ``checksum``, the snapshot must end with its SHA-256. Raises EtcdFileError if it is unusable, or OSError.
     """
     with _HostBolt(str(snapshot)) as bolt:
@@ -52,13 +56,18 @@ def write_db(snapshot: Path, snap_dir: Path, cluster: NewCluster, *, bump: int, 
             raise EtcdFileError(bolt.path, f"the file is truncated to {bolt.file_size} of {bolt.meta.size} bytes")
         writes = new_cluster.db_writes(bolt, cluster, bump)
         size = bolt.file_size - dbfile.TRAILER if checksum else bolt.meta.size
-        db = snap_dir / "db"
-        files.make_dir(snap_dir)
+        expected = bolt.read(size, dbfile.TRAILER).hex() if checksum else ""
+    db = snap_dir / "db"
+    files.make_dir(snap_dir)
+    if move:
+        files.rename(snapshot, db)
+        os.truncate(db, size)
+    else:
         files.copy_head(snapshot, db, size)
-        if files.read_size(str(db)) != size:
-            raise EtcdFileError(bolt.path, "the file shrank while it was being copied", "changed")
-        if checksum and files.compute_sha256(db) != bolt.read(size, dbfile.TRAILER).hex():
-            raise EtcdFileError(bolt.path, "the snapshot's SHA-256 checksum does not match its contents")
+    if files.read_size(str(db)) != size:
+        raise EtcdFileError(bolt.path, "the file shrank while it was being copied", "changed")
+    if checksum and files.compute_sha256(db) != expected:
+        raise EtcdFileError(bolt.path, "the snapshot's SHA-256 checksum does not match its contents")
     for offset, pages in writes:
         files.write_at(db, offset, pages)
 

@@ -115,7 +115,7 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
     if on_other_host and source.db:
         digest = connection.call(files.compute_sha256, Path(source.db))
         transfer.copy(connection, source.db, [(host, str(copied_db))], digest, context.on_transfer)
-        recipe = replace(recipe, db=str(copied_db))
+        recipe = replace(recipe, db=str(copied_db), disposable=host.has_python)
     other_dbs = [db for db in reference_dbs(context) if db.host is not host]
     with in_background(lambda: audit.read_ahead(other_dbs, source.revision)) as reading:
         try:
@@ -139,7 +139,8 @@ def _build_to_revision(context: Context, member: PlanMember, recipe: Recipe) -> 
     try:
         rewind.cut(context, member, db, rewound)
         host.call(files.remove_created, work / "source.db")
-        return _build(context, member, replace(recipe, db=str(rewound), parts=(), saved_snapshot=False), replay=False)
+        recipe = replace(recipe, db=str(rewound), parts=(), saved_snapshot=False, disposable=host.has_python)
+        return _build(context, member, recipe, replay=False)
     finally:
         host.call(files.remove_created, rewound)
 
