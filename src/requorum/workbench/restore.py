@@ -73,6 +73,32 @@ def write_db(
 
 
 @composite
+def read_meta_pages(db: Path) -> bytes:
+    """Return the two meta pages of a db. Raises EtcdFileError."""
+    with _HostBolt(str(db)) as bolt:
+        return bolt.read(0, 2 * bolt.meta.page_size)
+
+
+@composite
+@time_limit(600.0)
+def edit_db(db: Path, meta_pages: bytes, cluster: NewCluster, *, bump: int) -> None:
+    """Turn a run's own snapshot into the db of ``cluster``, in place. Raises EtcdFileError or OSError.
+
+    ``meta_pages`` are the snapshot's. The edit overwrites no other page, so writing them back undoes any earlier
+    attempt, however far it got. The revision is therefore never bumped twice.
+    """
+    files.write_at(db, 0, meta_pages)
+    with _HostBolt(str(db)) as bolt:
+        if bolt.file_size < bolt.meta.size:
+            raise EtcdFileError(bolt.path, f"the file is truncated to {bolt.file_size} of {bolt.meta.size} bytes")
+        writes = new_cluster.db_writes(bolt, cluster, bump)
+    for offset, pages in writes:
+        if offset < bolt.meta.size and offset + len(pages) > len(meta_pages):
+            raise EtcdFileError(bolt.path, f"the restore would overwrite the snapshot's data at byte {offset}")
+        files.write_at(db, offset, pages)
+
+
+@composite
 def write_snap(snap_dir: Path, cluster: NewCluster, version: str) -> None:
     """Create ``snap_dir``, with a .snap file if etcd ``version`` uses them."""
     files.make_dir(snap_dir)

@@ -7,7 +7,7 @@ The edit is copy-on-write, and keeps these invariants:
   the file (db.go, freepages), including those that the edit replaced.
 - Both meta pages point to the new tree, so damage to one of them cannot undo the edit.
 
-Writing the result is not atomic. Apply it only to a copy that is discarded after a failure.
+Writing the result is not atomic. Apply it only to a copy. After a failure, discard that or restore its meta pages.
 """
 
 from __future__ import annotations

@@ -159,7 +159,7 @@ def read_facts(path: str) -> DbFacts:
         for _ in range(MAX_LIVE_READS):
             start_txid = bolt.meta.txid
             try:
-                facts: Optional[DbFacts] = _read_facts_once(bolt)
+                facts: Optional[DbFacts] = facts_of(bolt)
             except EtcdFileError:
                 facts = None
             bolt.reload()
@@ -170,11 +170,12 @@ def read_facts(path: str) -> DbFacts:
                     break
                 return facts
         if facts is None:
-            return _read_facts_once(bolt)
+            return facts_of(bolt)
         raise EtcdFileError(path, "a running etcd is changing the db faster than it can be read", "changed")
 
 
-def _read_facts_once(bolt: Bolt) -> DbFacts:
+def facts_of(bolt: Bolt) -> DbFacts:
+    """Read the metadata of an open db once. Use :func:`read_facts` if etcd may be running on it."""
     meta = bolt.meta
     damage = [Damage(bolt.path, 0, "meta page", fault) for fault in bolt.meta_faults]
     if meta.size > bolt.file_size:

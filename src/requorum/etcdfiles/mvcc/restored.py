@@ -30,6 +30,19 @@ Leaf = Tuple[Subtree, int]
 """A leaf's place in its tree, and its overflow count."""
 
 
+class BeforeRestore(Bolt):
+    """A db as it was before a restore in place, which overwrote only ``meta_pages``. If they are empty, the db as it is."""
+
+    def __init__(self, path: str, meta_pages: bytes) -> None:
+        self._meta_pages = meta_pages
+        super().__init__(path)
+
+    def _pread(self, size: int, offset: int) -> bytes:
+        if offset < len(self._meta_pages):
+            return self._meta_pages[offset : offset + size]
+        return super()._pread(size, offset)
+
+
 class _ChangedPages:
     """The pages that differ between two files. A page that exists in only one file counts as different."""
 
@@ -37,6 +50,8 @@ class _ChangedPages:
         size = new.meta.page_size
         self.common = min(new.meta.size, old.meta.size, new.file_size, old.file_size) // size
         self.pages: Set[int] = set()
+        if new.path == old.path:  # two trees in one file share their pages
+            return
         new_block, old_block = bytearray(_BLOCK), bytearray(_BLOCK)
         for offset in range(0, self.common * size, _BLOCK):
             length = min(_BLOCK, self.common * size - offset)
@@ -58,13 +73,15 @@ class _ChangedPages:
         return overflow > 0 and any(page in self.pages for page in range(pgid + 1, pgid + overflow + 1))
 
 
-def describe_mismatch(path: str, snapshot: str, *, bump: int) -> str:
+def describe_mismatch(path: str, snapshot: str, *, bump: int, meta_pages: bytes = b"") -> str:
     """Describe how a restored db differs from its undamaged snapshot, or return an empty string if they match.
 
     ``bump`` is the ``--bump-revision`` amount. If it is nonzero, the db must end with an empty record at exactly the
     bumped revision. Raises EtcdFileError if either file cannot be read.
+
+    After a restore in place, ``snapshot`` is the same file as ``path``, and ``meta_pages`` are those that it had before.
     """
-    with Bolt(path) as new, Bolt(snapshot) as old:
+    with Bolt(path) as new, BeforeRestore(snapshot, meta_pages) as old:
         if new.meta.page_size != old.meta.page_size:
             return f"the db's page size is {new.meta.page_size} bytes, but the snapshot's is {old.meta.page_size}"
         if new.meta.size > new.file_size:
@@ -81,13 +98,13 @@ def describe_mismatch(path: str, snapshot: str, *, bump: int) -> str:
     return ""
 
 
-def is_extension_of(path: str, base: str) -> bool:
+def is_extension_of(path: str, base: str, meta_pages: bytes = b"") -> bool:
     """Return whether a db is undamaged and consists of the records of ``base`` followed by consecutive new revisions.
 
     ``base`` must be an undamaged db. The result is also False if the check is inconclusive, such as after a compaction.
-    Raises EtcdFileError if either file cannot be read.
+    See :class:`BeforeRestore` for ``meta_pages``. Raises EtcdFileError if either file cannot be read.
     """
-    with Bolt(path) as new, Bolt(base) as old:
+    with BeforeRestore(path, meta_pages) as new, Bolt(base) as old:
         if new.meta.page_size != old.meta.page_size or new.meta.size > new.file_size or new.meta_faults:
             return False
         changed, tree = _ChangedPages(new, old), Tree(new)

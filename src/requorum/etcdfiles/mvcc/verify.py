@@ -62,13 +62,16 @@ class DbScan:
 NO_KEYS = KeyFilter()
 
 
-def verify_db(path: str, wanted: KeyFilter = NO_KEYS, *, trailer: bool = True) -> DbScan:
+def verify_db(
+    path: str, wanted: KeyFilter = NO_KEYS, *, trailer: bool = True, compacted: Optional[int] = None
+) -> DbScan:
     """Read and check a whole db or snapshot. Raises EtcdFileError only if the page tree cannot be read at all.
 
-    Pass ``trailer=False`` to skip the SHA-256 check of a snapshot that was just written.
+    Pass ``trailer=False`` to skip the SHA-256 check of a snapshot that was just written. ``compacted`` replaces the
+    db's own compact revision, up to which missing revisions are no damage.
     """
     with Bolt(path) as bolt:
-        return Walk.verify(bolt, wanted, trailer=trailer)
+        return Walk.verify(bolt, wanted, trailer=trailer, compacted=compacted)
 
 
 class ParallelReadError(Exception):
@@ -116,22 +119,22 @@ class Walk:
         self.leases: Set[int] = set()
 
     @classmethod
-    def verify(cls, bolt: Bolt, wanted: KeyFilter, *, trailer: bool) -> DbScan:
+    def verify(cls, bolt: Bolt, wanted: KeyFilter, *, trailer: bool, compacted: Optional[int] = None) -> DbScan:
         """Check a db, in parallel if it is large. Fall back to one process if the parallel read fails."""
         processes = workers.process_count() if bolt.file_size >= MIN_PARALLEL_BYTES else 1
         if processes > 1:
             with contextlib.suppress(ParallelReadError):
-                return cls(bolt, wanted, trailer=trailer, processes=processes).run()
-        return cls(bolt, wanted, trailer=trailer, processes=1).run()
+                return cls(bolt, wanted, trailer=trailer, processes=processes).run(compacted)
+        return cls(bolt, wanted, trailer=trailer, processes=1).run(compacted)
 
-    def run(self) -> DbScan:
+    def run(self, compacted: Optional[int] = None) -> DbScan:
         bolt, meta, tree = self.bolt, self.bolt.meta, self.tree
         for fault in bolt.meta_faults:
             tree.report(0, "meta page", fault)
         if meta.size > bolt.file_size:
             tree.report(meta.hwm, "truncated", f"the file is truncated to {bolt.file_size} of {meta.size} bytes")
         advise(bolt.fd, "WILLNEED")
-        self.records.compact = dbfile.read_facts(bolt.path).compact_revision
+        self.records.compact = dbfile.read_facts(bolt.path).compact_revision if compacted is None else compacted
         for leaves in tree.leaves(bolt.root_bucket()):
             for position, (name, start, end) in enumerate(leaves.items):
                 pgid = leaves.pgid_at(start)

@@ -232,19 +232,25 @@ def read_snapshot(path: str, host: str, *, in_full: bool) -> SnapshotEvidence:
 
 
 @time_limit(1800.0)
-def fault_of_restored(path: str, snapshot: str, *, bump: int) -> str:
+def fault_of_restored(path: str, snapshot: str, *, bump: int, meta_pages: bytes = b"") -> str:
     """Return how a restored db differs from its snapshot, or an empty string if they match."""
-    return restored.describe_mismatch(path, snapshot, bump=bump)
+    return restored.describe_mismatch(path, snapshot, bump=bump, meta_pages=meta_pages)
+
+
+def facts_before_restore(path: str, meta_pages: bytes) -> DbFacts:
+    """Return the metadata of the snapshot that had ``meta_pages``, and was restored as ``path``."""
+    with restored.BeforeRestore(path, meta_pages) as bolt:
+        return dbfile.facts_of(bolt)
 
 
 @time_limit(1800.0)
-def grown_from(path: str, before: str) -> bool:
+def grown_from(path: str, before: str, meta_pages: bytes = b"") -> bool:
     """Return whether the db at ``path`` is undamaged and contains everything in the db at ``before``.
 
     Return False unless this process has already read ``before`` in full.
     """
     try:
-        return cache.known_sound(before) and restored.is_extension_of(path, before)
+        return cache.known_sound(before) and restored.is_extension_of(path, before, meta_pages)
     except EtcdFileError:
         return False
 
