@@ -53,6 +53,21 @@ def test_shell_and_python_write_the_same_bytes(snapshot, tmp_path):
     assert snapshot.read_bytes() == before
 
 
+@pytest.mark.parametrize("name", HOSTS)
+def test_restore_in_place_can_be_repeated_and_still_shows_the_snapshot(snapshot, tmp_path, name):
+    host, db = HOSTS[name](), tmp_path / "in-place"
+    restore.write_db(snapshot, tmp_path / "copy", CLUSTER, bump=5, checksum=True)
+    db.write_bytes(snapshot.read_bytes()[:-32])
+    meta_pages = host.call(restore.read_meta_pages, db)
+    for torn in (b"", b"", bytes(5000)):
+        files.write_at(db, 0, torn)
+        host.call(restore.edit_db, db, meta_pages, CLUSTER, bump=5)
+        assert db.read_bytes() == (tmp_path / "copy/db").read_bytes()
+    assert restored.describe_mismatch(str(db), str(db), bump=5, meta_pages=meta_pages) == ""
+    assert restored.describe_mismatch(str(db), str(db), bump=6, meta_pages=meta_pages)
+    assert restored.is_extension_of(str(db), str(snapshot), meta_pages)
+
+
 @pytest.mark.parametrize(
     ("damage", "checksum", "message"),
     [

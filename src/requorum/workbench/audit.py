@@ -8,7 +8,7 @@ at the compaction and all later writes must match.
 import itertools
 import secrets
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from requorum.errors import RequorumError
 from requorum.etcdfiles.faults import EtcdFileError
@@ -24,12 +24,31 @@ BLOCKS = 128
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Revisions:
+    """A db's compact revision, the revision of its last record, and its current revision."""
+
+    compacted: int
+    last_record: int
+    current: int
+
+    @classmethod
+    def of(cls, facts: dbfile.DbFacts) -> "Revisions":
+        """Return the revisions in a db's metadata."""
+        return cls(compacted=max(facts.compact_revision, 0), last_record=facts.last_revision, current=facts.revision)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Db:
-    """The name and location of a db to audit."""
+    """The name and location of a db to audit.
+
+    A bump marks a restored db as compacted, but removes no record until etcd starts. Such a db is compared at the
+    revisions that it had ``before_restore``.
+    """
 
     name: str
     host: Connection
     path: str
+    before_restore: Revisions | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -123,19 +142,24 @@ def audit(
 def _marks(dbs: Sequence[Db], *revisions: int) -> tuple[int, ...]:
     """Choose the revisions at which to compute digests. They include ``revisions`` and each db's last revision."""
     try:
-        facts = parallel_map(lambda db: db.host.call(dbfile.read_facts, db.path), dbs)
+        spans = parallel_map(
+            lambda db: db.before_restore or Revisions.of(db.host.call(dbfile.read_facts, db.path)), dbs
+        )
     except EtcdFileError as err:
         raise RequorumError(f"one of the dbs being compared can no longer be read: {err}") from err
-    compacted = [max(fact.compact_revision, 0) for fact in facts]
-    return choose_checkpoints([*revisions, *(fact.revision for fact in facts)], [0, *compacted], BLOCKS)
+    compacted = [span.compacted for span in spans]
+    return choose_checkpoints([*revisions, *(span.current for span in spans)], [0, *compacted], BLOCKS)
 
 
 def _reader(key: str, marks: tuple[int, ...]) -> Callable[[Db], Digests | str]:
     def read(db: Db) -> Digests | str:
         try:
-            return db.host.call(build.digests, db.path, key, marks)
+            digests = db.host.call(build.digests, db.path, key, marks)
         except RequorumError as err:
             return err.message
+        if db.before_restore:
+            return replace(digests, revision=db.before_restore.current, compacted=db.before_restore.compacted)
+        return digests
 
     return read
 

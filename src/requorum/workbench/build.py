@@ -437,13 +437,14 @@ def _append_checksum(path: Path) -> str:
 
 
 @time_limit(1800.0)
-def verify_snapshot(path: Path) -> tuple[str, int]:
+def verify_snapshot(path: Path, compacted: int | None = None) -> tuple[str, int]:
     """Read a built snapshot in full, and return its hash and the number of keys in all buckets.
 
-    Raises RequorumError if it is unreadable or damaged.
+    After a bump, which marks everything as compacted, pass the earlier compact revision as ``compacted``.
+    Raises RequorumError if the file is unreadable or damaged.
     """
     try:
-        verified = verify.verify_db(str(path), trailer=False)
+        verified = verify.verify_db(str(path), trailer=False, compacted=compacted)
     except EtcdFileError as err:
         raise RequorumError(f"the built snapshot cannot be read: {err}") from err
     if not verified.sound:

@@ -13,7 +13,7 @@ from requorum.run.history import data_extent
 from requorum.run.history.data_extent import DataExtent
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import verify
-from requorum.run.steps.restore import build_snapshot, drop_leased_keys
+from requorum.run.steps.restore import build_snapshot, drop_leased_keys, stage
 from requorum.run.support import lost_writes
 from requorum.run.support.context import Context
 from requorum.survey.readers import data_dir
@@ -145,6 +145,10 @@ def _restored_revision(context: Context) -> int:
     latest revision, that record can be older than the snapshot's own revision.
     """
     plan = context.plan
+    staged = stage.STEP.result_in(context.journal, plan.source_on)
+    if plan.bump and staged and staged.snapshot:
+        return staged.snapshot.last_record + plan.bump
+    # Older releases kept the snapshot instead.
     builder = next((member for member in data_extent.reachable_members(context) if member.name == plan.source_on), None)
     if plan.bump and builder is not None:
         path = str(context.work_dir(builder) / "source.db")

@@ -94,6 +94,7 @@ def do(context: Context, _: None) -> ResurveyResult:
         hint = mirrors.replan_hint(agreed, verdict)
     try:
         current = replan(agreed, survey, verdict, *_retrace(agreed, survey, verdict, files))
+        current = _keep_builder(context, current)
         _require_same_salvage(context, current)
         if context.check_resurvey:
             context.check_resurvey(survey, current)
@@ -164,6 +165,24 @@ def _parked_note(context: Context, verdict: Verdict) -> str:
         if obstacles.of_members(verdict, [member.name])
         and (parked := rereading.parked_file(member.deployment, context.plan.run))
     )
+
+
+def _keep_builder(context: Context, current: Plan) -> Plan:
+    """Keep the host that has already built the data. A new plan could choose another, which now has more free space."""
+    plan = context.plan
+    if not build_snapshot.STEP.result_in(context.journal, plan.source_on):
+        return current
+    if _build_inputs(plan) != _build_inputs(current) or plan.member(plan.source_on).role == "left out":
+        return current
+    return replace(current, source_on=plan.source_on)
+
+
+def _build_inputs(plan: Plan) -> tuple[object, ...]:
+    """Return the fields of a plan that determine the contents of the restored db."""
+    if (source := plan.source) is None:
+        return ()
+    entries = [(part.member, part.first, part.last) for part in source.slices]
+    return source.host, source.db, source.salvage, source.restore_bump, entries, source.revision, plan.bump, plan.token
 
 
 def _require_same_salvage(context: Context, current: Plan) -> None:

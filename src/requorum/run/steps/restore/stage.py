@@ -1,14 +1,16 @@
 """Stage the restored data next to each member's old data.
 
-The snapshot is restored only once, on the host that built it. During the restore, the snapshot is also read in full and
-compared with the members' dbs. The restored db is then compared with the snapshot.
+The snapshot is restored only once, and in place, on the host that built it. The restored db is then read in full, and
+compared with the snapshot and with the members' dbs.
 
 A new WAL and ``.snap`` file depend only on the membership. The other members therefore create only these, and receive
 the restored db afterward. All members get an identical db, with half the disk writes and space that copying and
 restoring the snapshot on each host would take.
 """
 
-from dataclasses import dataclass, field
+import contextlib
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from requorum.errors import Refused, RequorumError
@@ -30,7 +32,10 @@ from requorum.shell.shellwords import Line, comment, quote
 from requorum.survey.readers import data_dir
 from requorum.verdict.explain.text import describe_source
 from requorum.workbench import audit, build, restore
-from requorum.workbench.audit import Audit
+from requorum.workbench.audit import Audit, Revisions
+
+META_PAGES = "source.meta"
+"""The file in the build host's work directory that keeps the only pages of the snapshot that its restore overwrites."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,11 +45,13 @@ class Restored:
     - ``sha256``: the checksum of the restored db, or empty if the member has yet to receive it.
     - ``snap``: the name of the ``.snap`` file, or empty if the etcd version has none.
     - ``audit``: on the build host, the result of comparing the snapshot with the members' dbs.
+    - ``snapshot``: on the build host, the snapshot's revisions before any bump. Older releases did not record them.
     """
 
     sha256: str = ""
     snap: str = ""
     audit: Audit = field(default_factory=lambda: Audit(agree=(), differ=(), untold=()))
+    snapshot: Revisions | None = None
 
 
 def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
@@ -56,7 +63,8 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     args += [word for new_wal, _ in wal_trees for word in ("--wal-dir", new_wal)]
     lines = manual_restore.lines(member.tools, [*args, "--skip-hash-check=true"], plan.bump if is_builder else 0)
     if is_builder:
-        return (*lines, comment("compare the restored db with source.db, page by page"))
+        used_up = comment("if an interrupted run has used up source.db, build it again, and delete the staged data dir")
+        return (used_up, *lines, comment("compare the restored db with source.db, page by page"))
     source = plan.member(plan.source_on)
     snapshot = f"{source.host}:{work_dir_of(source, plan.run)}/source.db"
     return (
@@ -69,22 +77,52 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 
 
 def do(context: Context, member: PlanMember) -> Restored:
-    """Write a member's new data next to its old data, discarding any incomplete earlier attempt."""
-    host, is_builder = context.host(member), member.name == context.plan.source_on
+    """Write a member's new data next to its old data, replacing any incomplete earlier attempt."""
+    host, result = context.host(member), Restored()
+    if member.name == context.plan.source_on:
+        meta_pages = _take_snapshot(context, member)
+        _write_files(context, member, meta_pages)
+        result = _test(context, member, meta_pages)
+    else:
+        _clear(context, member)
+        _require_space(context, member, build_snapshot.built_snapshot(context).size)
+        _write_files(context, member, None)
+    chown_and_sync(context, member)
+    names = host.call(files.list_dir, restored_db(context, member).parent)
+    return replace(result, snap=next((name for name in names if name.endswith(".snap")), ""))
+
+
+def _clear(context: Context, member: PlanMember) -> None:
+    host = context.host(member)
+    # The meta pages go first, so that they can never be written into another db.
+    host.call(files.remove_created, context.work_dir(member) / META_PAGES)
     for tree, _ in stored_trees(member, context.plan.run, "new"):
         host.call(files.make_dir, Path(tree).parent)
         host.call(files.remove_created, Path(tree))
-    _require_space(context, member)
-    source = context.work_dir(member) / "source.db"
-    with in_background(
-        lambda: _audit_snapshot(context, member, source) if is_builder else Restored().audit
-    ) as auditing:
-        _write_files(context, member, source if is_builder else None)
-        with in_background(lambda: _verify_restored_db(context, member) if is_builder else "") as comparing:
-            audited, digest = auditing.result(), comparing.result()
-    chown_and_sync(context, member)
-    names = host.call(files.list_dir, restored_db(context, member).parent)
-    return Restored(sha256=digest, snap=next((name for name in names if name.endswith(".snap")), ""), audit=audited)
+
+
+def _in_place(context: Context, member: PlanMember) -> bool:
+    """Return whether the snapshot was built on the file system of the member's db, so that it need not be copied."""
+    return snap_work_dir_of(member, context.plan.run) == work_dir_of(member, context.plan.run)
+
+
+def _take_snapshot(context: Context, member: PlanMember) -> bytes:
+    """Put the built snapshot in the place of the staged db, and return its meta pages."""
+    host, work, db = context.host(member), context.work_dir(member), restored_db(context, member)
+    snapshot, size = work / "source.db", build_snapshot.built_snapshot(context).size
+    if not host.call(files.check_exists, snapshot):  # an earlier attempt moved it, and may have edited it
+        return host.call(files.read_file, work / META_PAGES)
+    _clear(context, member)
+    _require_space(context, member, 0 if _in_place(context, member) else size)
+    with _restoring(member):
+        meta_pages = host.call(restore.read_meta_pages, snapshot)
+        host.call(files.make_dir, db.parent)
+        if _in_place(context, member):
+            host.call(files.write_durably, work / META_PAGES, meta_pages)
+            host.call(files.rename_durably, snapshot, db)
+        else:
+            host.call(files.copy_head, snapshot, db, host.call(files.read_size, str(snapshot)))
+    return meta_pages
 
 
 def cluster_of(plan: Plan) -> new_cluster.NewCluster:
@@ -99,17 +137,23 @@ def cluster_of(plan: Plan) -> new_cluster.NewCluster:
         ) from err
 
 
-def _write_files(context: Context, member: PlanMember, snapshot: Path | None) -> None:
-    """Create a member's staged directories. Without ``snapshot``, they lack the db."""
+def _write_files(context: Context, member: PlanMember, meta_pages: bytes | None) -> None:
+    """Create a member's WAL and ``.snap`` file. With the snapshot's ``meta_pages``, also restore the staged db."""
     host, plan = context.host(member), context.plan
     cluster = cluster_of(plan)
     wal_dir, snap_dir = (Path(pair.kept) for pair in dir_pairs(member, plan.run, "new"))
-    try:
-        if snapshot is not None:
-            # A built snapshot has no checksum. It is read in full, and compared with the restored db, instead.
-            host.call(restore.write_db, snapshot, snap_dir, cluster, bump=plan.bump, checksum=False)
+    with _restoring(member):
+        if meta_pages is not None:
+            host.call(restore.edit_db, snap_dir / "db", meta_pages, cluster, bump=plan.bump)
+            host.call(files.remove_created, wal_dir)
         host.call(restore.write_snap, snap_dir, cluster, member.tools.version)
         host.call(restore.write_wal, wal_dir, cluster, member.config.name)
+
+
+@contextlib.contextmanager
+def _restoring(member: PlanMember) -> Iterator[None]:
+    try:
+        yield
     except (EtcdFileError, OSError) as err:
         raise RequorumError(
             f"{member.name}: the snapshot could not be restored: {err}",
@@ -123,8 +167,17 @@ def audit_of(journal: Journal) -> Audit:
     return (restored or Restored()).audit
 
 
-def _audit_snapshot(context: Context, member: PlanMember, built: Path) -> Audit:
-    """Check the integrity of the built snapshot, and compare it with the members' dbs.
+def _test(context: Context, member: PlanMember, meta_pages: bytes) -> Restored:
+    """Check the restored db, which no longer changes, and compute its checksum meanwhile."""
+    host, db = context.host(member), restored_db(context, member)
+    revisions = _compare_with_snapshot(context, member, meta_pages)
+    with in_background(lambda: host.call(files.compute_sha256, db)) as digest:
+        audited = _audit(context, member, meta_pages, revisions)
+    return Restored(sha256=digest.result(), audit=audited, snapshot=revisions)
+
+
+def _audit(context: Context, member: PlanMember, meta_pages: bytes, revisions: Revisions) -> Audit:
+    """Check the integrity of the restored db, and compare it with the members' dbs.
 
     The snapshot may have been built from a db on the same host that has already been verified. In that case, its pages
     are compared with the pages of that db rather than checked from scratch.
@@ -133,11 +186,17 @@ def _audit_snapshot(context: Context, member: PlanMember, built: Path) -> Audit:
     explicitly.
     """
     plan, member_dbs = context.plan, build_snapshot.reference_dbs(context)
+    built = restored_db(context, member)
     host = _reader(context, member, built)
-    base_dbs = [db for db in member_dbs if db.host is host and host.call(data_dir.grown_from, str(built), db.path)]
-    with in_background(lambda: None if base_dbs else host.call(build.verify_snapshot, built)) as reading:
+    restored = audit.Db(name="source", host=host, path=str(built), before_restore=revisions)
+    base_dbs = [
+        db for db in member_dbs if db.host is host and host.call(data_dir.grown_from, str(built), db.path, meta_pages)
+    ]
+    with in_background(
+        lambda: None if base_dbs else host.call(build.verify_snapshot, built, revisions.compacted)
+    ) as reading:
         prefetched = next(iter(context.read_ahead), None)  # a resumed run has none
-        audited = audit.audit(audit.Db(name="source", host=host, path=str(built)), member_dbs, base_dbs, prefetched)
+        audited = audit.audit(restored, member_dbs, base_dbs, prefetched)
         reading.result()
     if audited.differ and not plan.named:
         raise Refused(
@@ -168,11 +227,8 @@ def _reader(context: Context, member: PlanMember, *paths: Path) -> Connection:
     return mirror
 
 
-def _require_space(context: Context, member: PlanMember) -> None:
-    needed, directory = (
-        build_snapshot.built_snapshot(context).size + WAL_FILE_BYTES,
-        Path(snap_work_dir_of(member, context.plan.run)),
-    )
+def _require_space(context: Context, member: PlanMember, db_bytes: int) -> None:
+    needed, directory = db_bytes + WAL_FILE_BYTES, Path(snap_work_dir_of(member, context.plan.run))
     free = context.host(member).call(files.measure_free_space, directory)
     if free < needed:
         raise RequorumError(
@@ -187,23 +243,24 @@ def restored_db(context: Context, member: PlanMember) -> Path:
     return Path(dir_pairs(member, context.plan.run, "new")[1].kept) / "db"
 
 
-def _verify_restored_db(context: Context, member: PlanMember) -> str:
-    """Return the SHA-256 of the restored db. Raises RequorumError if its contents differ from the snapshot."""
-    host, db = context.host(member), restored_db(context, member)
-    snapshot = str(context.work_dir(member) / "source.db")
+def _compare_with_snapshot(context: Context, member: PlanMember, meta_pages: bytes) -> Revisions:
+    """Return the snapshot's revisions. Raises RequorumError if the restored db has other contents than the snapshot."""
+    db, bump = restored_db(context, member), context.plan.bump
+    snapshot = db if _in_place(context, member) else context.work_dir(member) / "source.db"
+    reader = _reader(context, member, db, snapshot)
     try:
-        with in_background(lambda: host.call(files.compute_sha256, db)) as digest:
-            reader = _reader(context, member, db, Path(snapshot))
-            fault = reader.call(data_dir.fault_of_restored, str(db), snapshot, bump=context.plan.bump)
-            sha256 = digest.result()
+        facts = reader.call(data_dir.facts_before_restore, str(db), meta_pages)
+        fault = reader.call(data_dir.fault_of_restored, str(db), str(snapshot), bump=bump, meta_pages=meta_pages)
     except EtcdFileError as err:
         raise RequorumError(f"{member.name}: the restored db cannot be read: {err}") from err
+    if facts.damage:  # such as a bad meta page, which the restore has replaced
+        raise RequorumError(f"{member.name}: the newly built snapshot is damaged: {facts.damage[0].detail}")
     if fault:
         raise RequorumError(
             f"{member.name}: the restored db does not match the snapshot: {fault}",
             hint="the host's disk or memory may be failing; resume the run to retry the restore",
         )
-    return sha256
+    return Revisions.of(facts)
 
 
 def chown_and_sync(context: Context, member: PlanMember) -> None:
