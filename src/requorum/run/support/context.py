@@ -44,6 +44,7 @@ class Context:
     - ``hold_fence``: the name of the fence that a rollback leaves on etcd instead of starting it.
     - ``snapshot_tasks``: the snapshot being saved in the background, if any.
     - ``read_ahead``: the data read from the members' dbs while the source was being built.
+    - ``sent_ahead``: the checksum of a db that every other member has received, with the number of relayed copies.
     - ``copies``: local copies of files from hosts without Python (:mod:`requorum.run.support.mirrors`).
     - ``blocked_since``: when each etcd thread was first seen blocked on disk I/O.
     - ``check_resurvey``: raises RequorumError to reject the survey and the updated plan that follow fencing.
@@ -64,6 +65,7 @@ class Context:
     hold_fence: str = ""
     snapshot_tasks: list[Task[None]] = field(default_factory=list)
     read_ahead: list[PrecomputedDigests] = field(default_factory=list)
+    sent_ahead: dict[str, int] = field(default_factory=dict)
     copies: Copies = field(default_factory=Copies)
     blocked_since: dict[str, float] = field(default_factory=dict)
     check_resurvey: Callable[[Survey, Plan], None] | None = None

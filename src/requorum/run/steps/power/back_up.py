@@ -10,8 +10,7 @@ from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.shutdown import SNAPSHOTS_KEPT
 from requorum.proof import prove
 from requorum.run.steps.common import begin_snapshot
-from requorum.run.steps.restore import distribute
-from requorum.run.support import power
+from requorum.run.support import power, sending
 from requorum.run.support.context import Context
 from requorum.run.support.manual_commands import etcdctl_argv, work_path
 from requorum.run.support.power import Outcome
@@ -51,7 +50,7 @@ def _save_and_distribute(context: Context) -> Outcome:
             f"the snapshot from {owner.name} is damaged", hint=f"run `requorum inspect {quote(path)}` for details"
         )
     copies = [(member, str(context.work_dir(member) / NAME)) for member in context.members]
-    distribute.send(
+    sending.send(
         context, owner, str(path), [copy for copy in copies if copy[0] != owner], host.call(files.compute_sha256, path)
     )
     result = Outcome(

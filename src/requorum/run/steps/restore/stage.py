@@ -4,7 +4,7 @@ The snapshot is restored only once, and in place, on the host that built it. The
 compared with the snapshot and with the members' dbs.
 
 A new WAL and ``.snap`` file depend only on the membership. The other members therefore create only these, and receive
-the restored db afterward. All members get an identical db, with half the disk writes and space that copying and
+the restored db meanwhile. All members get an identical db, with half the disk writes and space that copying and
 restoring the snapshot on each host would take.
 """
 
@@ -22,9 +22,10 @@ from requorum.hosts.system import files, mounts
 from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan, PlanMember, dir_pairs, snap_work_dir_of, stored_trees, work_dir_of
+from requorum.run.state import lock
 from requorum.run.state.journal import Journal
 from requorum.run.steps.restore import build_snapshot
-from requorum.run.support import manual_restore, mirrors
+from requorum.run.support import manual_restore, mirrors, sending
 from requorum.run.support.context import Context
 from requorum.run.support.disk_probe import WAL_FILE_BYTES
 from requorum.run.support.step_type import StepType
@@ -113,6 +114,8 @@ def _take_snapshot(context: Context, member: PlanMember) -> bytes:
     if not host.call(files.check_exists, snapshot):  # an earlier attempt moved it, and may have edited it
         return host.call(files.read_file, work / META_PAGES)
     _clear(context, member)
+    for path in (incoming := incoming_db(context, member), files.partial_path(incoming)):  # from a lost build host
+        host.call(files.remove_created, path)
     _require_space(context, member, 0 if _in_place(context, member) else size)
     with _restoring(member):
         meta_pages = host.call(restore.read_meta_pages, snapshot)
@@ -168,12 +171,29 @@ def audit_of(journal: Journal) -> Audit:
 
 
 def _test(context: Context, member: PlanMember, meta_pages: bytes) -> Restored:
-    """Check the restored db, which no longer changes, and compute its checksum meanwhile."""
-    host, db = context.host(member), restored_db(context, member)
+    """Check the restored db, which no longer changes, and send it to the other members meanwhile."""
     revisions = _compare_with_snapshot(context, member, meta_pages)
-    with in_background(lambda: host.call(files.compute_sha256, db)) as digest:
+    with in_background(lambda: _send_ahead(context, member)) as digest:
         audited = _audit(context, member, meta_pages, revisions)
     return Restored(sha256=digest.result(), audit=audited, snapshot=revisions)
+
+
+def _send_ahead(context: Context, builder: PlanMember) -> str:
+    """Try to copy the restored db to the other members' work directories, and return its SHA-256."""
+    db = restored_db(context, builder)
+    sha256 = context.host(builder).call(files.compute_sha256, db)
+    others = [member for member in context.plan.started if member.name != builder.name]
+    context.sent_ahead.clear()
+    # Another host's failure must not be blamed on this one. The next step continues the transfer, and reports it.
+    with contextlib.suppress(RequorumError, OSError):
+        for member in others:
+            lock.check(context.host(member), member, context.plan.run)
+            context.host(member).call(files.remove_created, incoming_db(context, member))
+            _require_space(context, member, build_snapshot.built_snapshot(context).size)
+        context.check_interrupt()
+        targets = [(member, str(incoming_db(context, member))) for member in others]
+        context.sent_ahead[sha256] = sending.send(context, builder, str(db), targets, sha256)
+    return sha256
 
 
 def _audit(context: Context, member: PlanMember, meta_pages: bytes, revisions: Revisions) -> Audit:
@@ -229,7 +249,11 @@ def _reader(context: Context, member: PlanMember, *paths: Path) -> Connection:
 
 def _require_space(context: Context, member: PlanMember, db_bytes: int) -> None:
     needed, directory = db_bytes + WAL_FILE_BYTES, Path(snap_work_dir_of(member, context.plan.run))
-    free = context.host(member).call(files.measure_free_space, directory)
+    host, incoming = context.host(member), incoming_db(context, member)
+    free = host.call(files.measure_free_space, directory)
+    # The db may be arriving already, and must not be counted twice.
+    received = max(host.call(files.read_size_or_zero, path) for path in (files.partial_path(incoming), incoming))
+    needed -= min(received, db_bytes)
     if free < needed:
         raise RequorumError(
             f"{member.name}: not enough disk space for the restored data: {needed} bytes needed, {free} free in "
@@ -241,6 +265,11 @@ def _require_space(context: Context, member: PlanMember, db_bytes: int) -> None:
 def restored_db(context: Context, member: PlanMember) -> Path:
     """Return the path where the restored db is staged until it is installed."""
     return Path(dir_pairs(member, context.plan.run, "new")[1].kept) / "db"
+
+
+def incoming_db(context: Context, member: PlanMember) -> Path:
+    """Return the path at which a member receives the restored db, which may not have passed its tests yet."""
+    return Path(snap_work_dir_of(member, context.plan.run)) / "db.incoming"
 
 
 def _compare_with_snapshot(context: Context, member: PlanMember, meta_pages: bytes) -> Revisions:
