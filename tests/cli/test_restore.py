@@ -73,7 +73,7 @@ def test_writes_after_the_question_are_counted_and_come_back_with_a_rollback(ser
     assert plan["loss_at_most"] == -1
     assert "5 writes" in requorum(*words(live), code=4).err
 
-    child = requorum.stopped_at("done", "lock", 3, *words(live), *live.yes, "-o", "json")
+    child = requorum.stopped_at("done", "ship", 1, *words(live), *live.yes, "-o", "json")
     late, seen = history.write(live, "late", 3), live.revision()
     child.send_signal(signal.SIGCONT)
     report = json.loads(requorum.end(child, code=0).out)
@@ -165,21 +165,47 @@ def test_other_values_under_the_same_keys_are_counted_in_the_preview(serving, re
         live.call("/v3/kv/put", key=b64(key), value=b64("other"))
     plan, report = requorum.json(*words(live), "--dry-run"), restore(requorum, live, code=3)
     assert count(plan) == count(report) == (len(OLD), False)
+    assert "source-differs" in warning_codes(report)
 
 
 @etcd
 @slow
 @pytest.mark.parametrize("way", ["resume", "rollback"])
-@pytest.mark.parametrize("step", ["lock", "fence", "look-again", "ship", "set-aside", "move-in", "start"])
+@pytest.mark.parametrize("step", ["lock", "ship", "fence", "look-again", "set-aside", "move-in", "start"])
 def test_killed_restore_is_resumed_or_rolled_back(serving, requorum, step, way):
     live = serving(3)
     requorum.killed_at("done", step, 1, *words(live), *live.yes)
-    if step not in ("lock", "fence", "look-again"):
+    if step not in ("lock", "ship", "fence"):
         live.saved.unlink()  # as on another machine
     report = requorum.json(way, requorum.run_name(), *live.yes)
     if way == "resume":
         assert count(report) == (5, True)
     assert served_after_rollback(live) == (OLD if way == "resume" else OLD | NEW)
+
+
+@etcd
+@slow
+def test_failures_while_staging_leave_the_cluster_serving(serving, requorum):
+    live = serving(3)
+    original = live.saved.read_bytes()
+    child = requorum.stopped_at("done", "lock", 3, *words(live), *live.yes)
+    live.save_snapshot()
+    child.send_signal(signal.SIGCONT)
+    assert "nothing was stopped" in requorum.end(child, code=4).err
+    live.saved.write_bytes(original)
+
+    resume = "resume", requorum.run_name(), *live.yes
+    requorum.killed_at("done", "restore-beside", 3, *resume)
+    damaged, blocked = live.root.glob("m*/data.requorum/*/db.incoming")
+    damaged.write_bytes(bytes(damaged.stat().st_size))
+    blocked.unlink()
+    blocked.mkdir()
+    assert "stopped neither etcd" in requorum(*resume, code=7).err
+    blocked.rmdir()
+
+    history.write(live, "late", 2)
+    assert count(requorum.json(*resume)) == (7, True)
+    assert history.served(live) == OLD
 
 
 @etcd

@@ -12,6 +12,7 @@ from requorum.hosts.connection import Connections
 from requorum.procedures import recover, shutdown, startup
 from requorum.procedures import replace as replacing
 from requorum.procedures.model import Phase, Plan, Step, StepKind
+from requorum.procedures.outlines import STAGE_EARLY
 from requorum.run.engine import execute, registry, rollback, runbook
 from requorum.run.state import journal
 from requorum.run.steps.restore import copy_aside
@@ -21,7 +22,12 @@ from requorum.run.support.step_type import StepType, nothing_to_undo
 from . import test_plan
 
 KINDS = set(get_args(StepKind))
-OUTLINES = {"start as is": recover.START, "rebuild": recover.REBUILD, "replace member": replacing.REPLACE}
+OUTLINES = {
+    "start as is": recover.START,
+    "rebuild": recover.REBUILD,
+    "replace member": replacing.REPLACE,
+    "restore": STAGE_EARLY,
+}
 
 
 def test_each_step_kind_has_one_complete_type_in_its_own_module() -> None:

@@ -11,7 +11,7 @@ from requorum.history.losses.model import LeasedKeys, LostWrites
 from requorum.messages.reasons import Reason, merged, reasons_of, with_warnings
 from requorum.messages.warning_codes import WarningCode
 from requorum.procedures import outlines
-from requorum.procedures.model import MemberRole, Phase, Plan, PlanKind, Restore
+from requorum.procedures.model import MemberRole, Phase, Plan, PlanKind, Restore, stages_early
 from requorum.verdict.model import Finding, Origin, RolledBackWrites, Source
 
 _CARRIED_OVER: tuple[WarningCode, ...] = (
@@ -197,6 +197,8 @@ def _updated_phases(approved: Plan, plan: Plan) -> tuple[Phase, ...]:
     The approved phases are kept up to and including the re-survey. Later phases are regenerated if the update affects
     their steps.
     """
+    if stages_early(approved):  # the staged data has fixed the source and the members
+        return approved.phases
     if _step_inputs(approved) == _step_inputs(plan):
         return approved.phases
     outline = outlines.START if plan.kind == "start as is" else outlines.REBUILD

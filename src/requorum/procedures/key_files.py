@@ -383,8 +383,7 @@ def _replaced_ca_warnings(hosts: Sequence[HostKeys], chosen: dict[str, list[str]
 
 def add_to(plan: Plan, files: Sequence[KeyFile]) -> Plan:
     """Return a recovery or restore that also puts back ``files``."""
-    outline = outlines.START if plan.kind == "start as is" else outlines.REBUILD
-    return outlines.with_phases(replace(plan, key_files=tuple(files)), outline) if files else plan
+    return outlines.with_phases(replace(plan, key_files=tuple(files)), outlines.outline_for(plan)) if files else plan
 
 
 def without_repaired(survey: Survey, files: Iterable[KeyFile]) -> Survey:

@@ -39,7 +39,7 @@ def goes_back(plan: Plan) -> bool:
 def with_drop(plan: Plan) -> Plan:
     """Record ``--drop-leased-keys`` in a new plan. It also applies if the plan becomes a rebuild after fencing."""
     plan = replace(plan, drop_leased_keys=True)
-    return outlines.with_phases(plan, outlines.REBUILD) if plan.source else plan
+    return outlines.with_phases(plan, outlines.outline_for(plan)) if plan.source else plan
 
 
 def kept_source(plan: Plan, verdict: Verdict) -> Source | None:

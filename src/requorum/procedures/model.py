@@ -34,6 +34,7 @@ StepKind = Literal[
     "build source",
     "restore beside",
     "ship",
+    "compare dbs",
     "drop leased keys",
     "preflight",
     "the operator's word",
@@ -371,6 +372,12 @@ class Plan:
             return self.joins
         members = [member for member in self.members if member.role != "leave fenced"]
         return ",".join(f"{member.config.name}={url}" for member in members for url in member.config.peer_urls)
+
+
+def stages_early(plan: Plan) -> bool:
+    """Return whether a plan builds and stages its data before the fence. A stored plan keeps the order that it has."""
+    kinds = [step.kind for phase in plan.phases for step in phase.steps]
+    return "build source" in kinds and "fence" in kinds[kinds.index("build source") :]
 
 
 def host_of(plan: Plan, step: Step) -> str:

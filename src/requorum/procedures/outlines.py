@@ -1,4 +1,4 @@
-"""Generate a plan's phases from a template, and define the templates for "start as is" and "rebuild".
+"""Generate a plan's phases from a template, and define the templates for recoveries and restores.
 
 The phase order guarantees that no data is moved before the re-survey, the preflight checks and the final confirmation.
 """
@@ -112,17 +112,22 @@ def with_phases(plan: Plan, outline: Outline) -> Plan:
     return replace(plan, phases=tuple(phases))
 
 
-_PREPARE: Outline = [
+_LOCK: Outline = [
     ("lock every member", "lock", all_members),
     ("pin the static pod images so that kubelet does not delete them", "pin images", hosts_with_images),
+]
+
+_STOP: Outline = [
     ("stop the services that write to etcd", "stop services", _hosts_with_services),
     ("stop etcd and fence it so that it cannot restart", "fence", all_members),
     ("put back certificates and keys from the backup", "put back keys", _hosts_with_key_files),
     ("put the new addresses into kubeadm's files", "change address", _hosts_with_old_addresses),
     ("renew the certificates with kubeadm", "renew certificates", _hosts_with_renewals),
-    ("copy etcd binaries to the hosts that lack them", "bring tools", members_needing_binaries),
-    ("re-survey every disk in full and recheck the verdict", "look again", None),
 ]
+
+_BRING_TOOLS: Outline = [("copy etcd binaries to the hosts that lack them", "bring tools", members_needing_binaries)]
+_RESURVEY: Outline = [("re-survey every disk in full and recheck the verdict", "look again", None)]
+_PREPARE: Outline = [*_LOCK, *_STOP, *_BRING_TOOLS, *_RESURVEY]
 
 _VERIFY: Outline = [
     ("verify the cluster", "prove", None),
@@ -152,11 +157,13 @@ START: Outline = [
     ("release the locks", "unlock", all_members),
 ]
 
-REBUILD: Outline = [
-    *_PREPARE,
+_STAGE: Outline = [
     ("build the recovery snapshot and test it in a temporary etcd", "build source", _builder),
     ("stage a new data dir next to each member's old data", "restore beside", _started_members),
     ("copy the restored db to the other members", "ship", _once_if_several_members),
+]
+
+_SWAP: Outline = [
     ("drop the leased keys that would go back to a former holder", "drop leased keys", _once_if_dropping),
     ("run preflight checks", "preflight", _started_members),
     ("get final confirmation (no data has been moved yet)", "the operator's word", None),
@@ -170,3 +177,37 @@ REBUILD: Outline = [
     ("unpin the images", "unpin images", hosts_with_images),
     ("release the locks", "unlock", all_members),
 ]
+
+REBUILD: Outline = [*_PREPARE, *_STAGE, *_SWAP]
+
+STAGE_EARLY: Outline = [
+    *_LOCK,
+    *_BRING_TOOLS,
+    *_STAGE,
+    *_STOP,
+    *_RESURVEY,
+    ("compare the staged db with the members' dbs", "compare dbs", None),
+    *_SWAP,
+]
+
+
+def outline_for(plan: Plan) -> Outline:
+    """Return the template for a new recovery or restore."""
+    if plan.kind == "start as is":
+        return START
+    return STAGE_EARLY if _can_stage_early(plan) else REBUILD
+
+
+def _can_stage_early(plan: Plan) -> bool:
+    """Return whether the plan restores a serving cluster from data that the fence and the re-survey cannot change."""
+    restore, source = plan.restore, plan.source
+    if restore is None or source is None or not restore.serving:
+        return False
+    if any(member.deployment.in_helper for member in plan.members):
+        return False  # the helper that writes to a member's volume takes the place of its pod or container
+    if not (source.from_snapshot and restore.hash):
+        return False  # a member's own db is still changing, and only the hash shows that a snapshot has not changed
+    if source.slices:
+        # An entry of the archive is a fixed target. The way to a revision is searched again, also in the members' WALs.
+        return restore.at is not None and restore.at.index > 0
+    return True

@@ -15,7 +15,7 @@ from requorum.history.losses.model import suffix
 from requorum.history.rewind.route import Route, Users
 from requorum.messages.long_lists import abridged
 from requorum.messages.reasons import Reason, add_warnings
-from requorum.procedures import discarded, gates, key_files, recover
+from requorum.procedures import discarded, gates, key_files, outlines, recover
 from requorum.procedures.model import Plan, Restore
 from requorum.verdict.checks import leftovers, packing
 from requorum.verdict.explain import rolled_back
@@ -167,7 +167,8 @@ def make_plan(
         at=route.rewind if route else None,
         from_other_cluster=from_other_cluster,
     )
-    return add_warnings(_as_restore(plan, restore, source, survey), *warnings)
+    plan = add_warnings(_as_restore(plan, restore, source, survey), *warnings)
+    return outlines.with_phases(plan, outlines.outline_for(plan))
 
 
 def _candidate(snapshot: SnapshotEvidence | None, route: Route | None, highest: int) -> Candidate:

@@ -329,6 +329,9 @@ def _run_etcd(data_dir: Path, build_dir: Path, sockets: str, binaries: Binaries)
             preexec_fn=commands.die_with_parent,
         )
     try:
+        # If memory runs out, the kernel must kill this etcd and not a member that serves on the same host.
+        with contextlib.suppress(OSError):
+            Path(f"/proc/{process.pid}/oom_score_adj").write_text("1000")
         yield process
     finally:
         process.kill()

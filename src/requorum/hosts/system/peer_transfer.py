@@ -1,6 +1,6 @@
 """Transfer a file directly between member hosts, using etcd's peer TLS certificates.
 
-The sender listens on its member's peer address. That port is free because etcd is fenced, and firewalls between members
+The sender listens on its member's peer address. That port is free once etcd is fenced, and firewalls between members
 already allow it. Both sides present their peer certificates, and the receiver also presents a token that it received
 over ssh. Private keys never leave their hosts. If the transfer fails, the caller relays the file through the operator's
 machine.

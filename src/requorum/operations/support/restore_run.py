@@ -1,7 +1,6 @@
 """Confirm a new or resumed restore, and report its result."""
 
 from requorum.errors import Refused
-from requorum.hosts import location
 from requorum.messages.hint import Hint
 from requorum.messages.long_lists import grouped_warnings
 from requorum.messages.reasons import reasons_of
@@ -13,9 +12,8 @@ from requorum.run.engine import hints
 from requorum.run.history.data_extent import Location
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import fence, set_aside
-from requorum.run.support import mirrors
+from requorum.run.steps.restore import build_snapshot
 from requorum.run.support.context import Context
-from requorum.survey.snapshots.candidates import BackupReader
 
 
 def confirm(plan: Plan, operator: Operator) -> None:
@@ -40,11 +38,8 @@ def reconfirm(context: Context, operator: Operator) -> None:
 
 
 def _require_same_snapshot(context: Context, agreed: Restore) -> None:
-    source, journal = context.source, context.journal
-    if source.db_origin == "stored-backup":
-        mirrors.source_reader(context)  # its error names the missing key or store
-    db = BackupReader(files=context.files, in_full=True).read_one(location.Location(source.host, source.db)).sound_db
-    if db is None or db.status is None or db.status.hash != agreed.hash:
+    journal = context.journal
+    if not build_snapshot.is_verified_snapshot(context, agreed):
         raise Refused(
             f"{agreed.snapshot} is missing or has changed since it was verified",
             code="plan-outdated",

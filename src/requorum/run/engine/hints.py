@@ -7,7 +7,7 @@ from requorum.errors import Unreachable
 from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
 from requorum.procedures import skip_host
-from requorum.procedures.model import Plan, Step, host_of
+from requorum.procedures.model import Plan, Step, host_of, stages_early
 from requorum.run.engine import registry, staging
 from requorum.run.hooks import journal as hooks_journal
 from requorum.run.state import journal as journals
@@ -16,6 +16,7 @@ from requorum.run.support.member_api import QuorumLost
 from requorum.shell.shellwords import join, quote, repeated
 
 UNWRITABLE_ERRNOS = (errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.EIO)
+_STOPPING = ("stop services", "fence")
 
 
 def hosts_at_fault(plan: Plan, failures: Sequence[tuple[Step, Exception]]) -> list[str]:
@@ -76,6 +77,8 @@ def describe_changes(journal: Journal) -> str:
         state = "may already have been removed" if "remove member" in begun_kinds else "is still a member"
         return f"no member's data was changed; {journal.plan.lost} {state}"
     steps = [step for phase in journal.plan.phases for step in phase.steps if step.id in journal.begun]
+    if stages_early(journal.plan) and not journal.absent and not any(step.kind in _STOPPING for step in steps):
+        return "no member's data was changed, and this run has stopped neither etcd nor any service"
     if not registry.data_moved(journal):
         data = "no member's data was changed"
     elif journal.plan.kind == "start as is" and not any(step.kind == "join anew" for step in steps):
@@ -125,6 +128,8 @@ def skip_blocker(journal: Journal, hosts: Collection[str]) -> str:
             "the details of the recovery snapshot are recorded only on the host that built the snapshot and on "
             "the machine that started the run"
         )
+    if stages_early(plan) and staging.builds_on(journal, hosts) and not staging.outlives_builder(journal, hosts):
+        return "the restored db has not reached the other members, and a new restore must build it on one of them"
     had_leader = any(step.kind in ("wait for a leader", "promote") and step.id in journal.done for step in begun_steps)
     # The outcome of a promotion may be unknown. Resuming without the new member will determine it.
     had_leader = had_leader or any(step.kind == "promote" and plan.replaced.host in hosts for step in begun_steps)

@@ -43,7 +43,15 @@ from requorum.run.steps.power import (
 )
 from requorum.run.steps.repair import change_address, renew_certificates, update_cluster, update_peer_urls
 from requorum.run.steps.replace import add_learner, promote, rejoin, remove_member
-from requorum.run.steps.restore import build_snapshot, copy_aside, distribute, drop_leased_keys, install, stage
+from requorum.run.steps.restore import (
+    build_snapshot,
+    compare_dbs,
+    copy_aside,
+    distribute,
+    drop_leased_keys,
+    install,
+    stage,
+)
 from requorum.run.support.step_type import StepType
 
 _ALL: tuple[StepType[Any, Any], ...] = (
@@ -60,6 +68,7 @@ _ALL: tuple[StepType[Any, Any], ...] = (
     build_snapshot.STEP,
     stage.STEP,
     distribute.STEP,
+    compare_dbs.STEP,
     drop_leased_keys.STEP,
     preflight.STEP,
     confirm.STEP,

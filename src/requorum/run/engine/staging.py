@@ -6,7 +6,7 @@ Otherwise the remaining disks are surveyed again, and another host builds the sn
 
 from collections.abc import Collection
 
-from requorum.procedures.model import Step
+from requorum.procedures.model import Step, stages_early
 from requorum.run.state.journal import Journal
 from requorum.run.steps.restore import build_snapshot, distribute, stage
 
@@ -28,6 +28,8 @@ def source_is_final(journal: Journal) -> bool:
     A restore has no other source to choose, and its original file may be on the machine that started the run. A
     second salvage may have other inputs, and would then describe data that differs from the built snapshot.
     """
+    if stages_early(journal.plan):  # only the re-survey counts the discarded writes, and checks the bump
+        return journal.decision is not None and not journal.decision.weaker
     if builds_on(journal, journal.left_out):
         return outlives_builder(journal, journal.left_out)
     plan = journal.plan

@@ -5,7 +5,7 @@ from urllib.parse import urlsplit
 
 from requorum.deployments import surroundings
 from requorum.hosts import transfer
-from requorum.procedures.model import PlanMember
+from requorum.procedures.model import PlanMember, stages_early
 from requorum.run.support.context import Context
 
 
@@ -54,4 +54,6 @@ def _peer(context: Context, member: PlanMember) -> transfer.Peer | None:
     host, url = context.host(member), urlsplit(member.config.peer_urls[0] if member.config.peer_urls else "")
     if member.config.peer is None or not url.hostname or host.local or not host.has_python:
         return None
-    return transfer.Peer(host=host, address=url.hostname, port=url.port or 2380, tls=member.config.peer)
+    # Before the fence, the peer port belongs to etcd, even if that is restarting right now.
+    port = 0 if stages_early(context.plan) else url.port or 2380
+    return transfer.Peer(host=host, address=url.hostname, port=port, tls=member.config.peer)

@@ -6,6 +6,8 @@ sockets=$(mktemp -d /tmp/requorum-XXXXXXXX) && cd "$sockets" || exit 1
 trap 'rm -rf -- "$sockets"' EXIT
 "$@" > "$log" 2>&1 &
 etcd=$!
+# If memory runs out, the kernel must kill this etcd and not a member on the same host.
+{ echo 1000 > "/proc/$etcd/oom_score_adj"; } 2>/dev/null
 trap 'kill -KILL "$etcd"; exit 1' TERM HUP
 while kill -0 "$etcd" 2>/dev/null; do
     if [ -S "$socket" ]; then

@@ -8,7 +8,7 @@ from requorum.deployments import kinds
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.errors import RequorumError
 from requorum.hosts.system import processes
-from requorum.procedures.model import Plan, PlanMember
+from requorum.procedures.model import Plan, PlanMember, stages_early
 from requorum.run.steps.common import start
 from requorum.run.support import edits
 from requorum.run.support.context import Context, member_directories
@@ -58,7 +58,11 @@ def was_removed(context: Context, member: PlanMember) -> bool:
 
     etcd may have accepted writes in the meantime. The re-survey finds those, but a snapshot that is built would lack them.
     """
-    if context.data_moved or any(step.kind == "build source" for step in context.begun_steps()):
+    if stages_early(context.plan):  # its snapshot needs no later write, but the count and the bump do
+        too_late = context.journal.decision is not None
+    else:
+        too_late = any(step.kind == "build source" for step in context.begun_steps())
+    if context.data_moved or too_late:
         return False
     try:
         return (

@@ -26,7 +26,7 @@ from requorum.messages.reasons import reasons_of, with_warnings
 from requorum.messages.suggestion import suggest
 from requorum.procedures import discarded, effective_plan, key_files, leased_keys, names, obstacles, restore
 from requorum.procedures.effective_plan import ResurveyResult
-from requorum.procedures.model import Plan
+from requorum.procedures.model import Plan, stages_early
 from requorum.procedures.obstacles import Obstructed
 from requorum.procedures.recover import holding_run, make_plan
 from requorum.procedures.regressions import find_regressions
@@ -168,8 +168,15 @@ def _parked_note(context: Context, verdict: Verdict) -> str:
 
 
 def _keep_builder(context: Context, current: Plan) -> Plan:
-    """Keep the host that has already built the data. A new plan could choose another, which now has more free space."""
+    """Keep the host that has already built the data. A new plan could choose another, which now has more free space.
+
+    Raises RequorumError if the data that was staged before the fence is not what ``current`` would restore.
+    """
     plan = context.plan
+    if stages_early(plan):
+        if _build_inputs(plan) != _build_inputs(current):
+            raise RequorumError("its source no longer gives the data that was staged before the fence")
+        return replace(current, source_on=plan.source_on)
     if not build_snapshot.STEP.result_in(context.journal, plan.source_on):
         return current
     if _build_inputs(plan) != _build_inputs(current) or plan.member(plan.source_on).role == "left out":

@@ -5,22 +5,26 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.errors import RequorumError
+from requorum.errors import Refused, RequorumError
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.wal import waldir
 from requorum.evidence.identity import TEMPORARY_MEMBER_NAME
 from requorum.evidence.model import WalSlice
 from requorum.hosts import transfer
+from requorum.hosts.location import Location
 from requorum.hosts.parallel import in_background
 from requorum.hosts.system import files
-from requorum.procedures.model import Plan, PlanMember, work_dir_of
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
+from requorum.procedures.model import Plan, PlanMember, Restore, stages_early, work_dir_of
 from requorum.run.support import manual_restore, mirrors, rewind
 from requorum.run.support.context import Context, require_fenced
 from requorum.run.support.disk_probe import min_free_space
 from requorum.run.support.step_type import StepType
 from requorum.shell.shellwords import Line, comment, line
 from requorum.survey.compare import merge
+from requorum.survey.snapshots.candidates import BackupReader
 from requorum.workbench import audit, build, remote, stages
 from requorum.workbench.build import BuiltSnapshot, Recipe, WalPart
 from requorum.workbench.recipes import recipe_of
@@ -100,6 +104,7 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
     work = context.work_dir(member)
     if source.member:
         require_fenced(context, context.plan.member(source.member))
+    _require_same_snapshot(context)
     connection = mirrors.source_reader(context)
     on_other_host = connection.name != host.name and not (connection.local and host.local)
     size = connection.call(files.read_size, source.db) if source.db else 0
@@ -123,8 +128,39 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
         finally:
             host.call(files.remove_created, copied_db)
             host.call(files.remove_created, work / SLICES_DIRECTORY)
+    _require_same_snapshot(context)
     context.read_ahead[:] = filter(None, [reading.result()])
     return BuiltSource(path=snapshot.path, revision=snapshot.revision, size=snapshot.size)
+
+
+def is_verified_snapshot(context: Context, agreed: Restore) -> bool:
+    """Return whether the snapshot of a restore still has the contents that were verified for the plan."""
+    source = context.source
+    if source.db_origin == "stored-backup":
+        mirrors.source_reader(context)  # its error names the missing key or store
+    db = BackupReader(files=context.files, in_full=True).read_one(Location(source.host, source.db)).sound_db
+    return db is not None and db.status is not None and db.status.hash == agreed.hash
+
+
+def _require_same_snapshot(context: Context) -> None:
+    """Raise Refused if a build before the fence has another file than the verified one.
+
+    The re-survey is too late for this: the right file could be back by then, with the wrong data staged.
+    """
+    plan = context.plan
+    if plan.restore and stages_early(plan) and not is_verified_snapshot(context, plan.restore):
+        raise Refused(
+            f"{plan.restore.snapshot} is missing or has changed since it was verified",
+            code="plan-outdated",
+            changed="nothing was stopped, and no member's data was changed",
+            hint=Hint(
+                "put the snapshot at that path and run ",
+                suggest("resume", plan.run).blocked(),
+                ", or run ",
+                suggest("rollback", plan.run),
+                " to release the locks",
+            ),
+        )
 
 
 def _build_to_revision(context: Context, member: PlanMember, recipe: Recipe) -> BuiltSnapshot:

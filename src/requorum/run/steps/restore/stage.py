@@ -21,13 +21,21 @@ from requorum.hosts.parallel import in_background
 from requorum.hosts.system import files, mounts
 from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
-from requorum.procedures.model import Plan, PlanMember, dir_pairs, snap_work_dir_of, stored_trees, work_dir_of
+from requorum.procedures.model import (
+    Plan,
+    PlanMember,
+    dir_pairs,
+    snap_work_dir_of,
+    stages_early,
+    stored_trees,
+    work_dir_of,
+)
 from requorum.run.state import lock
 from requorum.run.state.journal import Journal
 from requorum.run.steps.restore import build_snapshot
 from requorum.run.support import manual_restore, mirrors, sending
 from requorum.run.support.context import Context
-from requorum.run.support.disk_probe import WAL_FILE_BYTES
+from requorum.run.support.disk_probe import START_BYTES, WAL_FILE_BYTES
 from requorum.run.support.step_type import StepType
 from requorum.shell.shellwords import Line, comment, quote
 from requorum.survey.readers import data_dir
@@ -165,7 +173,9 @@ def _restoring(member: PlanMember) -> Iterator[None]:
 
 
 def audit_of(journal: Journal) -> Audit:
-    """Return the result of comparing the built snapshot with the members' dbs. It is empty until staging completes."""
+    """Return the result of comparing the built snapshot with the members' dbs. It is empty until that is done."""
+    if compared := journal.result("compare dbs", "", Audit):
+        return compared
     restored = STEP.result_in(journal, journal.plan.source_on)
     return (restored or Restored()).audit
 
@@ -203,7 +213,7 @@ def _audit(context: Context, member: PlanMember, meta_pages: bytes, revisions: R
     are compared with the pages of that db rather than checked from scratch.
 
     Raises Refused if a db has key-value records that the snapshot lacks, unless the operator chose the recovery source
-    explicitly.
+    explicitly. Before the fence, there is no db to compare with yet.
     """
     plan, member_dbs = context.plan, build_snapshot.reference_dbs(context)
     built = restored_db(context, member)
@@ -249,6 +259,8 @@ def _reader(context: Context, member: PlanMember, *paths: Path) -> Connection:
 
 def _require_space(context: Context, member: PlanMember, db_bytes: int) -> None:
     needed, directory = db_bytes + WAL_FILE_BYTES, Path(snap_work_dir_of(member, context.plan.run))
+    if stages_early(context.plan):  # etcd is still writing to this disk
+        needed += START_BYTES
     host, incoming = context.host(member), incoming_db(context, member)
     free = host.call(files.measure_free_space, directory)
     # The db may be arriving already, and must not be counted twice.

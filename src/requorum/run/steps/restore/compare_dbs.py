@@ -1,0 +1,38 @@
+"""Compare a db that was staged before the fence with the members' dbs, now that those no longer change."""
+
+from requorum.errors import RequorumError
+from requorum.procedures.model import Plan
+from requorum.run.steps.restore import build_snapshot, stage
+from requorum.run.support import mirrors
+from requorum.run.support.context import Context
+from requorum.run.support.step_type import StepType
+from requorum.shell.shellwords import Line, comment
+from requorum.workbench import audit
+from requorum.workbench.audit import Audit
+
+
+def runbook_lines(_plan: Plan, _: None) -> tuple[Line, ...]:
+    return (comment("compare the records of the staged db with each member's db; etcd has no tool for this step"),)
+
+
+def do(context: Context, _: None) -> Audit:
+    """Return the result of the comparison. The operator chose the snapshot, so a difference becomes a warning."""
+    plan = context.plan
+    staged = stage.STEP.result_in(context.journal, plan.source_on)
+    if staged is None or staged.snapshot is None:
+        raise RequorumError(f"the journal has no record of the data restored on {plan.source_on}")
+    # Every member has the same bytes by now. The build host may be lost, but otherwise has them in its cache.
+    member = min(plan.started, key=lambda member: (member.host in plan.without_python, member.name != plan.source_on))
+    path = str(stage.restored_db(context, member))
+    host = mirrors.reader(context, member.host, files=[path])
+    restored = audit.Db(name="source", host=host, path=path, before_restore=staged.snapshot)
+    return audit.audit(restored, build_snapshot.reference_dbs(context))
+
+
+STEP = StepType(
+    kind="compare dbs",
+    description="compares a db that was staged before the fence with the dbs of the fenced members",
+    runbook_lines=runbook_lines,
+    do=do,
+    result=Audit,
+)
