@@ -183,6 +183,50 @@ def bench_lab(sizes: str, rounds: int, hosts: str, kubeadm: bool, output: str) -
         sys.exit(1)
 
 
+@bench.command("restore")
+@click.option("--mb", type=click.IntRange(1), default=1000, show_default=True, help="Size of the db in MB.")
+@click.option("--rounds", type=click.IntRange(1, 9), default=3, show_default=True, help="Number of runs per method.")
+@click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", show_default=True)
+def bench_restore(mb: int, rounds: int, output: str) -> None:
+    """Time the outage of a restore on a serving cluster, against the lower bound that `bench lab` uses."""
+    restores, floors = [], []
+    try:
+        lab = Lab.up(f"bench{os.getpid() % 10000}", quota=max(4 * mb << 20, QUOTA))
+        try:
+            _fill(lab, mb)
+            for _ in range(rounds):
+                with tempfile.TemporaryDirectory(prefix="requorum-bench-") as directory:
+                    work = Path(directory)
+                    restores.append(_time_restore(lab, work))
+                    _remove_set_aside(lab)
+                    # On a serving cluster, the script would wait for a leadership transfer, and be no lower bound.
+                    _break_cluster(lab, work, mb)
+                    floors.append(_time_floor(lab, work, mb))
+                    lab.wait_healthy(120)
+                    _remove_set_aside(lab)
+        finally:
+            lab.down()
+    except LabError as err:
+        raise click.ClickException(str(err)) from err
+    fastest_start = min(timing.phases["start"] for timing in floors)
+    times = {"downtime": restores, "floor": [_without_stall(timing, fastest_start) for timing in floors]}
+    report: dict[str, Any] = {"db_mb": mb, "phases": {}}
+    for method, timings in times.items():
+        totals = [round(timing.total, 2) for timing in timings]
+        report[f"{method}_seconds"] = round(statistics.median(totals), 2)
+        report[f"{method}_range"] = [min(totals), max(totals)]
+        report["phases"][method] = _median_phases(timings)
+    report["downtime_ratio"] = round(report["downtime_seconds"] / report["floor_seconds"], 3)
+    if output == "json":
+        click.echo(json.dumps(report, indent=1))
+        return
+    click.echo(
+        f"{mb} MB: downtime {report['downtime_seconds']:.1f} s, floor {report['floor_seconds']:.1f} s "
+        f"(ratio {report['downtime_ratio']:.2f})"
+    )
+    _show_phases(report)
+
+
 @bench.command("shutdown")
 @click.option("--mb", default=200, show_default=True, help="Size of the db in MB.")
 @click.option("--rounds", type=click.IntRange(1, 9), default=3, show_default=True, help="Number of runs per method.")
@@ -223,6 +267,10 @@ def _show(run: dict[str, Any]) -> None:
         f"{run['db_mb']} MB: by hand {run['by_hand_seconds']:.1f} s, requorum {run['requorum_seconds']:.1f} s "
         f"(ratio {run['ratio']:.2f}), floor {run['floor_seconds']:.1f} s (ratio {run['floor_ratio']:.2f})"
     )
+    _show_phases(run)
+
+
+def _show_phases(run: dict[str, Any]) -> None:
     for method, phases in run["phases"].items():
         click.echo(f"  {method}: " + ", ".join(f"{name} {seconds:.1f}" for name, seconds in phases.items()))
 
@@ -243,13 +291,7 @@ def _measure_size(lab: Lab, megabytes: int, rounds: int, work: Path) -> dict[str
     fastest_start = min(timing.phases["start"] for timing in (*times["floor"], *times["by hand"]))
     times["floor"] = [_without_stall(timing, fastest_start) for timing in times["floor"]]
     medians = {method: statistics.median(timing.total for timing in timings) for method, timings in times.items()}
-    phases = {
-        method: {
-            name: round(statistics.median(timing.phases.get(name, 0.0) for timing in timings), 2)
-            for name in timings[0].phases
-        }
-        for method, timings in times.items()
-    }
+    phases = {method: _median_phases(timings) for method, timings in times.items()}
     return {
         "db_mb": megabytes,
         "by_hand_seconds": round(medians["by hand"], 2),
@@ -259,6 +301,13 @@ def _measure_size(lab: Lab, megabytes: int, rounds: int, work: Path) -> dict[str
         "floor_ratio": round(medians["requorum"] / medians["floor"], 3),
         "phases": phases,
         "odd": [] if lab.options.kubeadm or len(lab.hosts) != 3 else _find_outliers(phases["by hand"], megabytes),
+    }
+
+
+def _median_phases(timings: list[Timing]) -> dict[str, float]:
+    return {
+        name: round(statistics.median(timing.phases.get(name, 0.0) for timing in timings), 2)
+        for name in timings[0].phases
     }
 
 
@@ -372,6 +421,28 @@ def _time_script(lab: Lab, work: Path, megabytes: int, *, parallel: bool) -> Tim
 
 
 def _time_requorum(lab: Lab, work: Path, _: int) -> Timing:
+    phases = _run_requorum(lab, work, "recover")
+    return Timing(total=sum(seconds for name, seconds in phases.items() if name not in UNTIMED_STEPS), phases=phases)
+
+
+def _time_restore(lab: Lab, work: Path) -> Timing:
+    """Restore a new snapshot of the serving cluster. The total runs from the first stop until the services are back."""
+    host, path = lab.hosts[0], "/var/lib/bench.db"
+    endpoint = f"--endpoints=https://{host.address}:{MAIN.client_port}"
+    save = f"etcdctl {endpoint} {manual_procedure.SYSTEMD_COMMANDS.tls} snapshot save {path}"
+    ssh = ["ssh", "-F", str(lab.ssh_config), "-o", "BatchMode=yes", host.name, save]
+    result = lab.operator(ssh, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+    if result.returncode:
+        raise LabError(f"the snapshot could not be saved: {result.stderr[-600:]}")
+    lab.etcdctl("put", "/bench/later", "discarded")
+    phases = _run_requorum(lab, work, "restore", f"{host.name}:{path}", codes=(0, 3))
+    names = list(phases)
+    outage = names[names.index("stop services") : names.index("start services") + 1]
+    return Timing(total=sum(phases[name] for name in outage), phases=phases)
+
+
+def _run_requorum(lab: Lab, work: Path, *words: str, codes: tuple[int, ...] = (0,)) -> dict[str, float]:
+    """Run a recovery or a restore, and return the seconds that each kind of step took."""
     state = work / "state"
     shutil.rmtree(state, ignore_errors=True)
     command = [sys.executable, "-m", "requorum.cli.main"]
@@ -383,17 +454,15 @@ def _time_requorum(lab: Lab, work: Path, _: int) -> Timing:
     name = json.loads(survey.stdout)["verdict"]["cluster"]
     started = time.time()
     result = lab.operator(
-        [*command, "recover", "-i", inventory, "--yes", "--confirm", name, "-o", "json"],
+        [*command, *words, "-i", inventory, "--yes", "--confirm", name, "-o", "json"],
         capture_output=True,
         text=True,
         env=env,
         timeout=TIMEOUT_SECONDS,
     )
-    if result.returncode:
-        raise LabError(f"`requorum recover` exited with code {result.returncode}: {result.stderr[-800:]}")
-    phases = _phases(state, started, time.time())
-    total = sum(seconds for name, seconds in phases.items() if name not in UNTIMED_STEPS)
-    return Timing(total=total, phases=phases)
+    if result.returncode not in codes:
+        raise LabError(f"`requorum {words[0]}` exited with code {result.returncode}: {result.stderr[-800:]}")
+    return _phases(state, started, time.time())
 
 
 def _phases(state: Path, started: float, ended: float) -> dict[str, float]:
