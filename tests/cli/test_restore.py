@@ -109,6 +109,20 @@ def test_set_aside_data_is_no_problem_afterward(serving, requorum, request, curr
 
 @etcd
 @slow
+@pytest.mark.parametrize("version", ["", *(pytest.param(it, marks=versions) for it in ("3.4.23", "3.6.16", "3.7.3"))])
+def test_first_election_does_not_wait_for_the_timeout(serving, requorum, etcd_dir, version):
+    live = serving(2, etcds.directory_for(version) if version else etcd_dir)  # two members skip no ticks
+    history.stop(live)
+    for member in live.members:
+        lines = [line for line in member.config.read_text().splitlines() if not line.startswith("election-timeout")]
+        member.config.write_text("\n".join([*lines, "election-timeout: 50000\n"]))
+    report = restore(requorum, live, code=(0, 3))
+    assert [(row["leader"], row["term"]) for row in report["proof"]["rows"]] == [(False, 2), (True, 2)]
+    assert "[term 1] received MsgTimeoutNow" in (live.members[1].directory / "etcd.log").read_text()
+
+
+@etcd
+@slow
 def test_revision_rises_with_every_restore(serving, requorum, tmp_path):
     live = serving()
     live.save_snapshot_as(latest := tmp_path / "latest.db")

@@ -200,8 +200,25 @@ class _UnixConnection(http.client.HTTPConnection):
         self.sock.connect(self._path)
 
 
-def _get(url: str, path: str, ca: str, cert: str, key: str) -> str:
-    """Send a GET request to a member and return the response body. Raises OSError, ValueError or HTTPException."""
+def ask_peer(url: str, path: str, tls: Sequence[str], headers: dict[str, str], body: bytes = b"") -> bool:
+    """Send a request to a peer URL, as a POST if it has a body. ``tls`` has the paths of the CA, certificate and key.
+
+    Return False if etcd does not serve its peers yet. Raises OSError if the request fails for another reason.
+    """
+    try:
+        with contextlib.closing(_connection(url, *tls)) as connection:
+            connection.request("POST" if body else "GET", path, body=body or None, headers=headers)
+            status = connection.getresponse().status
+    except (ConnectionRefusedError, socket.timeout):
+        return False
+    except (ValueError, http.client.HTTPException) as err:
+        raise OSError(errno.EPROTO, f"{url}{path}: {type(err).__name__}") from err
+    if status not in (200, 204):
+        raise OSError(errno.EPROTO, f"{url}{path}: status {status}")
+    return True
+
+
+def _connection(url: str, ca: str, cert: str, key: str) -> http.client.HTTPConnection:
     parts = urlsplit(url)
     connection: http.client.HTTPConnection
     if parts.scheme == "unix":
@@ -221,8 +238,13 @@ def _get(url: str, path: str, ca: str, cert: str, key: str) -> str:
         )
     else:
         connection = http.client.HTTPConnection(parts.hostname or "", parts.port or 2379, timeout=RESPONSE_SECONDS)
-    with contextlib.closing(connection):
-        connection.request("GET", path, headers={"Host": parts.netloc or "localhost"})
+    return connection
+
+
+def _get(url: str, path: str, ca: str, cert: str, key: str) -> str:
+    """Send a GET request to a member and return the response body. Raises OSError, ValueError or HTTPException."""
+    with contextlib.closing(_connection(url, ca, cert, key)) as connection:
+        connection.request("GET", path, headers={"Host": urlsplit(url).netloc or "localhost"})
         response = connection.getresponse()
         if response.status not in (200, 503):  # an unhealthy member responds with 503
             raise http.client.HTTPException(f"status {response.status}")

@@ -1,4 +1,4 @@
-"""Substitute for ``http.client`` that sends a single request without a body. It uses HTTP/1.0 to avoid chunking."""
+"""Substitute for ``http.client`` that sends a single request. It uses HTTP/1.0 to avoid chunking."""
 
 from __future__ import annotations
 
@@ -45,14 +45,18 @@ class HTTPConnection:
         """Open the socket."""
         self.sock = socket.create_connection((self.host, self.port), self.timeout)
 
-    def request(self, method: str, path: str, *, headers: Mapping[str, str] | None = None) -> None:
+    def request(
+        self, method: str, path: str, *, body: bytes | None = None, headers: Mapping[str, str] | None = None
+    ) -> None:
         """Send a request."""
         self.connect()
         assert self.sock is not None
         host = f"[{self.host}]" if ":" in self.host else self.host
         fields = {"Host": f"{host}:{self.port}", **(headers or {})}
+        if body:
+            fields["Content-Length"] = str(len(body))
         lines = [f"{method} {path or '/'} HTTP/1.0", *(f"{name}: {value}" for name, value in fields.items())]
-        self.sock.sendall("\r\n".join([*lines, "", ""]).encode())
+        self.sock.sendall("\r\n".join([*lines, "", ""]).encode() + (body or b""))
 
     def getresponse(self) -> HTTPResponse:
         """Read the status line and headers, and return the response."""

@@ -10,7 +10,7 @@ from requorum.procedures.recover import seen_revision_warning
 from requorum.proof import kubernetes, limited, prove
 from requorum.proof.prove import Proof
 from requorum.run.steps.restore import drop_leased_keys
-from requorum.run.support import member_api, nospace
+from requorum.run.support import first_election, member_api, nospace
 from requorum.run.support.context import Context
 from requorum.run.support.manual_commands import etcdctl_argv
 from requorum.run.support.step_type import StepType
@@ -75,9 +75,10 @@ def do(context: Context, _: None) -> Proof:
     own_writes = drop_leased_keys.dropped_in(context.journal).revisions
     min_revision = context.min_revision + own_writes
     try:
-        proof = prove.verify_cluster(
-            context.clients(), min_revision, context.down_reason, quiet=quiet, joining_later=rejoining
-        )
+        with first_election.hastened(context):
+            proof = prove.verify_cluster(
+                context.clients(), min_revision, context.down_reason, quiet=quiet, joining_later=rejoining
+            )
     except Denied as err:
         if context.plan.kind == "replace member":
             raise
