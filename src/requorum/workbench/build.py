@@ -144,10 +144,7 @@ def apply_segment(segment: Path, last: int, build_dir: Path, cluster: NewCluster
         files.remove_created(member / "wal")
         for snap in member.glob("snap/*.snap"):
             snap.unlink()
-        with bbolt.Bolt(str(member / "snap/db")) as bolt:
-            writes = new_cluster.db_writes(bolt, cluster, 0)
-        for offset, pages in writes:
-            files.write_at(member / "snap/db", offset, pages)
+        restore.edit_db(member / "snap/db", restore.read_meta_pages(member / "snap/db"), cluster, bump=0)
         restore.write_snap(member / "snap", cluster, binaries.version)
     files.make_dir(member / "wal")
     os.replace(segment, member / "wal" / writing.FIRST_SEGMENT)
