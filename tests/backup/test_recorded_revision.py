@@ -121,5 +121,6 @@ def test_a_range_is_restored_after_an_earlier_bump(start, monkeypatch):
             plan = restore.plan_restore(access, "latest").plan
             assert plan.least_revision == revision - 1 + plan.bump
             assert plan.start_over == "requorum restore latest"
-            restore.restore(access, "latest", Operator(yes=True, confirm=plan.cluster))
+            report = restore.restore(access, "latest", Operator(yes=True, confirm=plan.cluster))
+        assert report.restore.at.revision == revision
         assert site.served() == site.keys()

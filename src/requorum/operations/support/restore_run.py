@@ -1,5 +1,7 @@
 """Confirm a new or resumed restore, and report its result."""
 
+from dataclasses import replace
+
 from requorum.errors import Refused
 from requorum.messages.hint import Hint
 from requorum.messages.long_lists import grouped_warnings
@@ -59,6 +61,7 @@ def result(journal: Journal) -> RestoreResult | None:
         if (moved := set_aside.STEP.result_in(journal, member.name)) and moved.files
         for path, _ in stored_trees(member, plan.run, "old")
     )
-    return RestoreResult(
-        snapshot=plan.restore.snapshot, discarded=plan.restore.discarded, set_aside=locations, at=plan.restore.at
-    )
+    at, built = plan.restore.at, build_snapshot.STEP.result_in(journal, plan.source_on)
+    if at and at.index and built:  # the plan may have had only an upper bound
+        at = replace(at, revision=built.revision, reaches=built.revision)
+    return RestoreResult(snapshot=plan.restore.snapshot, discarded=plan.restore.discarded, set_aside=locations, at=at)
