@@ -210,7 +210,8 @@ def reference_dbs(context: Context) -> list[audit.Db]:
         path = datadir.layout_of(member.place.data_dir, member.place.wal_dir).db
         return audit.Db(name=member.name, host=mirrors.reader(context, member.host, files=[path]), path=path)
 
-    return [db_of(member) for member in (*plan.members, *plan.only_read) if member.name in names]
+    witnesses = [member for member in (*plan.members, *plan.only_read) if member.name in names]
+    return [db_of(member) for member in witnesses if member.host not in context.journal.left_out]
 
 
 def built_snapshot(context: Context) -> BuiltSource:
