@@ -224,6 +224,21 @@ def test_failures_while_staging_leave_the_cluster_serving(serving, requorum):
 
 @etcd
 @slow
+def test_nothing_is_stopped_if_the_snapshot_or_a_staged_db_has_changed(serving, requorum):
+    live = serving(3)
+    original = live.saved.read_bytes()
+    child = requorum.stopped_at("done", "ship", 1, *words(live), *live.yes)
+    live.save_snapshot()
+    child.send_signal(signal.SIGCONT)
+    assert "nothing was stopped" in requorum.end(child, code=4).err
+    live.saved.write_bytes(original)
+    max(live.root.glob("m*/data.requorum/*/new/member/snap/db")).unlink()
+    assert "the staged db" in requorum("resume", requorum.run_name(), *live.yes, code=4).err
+    assert history.served(live) == OLD | NEW
+
+
+@etcd
+@slow
 def test_replaced_snapshot_is_never_restored(serving, requorum):
     live = serving()
     requorum.killed_at("done", "lock", 1, *words(live), *live.yes)

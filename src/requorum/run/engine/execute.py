@@ -66,7 +66,8 @@ def execute(context: Context, progress: Progress, until: str = "") -> Proof | No
             raise interrupted_error(journal)
         progress.phase(number, len(context.plan.phases), phase.title)
         with _interruptible(context):
-            failures = _keep_stopped(context, phase) or _run_phase(context, steps, progress)
+            failures = _check_before_outage(context, steps[0]) or _keep_stopped(context, phase)
+            failures = failures or _run_phase(context, steps, progress)
         if failures and context.interrupted():
             raise interrupted_error(journal)
         if failures:
@@ -187,6 +188,15 @@ def _run_phase(context: Context, steps: list[Step], progress: Progress) -> list[
     finally:
         aborted.set()  # after a second Ctrl-C, no waiting step may start
     return failures
+
+
+def _check_before_outage(context: Context, step: Step) -> list[tuple[Step, Exception]]:
+    if step.kind in staging.STOPPING and staging.is_before_outage(context.journal):
+        try:
+            _retry_on_disconnect(context, partial(staging.require_ready_for_outage, context))
+        except (RequorumError, OSError) as err:
+            return [(step, err)]
+    return []
 
 
 def _keep_stopped(context: Context, phase: Phase) -> list[tuple[Step, Exception]]:

@@ -16,7 +16,6 @@ from requorum.run.support.member_api import QuorumLost
 from requorum.shell.shellwords import join, quote, repeated
 
 UNWRITABLE_ERRNOS = (errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.EIO)
-_STOPPING = ("stop services", "fence")
 
 
 def hosts_at_fault(plan: Plan, failures: Sequence[tuple[Step, Exception]]) -> list[str]:
@@ -77,7 +76,7 @@ def describe_changes(journal: Journal) -> str:
         state = "may already have been removed" if "remove member" in begun_kinds else "is still a member"
         return f"no member's data was changed; {journal.plan.lost} {state}"
     steps = [step for phase in journal.plan.phases for step in phase.steps if step.id in journal.begun]
-    if stages_early(journal.plan) and not journal.absent and not any(step.kind in _STOPPING for step in steps):
+    if staging.is_before_outage(journal):
         return "no member's data was changed, and this run has stopped neither etcd nor any service"
     if not registry.data_moved(journal):
         data = "no member's data was changed"

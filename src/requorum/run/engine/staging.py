@@ -9,6 +9,9 @@ from collections.abc import Collection
 from requorum.procedures.model import Step, stages_early
 from requorum.run.state.journal import Journal
 from requorum.run.steps.restore import build_snapshot, distribute, stage
+from requorum.run.support.context import Context
+
+STOPPING = ("stop services", "fence")
 
 
 def builds_on(journal: Journal, hosts: Collection[str]) -> bool:
@@ -58,3 +61,16 @@ def is_stale(journal: Journal, step: Step) -> bool:
         return False
     restored = stage.STEP.result_in(journal, step.member)
     return restored is not None and not restored.sha256
+
+
+def is_before_outage(journal: Journal) -> bool:
+    """Return whether a run stages its data early, and has not begun to stop anything."""
+    steps = (step for phase in journal.plan.phases for step in phase.steps if step.id in journal.begun)
+    return stages_early(journal.plan) and not journal.absent and not any(step.kind in STOPPING for step in steps)
+
+
+def require_ready_for_outage(context: Context) -> None:
+    """Raise Refused if a run would stop a serving cluster, only to find its snapshot or its staged data changed."""
+    build_snapshot.require_same_snapshot(context)
+    if not context.fresh:  # it may have waited for days
+        distribute.require_intact(context)

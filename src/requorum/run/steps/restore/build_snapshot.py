@@ -104,7 +104,7 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
     work = context.work_dir(member)
     if source.member:
         require_fenced(context, context.plan.member(source.member))
-    _require_same_snapshot(context)
+    require_same_snapshot(context)
     connection = mirrors.source_reader(context)
     on_other_host = connection.name != host.name and not (connection.local and host.local)
     size = connection.call(files.read_size, source.db) if source.db else 0
@@ -128,7 +128,7 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
         finally:
             host.call(files.remove_created, copied_db)
             host.call(files.remove_created, work / SLICES_DIRECTORY)
-    _require_same_snapshot(context)
+    require_same_snapshot(context)
     context.read_ahead[:] = filter(None, [reading.result()])
     return BuiltSource(path=snapshot.path, revision=snapshot.revision, size=snapshot.size)
 
@@ -142,13 +142,16 @@ def is_verified_snapshot(context: Context, agreed: Restore) -> bool:
     return db is not None and db.status is not None and db.status.hash == agreed.hash
 
 
-def _require_same_snapshot(context: Context) -> None:
+def require_same_snapshot(context: Context) -> None:
     """Raise Refused if a build before the fence has another file than the verified one.
 
     The re-survey is too late for this: the right file could be back by then, with the wrong data staged.
     """
     plan = context.plan
     if plan.restore and stages_early(plan) and not is_verified_snapshot(context, plan.restore):
+        builder = plan.member(plan.source_on)
+        if not STEP.result_in(context.journal, builder.name):  # a survey would take it for this cluster's data
+            context.host(builder).call(files.remove_created, context.work_dir(builder) / "source.db")
         raise Refused(
             f"{plan.restore.snapshot} is missing or has changed since it was verified",
             code="plan-outdated",

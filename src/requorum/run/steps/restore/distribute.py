@@ -7,9 +7,11 @@ the checksum that the journal records for the tested db.
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.errors import RequorumError
+from requorum.errors import Refused, RequorumError
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan, PlanMember, dir_pairs
 from requorum.run.steps.restore import stage
 from requorum.run.steps.restore.stage import Restored, chown_and_sync, restored_db
@@ -72,6 +74,28 @@ def do(context: Context, _: None) -> Distributed:
 
     parallel_map(accept, others)
     return Distributed(sha256=expected, sent=len(lacking), relayed=relayed, bytes=size)
+
+
+def require_intact(context: Context) -> None:
+    """Raise Refused unless every member still has the tested db."""
+    shipped = STEP.result_in(context.journal)
+    expected = (shipped or _staging_result(context, context.plan.member(context.plan.source_on))).sha256
+
+    def check(member: PlanMember) -> None:
+        if not _matches(context, member, db := restored_db(context, member), expected):
+            raise Refused(
+                f"{member.name}: the staged db {db} is missing or has changed",
+                code="plan-outdated",
+                changed="nothing was stopped, and no member's data was changed",
+                hint=Hint(
+                    "run ",
+                    suggest("rollback", context.plan.run),
+                    ", and then ",
+                    context.plan.fresh_start.when("after the previous command"),
+                ),
+            )
+
+    parallel_map(check, context.plan.started)
 
 
 def _matches(context: Context, member: PlanMember, path: Path, sha256: str) -> bool:
