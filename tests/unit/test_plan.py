@@ -20,6 +20,7 @@ from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.recover import make_plan
 from requorum.procedures.replace import replace_plan
 from requorum.run.engine import runbook
+from requorum.run.support import disk_probe
 from requorum.verdict.decide import decide
 from requorum.verdict.recovery.start_as_is import disk_start_blocker_text
 
@@ -464,3 +465,13 @@ def test_leased_keys_are_dropped_by_a_rebuild_if_the_members_would_start_as_is()
     assert (option, flag) == ("--source", "--drop-leased-keys")
     rebuilt = leased_keys.with_drop(plan_of(surveyed, source_id=source))
     assert "drop leased keys" in {step.kind for phase in rebuilt.phases for step in phase.steps}
+
+
+def test_data_is_staged_beside_a_serving_etcd_only_with_space_to_spare():
+    surveyed = survey(*map(damaged_member, (1, 2, 3)))
+    plan = plan_of(surveyed)
+    for free, obstacle in ((1 << 40, ""), (500 << 20, "m1 has only 500 MiB free")):
+        members = tuple(dataclasses.replace(it, place=dataclasses.replace(it.place, free=free)) for it in plan.members)
+        assert (
+            disk_probe.obstacle_to_early_staging(dataclasses.replace(plan, members=members), surveyed, {}) == obstacle
+        )

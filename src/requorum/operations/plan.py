@@ -31,6 +31,7 @@ from requorum.procedures import (
     leased_keys,
     names,
     obstacles,
+    outlines,
     recover,
     repaired_survey,
     stored_backups,
@@ -38,7 +39,7 @@ from requorum.procedures import (
 from requorum.procedures import repairs as host_repairs
 from requorum.procedures.choices import Choices
 from requorum.procedures.gates import NothingToRecover
-from requorum.procedures.model import Plan
+from requorum.procedures.model import Plan, stages_early
 from requorum.proof import access, next_step
 from requorum.reports.plan import PlanReport
 from requorum.reports.survey import SurveyAndVerdict
@@ -272,6 +273,9 @@ def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> Plan
     notes: tuple[str, ...] = (
         (f"note: after the run, the cluster is backed up to {urls}",) if plan.source and urls else ()
     )
+    if stages_early(plan) and (why := disk_probe.obstacle_to_early_staging(plan, judged.survey, world.connections)):
+        plan = outlines.with_phases(plan, outlines.REBUILD)
+        notes += (f"note: the data is staged only after etcd has stopped, because {why}",)
     changed = [member for member in plan.members if member.role != "keep"]
     refusals = (kinds.takeover_refusal(world.connections[member.host], member.deployment) for member in changed)
     notes += tuple(dict.fromkeys(f"note: the run will be refused: {it.message}; {it.hint}" for it in refusals if it))

@@ -3,11 +3,12 @@
 from pathlib import Path
 
 from requorum.datafiles.copies import NO_SPACE_HINT
+from requorum.deployments import kubelet
 from requorum.errors import RequorumError
 from requorum.evidence.model import Survey
-from requorum.hosts.connection import Connection
+from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.system import files, member_files
-from requorum.procedures.model import Plan, PlanMember
+from requorum.procedures.model import Plan, PlanMember, images_of
 from requorum.run.support import mirrors
 from requorum.run.support.context import Context, parts
 from requorum.shell.shellwords import quote
@@ -16,6 +17,8 @@ WAL_FILE_BYTES = 64 << 20
 """The size of a WAL file as preallocated by etcd and etcdutl."""
 START_BYTES = 2 * WAL_FILE_BYTES
 """The free space that etcd needs to start: the current WAL file and the next one."""
+SERVING_RESERVE_BYTES = 512 << 20
+"""The space for a serving etcd's next WAL files, and for those of a replay."""
 BUILD_SPACE_FACTOR = 3
 """The space that the temporary etcd needs, as a multiple of the db size: a db copy, a snapshot and a WAL."""
 
@@ -114,6 +117,20 @@ def require_space(plan: Plan, survey: Survey) -> None:
             changed="nothing was changed",
             hint=f"{NO_SPACE_HINT}, or install python3 on those hosts; then rerun the command",
         )
+
+
+def obstacle_to_early_staging(plan: Plan, survey: Survey, connections: Connections) -> str:
+    """Say why the run's files could harm a cluster that is still serving, or return an empty string."""
+    db_size = _source_size(plan, survey)
+    for member in plan.started:
+        builds = member.name == plan.source_on
+        needed = space_to_build(db_size) if builds else min_free_space(db_size, builds=False)
+        if member.place.free < needed + SERVING_RESERVE_BYTES:
+            return f"{member.name} has only {member.place.free >> 20} MiB free"
+        has_pods = images_of(plan, plan.host(member.host))
+        if has_pods and kubelet.disk_pressure(connections[member.host], {member.place.data_dir: needed}):
+            return f"kubelet on {member.host} may evict pods for lack of disk space"
+    return ""
 
 
 def space_for_copies(survey: Survey, hosts: tuple[str, ...], *, built: int) -> int:

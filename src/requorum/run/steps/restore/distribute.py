@@ -12,7 +12,7 @@ from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
 from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
-from requorum.procedures.model import Plan, PlanMember, dir_pairs
+from requorum.procedures.model import Plan, PlanMember, dir_pairs, stages_early
 from requorum.run.steps.restore import stage
 from requorum.run.steps.restore.stage import Restored, chown_and_sync, restored_db
 from requorum.run.support import sending
@@ -63,6 +63,8 @@ def do(context: Context, _: None) -> Distributed:
     if relayed is None:  # this process has not verified the copies
         paths = [(member, stage.incoming_db(context, member)) for member in lacking]
         targets = [(member, str(path)) for member, path in paths if not _matches(context, member, path, expected)]
+        for member, _path in targets if stages_early(context.plan) else ():
+            stage.require_space(context, member, size)
         relayed = sending.send(context, owner, str(source), targets, expected)
 
     def accept(member: PlanMember) -> None:

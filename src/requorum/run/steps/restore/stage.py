@@ -94,7 +94,7 @@ def do(context: Context, member: PlanMember) -> Restored:
         result = _test(context, member, meta_pages)
     else:
         _clear(context, member)
-        _require_space(context, member, build_snapshot.built_snapshot(context).size)
+        require_space(context, member, build_snapshot.built_snapshot(context).size)
         _write_files(context, member, None)
     chown_and_sync(context, member)
     names = host.call(files.list_dir, restored_db(context, member).parent)
@@ -124,7 +124,7 @@ def _take_snapshot(context: Context, member: PlanMember) -> bytes:
     _clear(context, member)
     for path in (incoming := incoming_db(context, member), files.partial_path(incoming)):  # from a lost build host
         host.call(files.remove_created, path)
-    _require_space(context, member, 0 if _in_place(context, member) else size)
+    require_space(context, member, 0 if _in_place(context, member) else size)
     with _restoring(member):
         meta_pages = host.call(restore.read_meta_pages, snapshot)
         host.call(files.make_dir, db.parent)
@@ -199,7 +199,7 @@ def _send_ahead(context: Context, builder: PlanMember) -> str:
         for member in others:
             lock.check(context.host(member), member, context.plan.run)
             context.host(member).call(files.remove_created, incoming_db(context, member))
-            _require_space(context, member, build_snapshot.built_snapshot(context).size)
+            require_space(context, member, build_snapshot.built_snapshot(context).size)
         context.check_interrupt()
         targets = [(member, str(incoming_db(context, member))) for member in others]
         context.sent_ahead[sha256] = sending.send(context, builder, str(db), targets, sha256)
@@ -257,7 +257,8 @@ def _reader(context: Context, member: PlanMember, *paths: Path) -> Connection:
     return mirror
 
 
-def _require_space(context: Context, member: PlanMember, db_bytes: int) -> None:
+def require_space(context: Context, member: PlanMember, db_bytes: int) -> None:
+    """Raise RequorumError if a member's disk has no room for a db of ``db_bytes`` and a WAL."""
     needed, directory = db_bytes + WAL_FILE_BYTES, Path(snap_work_dir_of(member, context.plan.run))
     if stages_early(context.plan):  # etcd is still writing to this disk
         needed += START_BYTES
