@@ -239,6 +239,17 @@ def test_nothing_is_stopped_if_the_snapshot_or_a_staged_db_has_changed(serving, 
 
 @etcd
 @slow
+def test_a_deleted_working_copy_is_built_again(serving, requorum):
+    live = serving()
+    requorum.killed_at("done", "build-source", 1, *words(live), *live.yes)
+    (built,) = live.root.glob("m1/data.requorum/*/source.db")
+    built.unlink()
+    requorum("resume", requorum.run_name(), *live.yes, code=0)
+    assert history.served(live) == OLD
+
+
+@etcd
+@slow
 def test_replaced_snapshot_is_never_restored(serving, requorum):
     live = serving()
     requorum.killed_at("done", "lock", 1, *words(live), *live.yes)

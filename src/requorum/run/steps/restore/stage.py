@@ -120,7 +120,9 @@ def _take_snapshot(context: Context, member: PlanMember) -> bytes:
     host, work, db = context.host(member), context.work_dir(member), restored_db(context, member)
     snapshot, size = work / "source.db", build_snapshot.built_snapshot(context).size
     if not host.call(files.check_exists, snapshot):  # an earlier attempt moved it, and may have edited it
-        return host.call(files.read_file, work / META_PAGES)
+        if host.call(files.check_exists, db) and host.call(files.check_exists, work / META_PAGES):
+            return host.call(files.read_file, work / META_PAGES)
+        build_snapshot.do(context, member)  # someone has deleted the only copy
     _clear(context, member)
     for path in (incoming := incoming_db(context, member), files.partial_path(incoming)):  # from a lost build host
         host.call(files.remove_created, path)
