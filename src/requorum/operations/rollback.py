@@ -21,7 +21,7 @@ from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
 from requorum.procedures.model import PlanMember, stored_trees, work_dir_of
 from requorum.reports.runs import IncompleteHost, LeftFenced, Refusal, Rollback, RollbackPreview
-from requorum.run.engine import hints, rollback_preview, strays, superseded
+from requorum.run.engine import hints, rollback_preview, staging, strays, superseded
 from requorum.run.engine import rollback as rollback_run
 from requorum.run.history import data_extent, run_order, writes
 from requorum.run.history.data_extent import DataExtent
@@ -73,7 +73,7 @@ def roll_back(
         name = data_extent.current_name(context.plan, current)
         unasked = operator.yes and 0 <= expected.writes <= discard_writes
         lost = None if unasked else writes.describe(context, first_revision, current, expected)
-        operator.gate(_prompt(run, name, expected, lost), name, also=(context.plan.cluster,))
+        operator.gate(_prompt(journal, name, expected, lost), name, also=(context.plan.cluster,))
         if operator.yes:
             _check_write_limit(journal, expected, discard_writes, lost)
         if expected.writes:
@@ -279,7 +279,10 @@ def _count_affected_writes(context: Context, first_revision: int, current: Seque
     return count if count.writes > journal.discarded else Count(writes=journal.discarded)
 
 
-def _prompt(run: str, cluster: str, expected: Count, lost: LostWrites | None) -> str:
+def _prompt(journal: Journal, cluster: str, expected: Count, lost: LostWrites | None) -> str:
+    run = journal.plan.run
+    if staging.is_before_outage(journal):
+        return f"Rolling back run {run} on cluster {cluster} releases its locks. It stops nothing and changes no data."
     text = (
         f"Rolling back run {run} on cluster {cluster} will stop the services that the run started, set the "
         "recovered data aside, and restore the data from before the run."
