@@ -28,7 +28,7 @@ def test_scripted_recovery_logs_json_and_keeps_its_record(requorum: Requorum, on
     run, events = requorum.run_name(), [json.loads(line) for line in result.err.splitlines()]
     assert result.out == f"{run}\n"
     assert {event["event"] for event in events} == {"phase", "step", "call"}
-    assert any(event.get("host") == "m1" and "restore.write_db" in event["message"] for event in events)
+    assert any(event.get("host") == "m1" and "restore.edit_db" in event["message"] for event in events)
     digest = hashlib.sha256((requorum.state / "runs" / run / "plan.json").read_bytes()).hexdigest()
     requorum.more = {"SUDO_USER": "second-shift"}
     one.call("/v3/kv/put", key="YQ==")

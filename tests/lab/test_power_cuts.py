@@ -55,7 +55,7 @@ def test_host_failure_stops_the_run_before_any_data_is_moved(world: World) -> No
     yes = world.yes
     before = world.host_states()
     child = world.start("recover", *yes, "-o", "json")
-    child.wait_for_step("ship")
+    child.wait_for_step("restore beside")
     suspend(child)
     world.lab.cut("node2")
     unsuspend(child)
