@@ -199,8 +199,10 @@ def _send_ahead(context: Context, builder: PlanMember) -> str:
     # Another host's failure must not be blamed on this one. The next step continues the transfer, and reports it.
     with contextlib.suppress(RequorumError, OSError):
         for member in others:
-            lock.check(context.host(member), member, context.plan.run)
-            context.host(member).call(files.remove_created, incoming_db(context, member))
+            host, incoming = context.host(member), incoming_db(context, member)
+            lock.check(host, member, context.plan.run)
+            host.call(files.make_dir, incoming.parent)
+            host.call(files.remove_created, incoming)
             require_space(context, member, build_snapshot.built_snapshot(context).size)
         context.check_interrupt()
         targets = [(member, str(incoming_db(context, member))) for member in others]
