@@ -60,8 +60,7 @@ class SimulatedHost:
     def _disk(self, path):
         return self.files.get(path) or self.files[self.name]
 
-    def read_wal_copy(self, wal_dir, _key, segments):
-        assert not segments  # only the WAL archive is read in part
+    def read_wal_copy(self, wal_dir, _key):
         if wal_dir not in self.files:
             return Unknown(code="absent", unknown="no such directory")
         return replace(self.describe_wal(self.files[wal_dir]), wal_dir=wal_dir)
