@@ -28,6 +28,7 @@ from requorum.etcdfiles.wal.chain import parse_entry_header
 from requorum.etcdfiles.wal.waldir import Log, Segment, TermRange
 from requorum.evidence.model import Unknown
 from requorum.hosts.connection import Connection
+from requorum.hosts.location import parse_archive_path
 from requorum.hosts.system import files
 
 if sys.version_info >= (3, 14):
@@ -250,6 +251,8 @@ class ArchiveConnection(UnpackedConnection):
     def __init__(self, host: Connection, path: str, wal_dir: str, log: ArchivedLog, found: shipments.Archived) -> None:
         super().__init__(host, {path: wal_dir})
         self.log, self.found = log, found
+        backup, _, after = parse_archive_path(path)
+        self.backup = None if after else backup  # the stored backup that the entries follow
 
     def local_path(self, path: str) -> str:
         """Return the WAL directory for the archive's path. Raises RequorumError or OSError."""

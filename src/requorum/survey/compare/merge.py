@@ -29,7 +29,6 @@ from requorum.evidence.ranges import count, union, within
 from requorum.evidence.wal_timeline import Disk
 from requorum.hosts import activity
 from requorum.hosts.connection import Connection
-from requorum.hosts.location import parse_archive_path
 from requorum.survey.compare import recorded
 from requorum.survey.readers import data_dir, wal
 
@@ -99,9 +98,8 @@ def own_archive(db: str, slices: Sequence[WalSlice], locate_wal: WalLocator) -> 
     """Return the archive of the stored backup ``db``, if it supplies every entry. Neither of the two can change."""
     if len({part.member for part in slices}) != 1 or not has_archived(slices):
         return None
-    reader, path = locate_wal(slices[0].member)
-    backup, _, after = parse_archive_path(path)
-    return as_archive(reader) if backup == db and not after else None
+    archive = as_archive(locate_wal(slices[0].member)[0])
+    return archive if archive and archive.backup == db else None
 
 
 def fetch_batches(slices: Iterable[WalSlice], locate_wal: WalLocator) -> Iterator[tuple[bytes, ...]]:
