@@ -195,8 +195,9 @@ class World:
     def fingerprint_dir(self, directory: Path) -> Fingerprint:
         """Fingerprint a directory, ignoring temporary files, lost+found and requorum's work directory."""
         files = {}
-        for path, entry in fingerprint(directory).items():
-            if path.endswith(".tmp") or path.split("/")[0] in (".requorum", "lost+found"):
+        # An etcd in a restart loop keeps creating and deleting .touch, to test whether it can write.
+        for path, entry in fingerprint(directory, ignore=(".tmp", ".touch")).items():
+            if path.split("/")[0] in (".requorum", "lost+found"):
                 continue
             files[path] = entry
             if path.endswith("snap/db") and not self.autostart_disabled:

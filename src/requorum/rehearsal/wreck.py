@@ -77,12 +77,17 @@ def content_hash(path: Path) -> str:
 Fingerprint = dict[str, tuple[object, ...]]
 
 
-def fingerprint(directory: Path) -> Fingerprint:
-    """Return the content hash, owner, mode and extended attributes of everything under ``directory``, by path."""
+def fingerprint(directory: Path, ignore: tuple[str, ...] = ()) -> Fingerprint:
+    """Return the content hash, owner, mode and extended attributes of everything under ``directory``, by path.
+
+    Files whose names end with one of ``ignore`` are not opened, so they may vanish at any time.
+    """
     entries: Fingerprint = {}
     if not directory.exists():
         return entries
     for path in sorted(directory.rglob("*")):
+        if path.name.endswith(ignore):
+            continue
         info = path.lstat()
         attributes = {
             name: os.getxattr(path, name, follow_symlinks=False) for name in os.listxattr(path, follow_symlinks=False)
