@@ -120,6 +120,20 @@ def both_sides_of_a_fork_took_writes():
     )
 
 
+def wiped_and_only_the_later_backup_is_compacted():
+    life = three_members(10)
+    life.snapshots.append(Snapshot("/first.db", life.disks[1].copy()))
+    serve(life, life.voters, 20)
+    life.snapshots.append(Snapshot("/later.db", life.disks[1].copy()))
+    life.disks = {n: disk.copy() for n, disk in life.earlier[0].items()}
+    survey = survey_of(life)
+    first, later = survey.snapshots
+    life.compacted, life.snapshots = True, life.snapshots[1:]
+    compacted = survey_of(life)
+    compared = [item for item in survey.compared if all(value.member != later.name for value in item.stands)]
+    return replace(survey, snapshots=(first, *compacted.snapshots), compared=(*compared, *compacted.compared))
+
+
 def hosts_in_reverse_order():
     survey = survey_of(three_members(10))
     return replace(survey, members=survey.members[::-1])
@@ -139,6 +153,7 @@ SCENARIOS = {
     "counted-disk": (drawn(27), "m3: bare db"),
     "longest-branch": (both_sides_of_a_fork_took_writes, "m1: bare db"),
     "current-snapshot": (drawn(15, generate_backed_up), "snapshot /backup/4.db"),
+    "later-backup": (wiped_and_only_the_later_backup_is_compacted, "snapshot /later.db"),
     "not-empty": (drawn(206), "snapshot /backup/0.db"),
     "known-loss": (drawn(1023, generate_backed_up), "snapshot /backup/5.db"),
     "smaller-loss": (drawn(42, generate_backed_up), "m2: bare db"),

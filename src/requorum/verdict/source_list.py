@@ -12,7 +12,7 @@ from requorum.verdict.model import Source
 from requorum.verdict.recovery import excluded_disks, loss_rules, ranking, replays, salvages, stores
 from requorum.verdict.recovery.candidates import Candidate, to_source, without_repeats
 from requorum.verdict.recovery.loss_rules import LossFacts, adjust
-from requorum.verdict.recovery.timeline_case import TimelineCase
+from requorum.verdict.recovery.timeline_case import TimelineCase, later_backup
 from requorum.verdict.timeline_choice import describe_missing_db, describe_stray_wal, longest_branch
 
 
@@ -113,6 +113,8 @@ def _ranking_facts(situation: Situation, intact: Sequence[Candidate]) -> ranking
     if situation.asks:
         later = excluded_disks.last_successor(survey, case, situation.excluded)
         facts = replace(facts, later_disk=later or excluded_disks.left_out_of_restore(survey, case, intact))
+    if situation.asks_data:
+        facts = replace(facts, later_backup=later_backup(survey, case))
     if situation.branches_diverge and not situation.ambiguous:
         facts = replace(facts, longest_branch=longest_branch(situation.cases))
     return facts

@@ -61,7 +61,8 @@ class Facts:
     only if the operator must choose:
 
     - ``fuller_salvage``: the salvages that are expected to keep more than the first intact candidate.
-    - ``before_unused_restore``, ``unconfirmed_replay``, ``later_disk``, ``longest_branch``: at most one each.
+    - ``before_unused_restore``, ``unconfirmed_replay``, ``later_disk``, ``later_backup``, ``longest_branch``: at most
+      one each.
     """
 
     several_timelines: bool = False
@@ -75,6 +76,7 @@ class Facts:
     before_unused_restore: str = ""
     unconfirmed_replay: str = ""
     later_disk: str = ""
+    later_backup: str = ""
     longest_branch: str = ""
 
 
@@ -188,6 +190,13 @@ CRITERIA = (
         "the snapshots contradict each other, and it is more likely to be current",
         Group.ONE_TIMELINE,
         _rival_snapshot_key,
+    ),
+    # The cluster came back empty. Its first backup matches an empty db, but a compacted one cannot be compared with it.
+    Criterion(
+        "later-backup",
+        "the disks are empty, and it appears to continue the other backup",
+        Group.ONE_TIMELINE,
+        lambda candidate, facts: candidate.id != facts.later_backup,
     ),
     # The cluster came back empty. Its disks lose none of their own writes, because they have none.
     Criterion(

@@ -126,6 +126,22 @@ def _backups_of_wiped_cluster(survey: Survey, baseline: LossBaseline, ranked: Se
     return [item for item in backups if item.base and not rolled_back.records_of(survey, item.base.db.path)]
 
 
+def later_backup(survey: Survey, case: TimelineCase) -> str:
+    """Return the ID of a distrusted backup that appears to continue the best source, if the disks have no writes."""
+    if case.baseline.state.revision != 1 or not case.candidates:
+        return ""
+    best = case.candidates[0]
+    same_timeline = next((line.snapshots for line in survey.snapshot_timelines if best.base_name in line.snapshots), ())
+    later = [
+        candidate
+        for candidate in case.candidates
+        if candidate.base_name in same_timeline
+        and candidate.revision > best.revision
+        and candidate.ranked_loss.unknown_code == "snapshot-other-incarnation"
+    ]
+    return max(later, key=lambda candidate: candidate.revision).id if later else ""
+
+
 def _disk_candidates(survey: Survey, cluster: ClusterView, baseline: LossBaseline, keep_source: str) -> list[Candidate]:
     """Return the candidates that the baseline was computed from: the members' files and the trusted merged WALs."""
     own = [candidate for member in cluster.counted for candidate in members.own_files(member, cluster, baseline)]
