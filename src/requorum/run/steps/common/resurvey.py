@@ -26,7 +26,7 @@ from requorum.messages.reasons import reasons_of, with_warnings
 from requorum.messages.suggestion import suggest
 from requorum.procedures import discarded, effective_plan, key_files, leased_keys, names, obstacles, restore
 from requorum.procedures.effective_plan import ResurveyResult
-from requorum.procedures.model import Plan, stages_early
+from requorum.procedures.model import Plan, Restore, stages_early
 from requorum.procedures.obstacles import Obstructed
 from requorum.procedures.recover import holding_run, make_plan
 from requorum.procedures.regressions import find_regressions
@@ -236,6 +236,8 @@ def _retrace(agreed: Plan, survey: Survey, verdict: Verdict, files: DataFiles) -
     if (before := agreed.restore) is None:
         return None, None
     if before.at is None:
+        if stages_early(agreed) and _lineage_holds(before, survey, verdict):
+            return before.lineage, None
         return trace_snapshot(survey, verdict, before.snapshot, files, before.counted_to), None
     # The disks of a cluster that was serving are its latest data, even if a backup is ahead of them.
     judged = discarded.judge_disks(survey) if before.counted_to and before.discarded.known else verdict
@@ -246,6 +248,24 @@ def _retrace(agreed: Plan, survey: Survey, verdict: Verdict, files: DataFiles) -
     else:
         route = rewind.require_route(finder, verdict, before.snapshot)
     return route.lineage, route
+
+
+def _lineage_holds(before: Restore, survey: Survey, verdict: Verdict) -> bool:
+    """Return whether the comparison from before the fence still holds. Another one would prolong the outage."""
+    snapshot = restore.usable_snapshot(survey, verdict, before.snapshot)
+    if before.lineage.diverged or not before.lineage.shared:
+        return False
+    if snapshot.readable_db is None or before.counted_to < snapshot.readable_db.revision:
+        return False  # the cluster was behind the snapshot, so its later writes can contradict it
+    # Writes do not change earlier history, but someone may have replaced the members' data before a resume.
+    trusted, matched = set(reference_members(verdict)), 0
+    for comparison in survey.compared:
+        compared = {value.member for value in comparison.stands}
+        if snapshot.name in compared and compared & trusted:
+            if not comparison.agreed:
+                return False
+            matched = max(matched, comparison.records_up_to)
+    return matched >= before.lineage.shared
 
 
 def decide_again(agreed: Plan, survey: Survey) -> Verdict:
