@@ -361,4 +361,4 @@ FAULTS: Mapping[str, Fault] = {
         inject=_break_docker, undo=_repair_docker, fits=lambda layout: layout.in_container, stops_docker=True
     ),
 }
-"""The faults, which docs/development/campaigns.md describes."""
+"""The faults, by their names for ``--host-fault``."""

@@ -1,7 +1,7 @@
 """Find the acknowledged writes that a usable base and an unbroken run of WAL entries still hold.
 
 This uses only the clients' records, the undamaged disks and :mod:`tests.damage.rawdisk`. It must not use requorum's
-survey, evidence or verdict. docs/development/testing.md defines the terms.
+survey, evidence or verdict. docs/development/campaigns.md defines the terms.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

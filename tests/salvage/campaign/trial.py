@@ -27,7 +27,7 @@ COMPARED_PER_STORE = 3
 
 @dataclass
 class Salvages(Tally):
-    """The report of a salvage campaign. docs/development/testing.md explains the fields."""
+    """The report of a salvage campaign. docs/development/campaigns.md explains the fields."""
 
     schema: str = "requorum/SalvageCampaign/v1"
     failed_cases: int = 0
