@@ -2,13 +2,13 @@
 
 import inspect
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import click
 
 from manual import pages
-from requorum.cli import log, options, registry
-from requorum.cli.fleet import options as fleet_options
+from requorum.cli import help_examples, option_groups, registry
+from requorum.cli.option_groups import OptionGroup
 from requorum.cli.registry import COMMANDS, cli
 
 _HEADER = ("Option", "Description", "Environment variable")
@@ -43,14 +43,14 @@ for `--wal-dir`. These variables also apply:
 
 def page() -> pages.Page:
     """Return the command reference."""
-    shared = _shared_options()
+    contexts = {name: _context(name) for group in COMMANDS.values() for name in group}
+    shared = _shared_options(contexts.values())
     summaries = [
         (_link(name), purpose, summary) for purpose, group in COMMANDS.items() for name, (_, summary) in group.items()
     ]
     blocks = [_INTRODUCTION, pages.table(("Command", "Group", "Summary"), summaries)]
-    for group in COMMANDS.values():
-        for name in group:
-            blocks += _command_blocks(name, shared)
+    for name, context in contexts.items():
+        blocks += _command_blocks(name, context, shared)
     blocks += [
         "## Shared options",
         (
@@ -59,46 +59,46 @@ def page() -> pages.Page:
         ),
     ]
     generic_context = click.Context(cli, auto_envvar_prefix="REQUORUM_COMMAND")
-    for title, group_options in shared.items():
+    for option_group, group_options in shared.items():
         rows = [_option_row(option, generic_context) for option in group_options]
-        blocks += [f"### {title.capitalize()}", pages.table(_HEADER, rows)]
+        blocks += [f"### {option_group.value}", pages.table(_HEADER, rows)]
     return "reference/commands.md", pages.join(*blocks, _NAMES, _ENVIRONMENT)
 
 
-def _shared_options() -> dict[str, list[click.Option]]:
-    """Return the groups of options that are documented once for all commands, keyed by title."""
-    host_options = _visible_options(click.command()(options.host_selection(lambda: None)))
-    all_options = _visible_options(click.command()(options.cluster_selection(lambda: None)))
-    host_keys = set(map(_key, host_options))
-    return {
-        "host options": host_options,
-        "cluster options": [option for option in all_options if _key(option) not in host_keys],
-        "fleet selection options": _visible_options(click.command()(fleet_options.selection(lambda: None))),
-        "fleet engine options": _visible_options(click.command()(fleet_options.engine(lambda: None))),
-        "logging options": _visible_options(click.Command(None, params=log.options())),
-    }
+def _shared_options(contexts: Iterable[click.Context]) -> dict[OptionGroup, list[click.Option]]:
+    """Return the options that are documented once for all commands, by group."""
+    _, shared = option_groups.split(param for context in contexts for param in context.command.params)
+    return {group: list({option.name: option for option in options}.values()) for group, options in shared.items()}
 
 
-def _command_blocks(name: str, shared: dict[str, list[click.Option]]) -> Iterator[str]:
+def _context(name: str) -> click.Context:
     context = click.Context(cli, info_name="requorum", **cli.context_settings)
     for word in name.split():
         assert isinstance(context.command, click.Group)
         command = context.command.get_command(context, word)
         assert command is not None
         context = click.Context(command, parent=context, info_name=word)
+    return context
+
+
+def _command_blocks(name: str, context: click.Context, shared: dict[OptionGroup, list[click.Option]]) -> Iterator[str]:
     yield f"## {name}"
     yield f"```text\nUsage: {context.command_path} {' '.join(context.command.collect_usage_pieces(context))}\n```"
+    yield "\n".join(["```sh", *help_examples.lines(context), "```"])
     for paragraph in inspect.cleandoc(context.command.help or "").split("\n\n"):
         if paragraph.startswith("\b\n"):  # click's marker for preformatted text
             yield f"```text\n{textwrap.dedent(paragraph[2:])}\n```"
         else:
             yield pages.to_markdown(paragraph)
-    by_key = {_key(option): option for option in _visible_options(context.command)}
-    titles = [title for title, group in shared.items() if all(_key(option) in by_key for option in group)]
-    shared_keys = {_key(option) for title in titles for option in shared[title]}
-    if rows := [_option_row(option, context) for key, option in by_key.items() if key not in shared_keys]:
-        yield pages.table(_HEADER, rows)
-    yield f"Shared options: {', '.join(map(_link, titles))}."
+    own, groups = option_groups.split(context.command.params)
+    if own:
+        yield pages.table(_HEADER, [_option_row(option, context) for option in own])
+    links = []
+    flags = {flag for param in context.command.params for flag in param.opts}
+    for group in groups:
+        missing = ", ".join(f"`{option.opts[-1]}`" for option in shared[group] if flags.isdisjoint(option.opts))
+        links.append(_link(group.value) + (f" (except {missing})" if missing else ""))
+    yield f"Shared options: {', '.join(links)}."
 
 
 def _option_row(option: click.Option, context: click.Context) -> tuple[str, str, str]:
@@ -116,13 +116,5 @@ def _option_row(option: click.Option, context: click.Context) -> tuple[str, str,
     return f"`{synopsis}`", pages.to_markdown(description), ", ".join(variables)
 
 
-def _visible_options(command: click.Command) -> list[click.Option]:
-    return [param for param in command.params if isinstance(param, click.Option) and not param.hidden]
-
-
-def _key(option: click.Option) -> tuple[str | None, str | None]:
-    return option.name, option.help
-
-
 def _link(heading: str) -> str:
-    return f"[{heading}](#{heading.replace(' ', '-')})"
+    return f"[{heading}](#{heading.lower().replace(' ', '-')})"

@@ -8,7 +8,7 @@ import click
 
 from release import common
 from requorum import __version__
-from requorum.cli import help_topics
+from requorum.cli import help_examples, help_layout, help_topics, option_groups
 from requorum.cli.registry import COMMANDS, cli
 
 
@@ -53,10 +53,14 @@ def _command(context: click.Context, summary: str, extra_lines: list[str]) -> tu
         f".nf\n{_roff(text[2:])}\n.fi" if text.startswith("\b") else _roff(text)
         for text in inspect.cleandoc(command.help or "").split("\n\n")
     ]
-    options = (
-        param.get_help_record(context) for param in command.get_params(context) if isinstance(param, click.Option)
-    )
-    lines += [".SH DESCRIPTION", "\n.PP\n".join(paragraphs), ".SH OPTIONS", *_list(filter(None, options)), *extra_lines]
+    if examples := help_examples.lines(context):
+        lines += [".SH EXAMPLES", ".nf", *map(_roff, examples), ".fi"]
+    own, shared = option_groups.split(command.get_params(context))
+    lines += [".SH DESCRIPTION", "\n.PP\n".join(paragraphs)]
+    lines += [".SH OPTIONS", *_list(help_layout.option_rows(own, context))]
+    for group, options in shared.items():
+        lines += [f'.SS "{group.value}"', *_list(help_layout.option_rows(options, context))]
+    lines += extra_lines
     return _page(context.command_path.replace(" ", "-"), 1, summary, lines)
 
 

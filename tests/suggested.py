@@ -122,8 +122,9 @@ def _messages(output):
     output = _ANSI.sub("", output).replace("\r\n", "\n").replace("\r", "\n")
     output = re.sub(r"\\\n", "", re.sub(r" \\\n +", " ", output))
     output = re.sub(r"(?m)^(Usage:|complete) .*", "", output)  # a synopsis, and a line of a completion script
-    if "\nOptions:\n" in output:  # click wraps help anywhere
-        output = re.sub(r"(?<=\S)\n +(?=[^\s-])", " ", output)
+    if "\nOptions:\n" in output:  # click wraps help anywhere, except in the examples, which follow a comment
+        output = re.sub(r"(?m)^  # .*", "", output)
+        output = re.sub(r"(?<=\S)\n(?: {3,}| +(?=[^\s-]))", " ", output)
     return [message for line in output.split("\n") for message in _line_messages(line)]
 
 

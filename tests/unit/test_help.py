@@ -1,6 +1,7 @@
 """Tests for help output, shell completion and suggestions for typos."""
 
 import os
+import re
 import subprocess
 import sys
 import textwrap
@@ -8,9 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from release import interface
 from requorum.cli.help_topics import TOPICS, text
 from requorum.cli.registry import COMMANDS
 from requorum.inventory import inventory
+from tests import suggested
 
 COMMAND_NAMES = [command for group in COMMANDS.values() for command in group]
 HEAVY = {"cryptography", "msgspec", "rich", "ruamel", "yaml", "requorum.operations"}
@@ -43,6 +46,37 @@ def test_help_imports_no_heavy_module_and_fits_80_columns(words: str) -> None:
     result = requorum(*words.split(), COLUMNS="80")
     assert (result.returncode, result.stdout.splitlines()[-1]) == (0, "imported:")
     assert max(map(len, result.stdout.splitlines())) <= 80
+
+
+def help_sections(name: str) -> dict[str, str]:
+    context = next(context for context in interface.contexts() if context.command_path == f"requorum {name}")
+    _, *parts = re.split(r"(?m)^(\w.*):\n", context.get_help())
+    return dict(zip(parts[::2], parts[1::2], strict=True))
+
+
+def test_every_help_starts_with_valid_examples_and_the_own_options() -> None:
+    for name in COMMAND_NAMES:
+        sections = help_sections(name)
+        assert list(sections)[:2] == ["Examples", "Options"], name
+        for line in sections["Examples"].splitlines()[1::2]:
+            (command,) = suggested.commands(line)
+            assert suggested.rejection(command) == "", command
+            assert not {"--yes", "--force", "--ignore-check"} & {*command.split()}
+
+
+@pytest.mark.parametrize(
+    ("name", "flag", "title"),
+    [
+        ("recover", "--source", "Options"),
+        ("recover", "--inventory", "Cluster selection"),
+        ("recover", "--kubeconfig", "StatefulSets and containers"),
+        ("shutdown", "--kubeconfig", "Options"),
+        ("fleet check", "--kubeconfig", "Management cluster"),
+    ],
+)
+def test_an_option_is_listed_once_by_its_meaning(name: str, flag: str, title: str) -> None:
+    sections = help_sections(name)
+    assert [key for key in sections if re.search(rf"(?m)^  (-\w, )?{flag} [A-Z]", sections[key])] == [title]
 
 
 @pytest.mark.parametrize("topic", TOPICS)

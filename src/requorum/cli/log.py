@@ -8,12 +8,14 @@ import sys
 
 import click
 
+from requorum.cli import option_groups
+
 _ENABLED: set[str] = set()
 
 
 def options() -> list[click.Parameter]:
     """Return the ``-v`` and ``--log-json`` options, which are accepted before or after the command name."""
-    return [
+    flags: list[click.Parameter] = [
         click.Option(names, is_flag=True, is_eager=True, expose_value=False, callback=_enable, help=text)
         for names, text in (
             (
@@ -23,6 +25,8 @@ def options() -> list[click.Parameter]:
             (["--log-json"], "Write progress and errors to standard error as JSON lines. Prompts remain plain text."),
         )
     ]
+    option_groups.assign(option_groups.OptionGroup.LOGGING, flags)
+    return flags
 
 
 def _enable(_: click.Context, flag: click.Parameter, given: bool) -> None:

@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from requorum.cli import auth_options, completion
+from requorum.cli import auth_options, completion, option_groups
+from requorum.cli.option_groups import OptionGroup
 from requorum.user_input import times_and_names
 from requorum.verdict.start_checks import RECORDED_REVISION, START_CHECKS
 
@@ -235,8 +236,10 @@ def _selection(func: F, *, with_credentials: bool) -> F:
         current_call.remember([*selection_args(where), *source_args(**evidence)])
         return func(*args, where=where, **kwargs)
 
-    command: Any = stack(*(auth_options.OPTIONS if with_credentials else ()), identities)(wrapped)
-    command = click.option(
+    command: Any = identities(wrapped)
+    if with_credentials:
+        command = credentials(command)
+    cluster_option = click.option(
         "--cluster",
         default="",
         envvar="REQUORUM_CLUSTER",
@@ -244,9 +247,15 @@ def _selection(func: F, *, with_credentials: bool) -> F:
         help="Select another etcd cluster on the same hosts: 'events' for Kubespray's etcd-events, or a "
         "cluster defined in the inventory. The backup, recover, shutdown, startup and status commands also accept "
         "'all'.",
-    )(command)
+    )
+    command = shared(OptionGroup.CLUSTER, cluster_option)(command)
     result: F = host_selection(command)
     return result
+
+
+def credentials(func: F) -> F:
+    """Add the options that supply etcd credentials."""
+    return shared(OptionGroup.AUTHENTICATION, *auth_options.OPTIONS)(func)
 
 
 def report_unused(where: HostSelection, reason: str, *names: str) -> None:
@@ -300,30 +309,29 @@ def host_selection(func: F) -> F:
         )
         return func(*args, where=selection, **kwargs)
 
-    command: Any = wrapped
-    for option in (
-        wait,
+    inventory_option = click.option(
+        "-i",
+        "--inventory",
+        "inventory_path",
+        type=click.Path(path_type=Path),
+        envvar=["REQUORUM_INVENTORY", "ANSIBLE_INVENTORY"],
+        help="An Ansible (Kubespray) inventory file or directory, or a requorum inventory (default: "
+        "./requorum.yaml, then ./inventory.yaml).",
+    )
+    hosts_option = click.option(
+        "--hosts",
+        default="",
+        metavar="A,B,C",
+        shell_complete=completion.hosts,
+        help="Comma-separated hosts (HOST or USER@HOST) to use instead of an inventory. With -i, use only "
+        "these hosts from the inventory.",
+    )
+    command: Any = stack(
+        shared(OptionGroup.CLUSTER, inventory_option, hosts_option),
+        shared(OptionGroup.WORKLOADS, *_workload_options(func)),
         login,
-        *reversed([*_workload_options(func)]),
-        click.option(
-            "--hosts",
-            default="",
-            metavar="A,B,C",
-            shell_complete=completion.hosts,
-            help="Comma-separated hosts (HOST or USER@HOST) to use instead of an inventory. With -i, use only "
-            "these hosts from the inventory.",
-        ),
-        click.option(
-            "-i",
-            "--inventory",
-            "inventory_path",
-            type=click.Path(path_type=Path),
-            envvar=["REQUORUM_INVENTORY", "ANSIBLE_INVENTORY"],
-            help="An Ansible (Kubespray) inventory file or directory, or a requorum inventory (default: "
-            "./requorum.yaml, then ./inventory.yaml).",
-        ),
-    ):
-        command = option(command)
+        wait,
+    )(wrapped)
     result: F = command
     return result
 
@@ -351,12 +359,13 @@ def _workload_options(func: Callable[..., Any]) -> Iterator[Callable[[Any], Any]
 def wait(func: F) -> F:
     """Add ``--wait`` to a command."""
     text = "How long to wait for hosts that are still booting, such as 90s, 10m or 1h (default: 0)."
-    return duration("--wait", "0", text)(func)
+    return shared(OptionGroup.HOSTS, duration("--wait", "0", text))(func)
 
 
 def login(func: F) -> F:
     """Add the ssh and sudo options, and ``--etcd-dir``, to a command."""
-    return stack(
+    return shared(
+        OptionGroup.HOSTS,
         click.option("-u", "--user", default="", help="The ssh user for hosts that have no user in the inventory."),
         click.option(
             "--private-key",
@@ -375,6 +384,18 @@ def login(func: F) -> F:
 def stack(*decorators: Callable[[Any], Any]) -> Callable[[F], F]:
     """Combine option decorators into one. The help lists the options in this order."""
     return lambda func: functools.reduce(lambda command, add: add(command), reversed(decorators), func)
+
+
+def shared(group: OptionGroup, *decorators: Callable[[Any], Any]) -> Callable[[F], F]:
+    """Combine option decorators into one. The help lists the options in ``group``, after the command's own."""
+
+    def add(func: F) -> F:
+        earlier = len(getattr(func, "__click_params__", ()))
+        command: F = stack(*decorators)(func)
+        option_groups.assign(group, getattr(command, "__click_params__", [])[earlier:])
+        return command
+
+    return add
 
 
 def _confirm_host_keys(text: str) -> bool:
@@ -415,14 +436,19 @@ def snapshots(func: F) -> F:
 
 
 _CHECK_NAMES = [*(check.name for check in START_CHECKS), RECORDED_REVISION]
-ignore_check = click.option(
-    "--ignore-check",
-    "ignored_checks",
-    metavar="NAME",
-    type=click.Choice(_CHECK_NAMES),
-    multiple=True,
-    help=f"Do not stop for a failure of this check. Can be repeated. The checks: {', '.join(_CHECK_NAMES)}.",
-)
+
+
+def ignore_check(func: F) -> F:
+    """Add ``--ignore-check`` to a command."""
+    option = click.option(
+        "--ignore-check",
+        "ignored_checks",
+        metavar="NAME",
+        type=click.Choice(_CHECK_NAMES),
+        multiple=True,
+        help=f"Do not stop for a failure of this check. Can be repeated. The checks: {', '.join(_CHECK_NAMES)}.",
+    )
+    return shared(OptionGroup.CHECKS, option)(func)
 
 
 def ignored_checks(func: F) -> F:
@@ -455,20 +481,21 @@ def stores(func: F) -> F:
         return func(*args, where=where, **kwargs)
 
     command: Any = wrapped
-    result: F = click.option(
+    option = click.option(
         "--store",
         "stores",
         metavar="URL",
         multiple=True,
         help="A backup store to read: a directory, HOST:/PATH or s3://BUCKET/PREFIX. Can be repeated. The "
         "inventory's stores and the default directory need no option.",
-    )(command)
+    )
+    result: F = shared(OptionGroup.BACKUPS, option)(command)
     return result
 
 
 def identities(func: F) -> F:
     """Add ``--identity`` to a command."""
-    return click.option(
+    option = click.option(
         "--identity",
         "identities",
         type=click.Path(path_type=Path, readable=False),
@@ -478,7 +505,8 @@ def identities(func: F) -> F:
         callback=_unlock_identities,
         help="The private key that decrypts age-encrypted backups. It never leaves this machine. Its passphrase is asked "
         "for, or read from the file that REQUORUM_IDENTITY_PASSPHRASE_FILE names. Can be repeated.",
-    )(func)
+    )
+    return shared(OptionGroup.BACKUPS, option)(func)
 
 
 def _unlock_identities(context: click.Context, _: click.Parameter, paths: tuple[Path, ...]) -> tuple[Path, ...]:

@@ -10,7 +10,7 @@ import click
 from click.shell_completion import CompletionItem
 
 from requorum import __version__, errors
-from requorum.cli import log
+from requorum.cli import help_layout, log
 from requorum.user_input import times_and_names
 
 _FORMER_NAMES = {"--source": "source-id"}
@@ -132,6 +132,7 @@ class _LazyGroup(click.Group):
         for leaf in command.commands.values() if isinstance(command, click.Group) else [command]:
             if not any(param.name == "verbose" for param in leaf.params):
                 leaf.params += log.options()
+                leaf.__class__ = help_layout.Command  # avoids having to pass cls= to every command
                 _enable_env_vars(leaf)
         return command
 

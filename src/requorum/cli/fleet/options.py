@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from requorum.cli import auth_options, completion, options
+from requorum.cli import completion, options
 from requorum.cli.backup import options as backup_options
+from requorum.cli.option_groups import OptionGroup
 from requorum.cli.options import F
 
 if TYPE_CHECKING:
@@ -95,26 +96,28 @@ no_wait = click.option(
 
 def selection(func: F) -> F:
     """Add the fleet file, the selectors and the cluster names to a command."""
-    return options.stack(_names, fleet_file, _selector)(func)
+    return options.stack(_names, options.shared(OptionGroup.FLEET, fleet_file, _selector))(func)
 
 
 def management_cluster(func: F) -> F:
     """Add the options that locate the management cluster and the image."""
-    return options.stack(_kubeconfig, _context, namespace, image)(func)
+    return options.shared(OptionGroup.MANAGEMENT, _kubeconfig, _context, namespace, image)(func)
 
 
 def engine(func: F) -> F:
     """Add the options of both engines, and those of the report."""
     report = (options.output("prometheus", "html"), _textfile)
-    local = (options.login, *auth_options.OPTIONS, options.identities, _stores, options.ignore_check)
-    return options.stack(*report, _engine, management_cluster, *local)(func)
+    local = (options.login, options.credentials, options.identities, _stores, options.ignore_check)
+    return options.stack(*report, options.shared(OptionGroup.ENGINE, _engine), management_cluster, *local)(func)
 
 
 def batch(work: str, timeout: str) -> Callable[[F], F]:
     """Return a decorator that adds the options for many clusters. ``timeout`` is the default limit for ``work``."""
     text = f"Give up on a cluster's {work} after this time, or never if it is 0 (default: {timeout})."
     limit = options.duration("--timeout", timeout, text)
-    return options.stack(selection, _parallel, _logins, limit, options.wait, _restart)
+    return options.stack(
+        selection, options.shared(OptionGroup.ENGINE, _parallel, _logins), limit, options.wait, _restart
+    )
 
 
 def choices(values: Mapping[str, Any]) -> "Choices":
