@@ -17,8 +17,9 @@ from requorum.rehearsal.gateway import Gateway
 from tests.fixtures import store
 from tests.suites.plugin import default_etcd
 
-settings.register_profile("fixed", derandomize=True, print_blob=True, suppress_health_check=[HealthCheck.too_slow])
-settings.register_profile("fresh", derandomize=False, print_blob=True, suppress_health_check=[HealthCheck.too_slow])
+_ANY_SPEED = settings(deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("fixed", _ANY_SPEED, derandomize=True)
+settings.register_profile("fresh", _ANY_SPEED, derandomize=False)
 settings.load_profile("fresh" if "REQUORUM_SEED" in os.environ else "fixed")
 
 signal.signal(signal.SIGINT, signal.default_int_handler)

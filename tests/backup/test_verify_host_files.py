@@ -59,7 +59,6 @@ def test_settings_are_kept(text):
     assert remove_secrets(text.encode()).decode() == text
 
 
-@settings(deadline=None)
 @given(
     st.binary(max_size=20), st.lists(st.sampled_from([*HARMLESS, *"\"'\\\n[{&*:-# "])), st.sampled_from(SECRETS[:14])
 )
@@ -87,7 +86,7 @@ def test_keys_are_collected_only_on_request(tmp_path, binaries_dir):
     assert [warning.key for warning in plain.problems] == [("host-files-missing", "m2")]
 
 
-@settings(deadline=None, max_examples=20)
+@settings(max_examples=20)
 @given(
     st.lists(
         st.tuples(st.sampled_from(["aescbc", "secretbox", "kms"]), st.from_regex(r"[a-z0-9]{1,5}", fullmatch=True))

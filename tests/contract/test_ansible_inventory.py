@@ -24,7 +24,7 @@ SAMPLES = sorted(
     if path.is_dir() != path.is_file() and path.suffix in ("", ".ini", ".yml", ".yaml") and "_vars" not in path.name
 )
 few_examples = settings(
-    deadline=None, max_examples=25, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow]
+    max_examples=25, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow]
 )
 
 

@@ -28,7 +28,7 @@ def test_random_damage_on_three_members(killed: Callable[[str, str], cases.Kille
     """No write is lost if a majority of WALs are intact. Otherwise, the loss is within the reported bound."""
     cluster = killed(version, "three")
 
-    @settings(max_examples=EXAMPLES, deadline=None, suppress_health_check=[*HealthCheck])
+    @settings(max_examples=EXAMPLES, suppress_health_check=[*HealthCheck])
     @given(
         first=SINGLE_DAMAGE | WAL_AND_DB_DAMAGE,
         second=SINGLE_DAMAGE | WAL_AND_DB_DAMAGE,

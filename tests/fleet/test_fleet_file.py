@@ -4,7 +4,7 @@ import json
 import os
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from requorum.errors import Refused, UsageError
@@ -220,7 +220,6 @@ VALUES = st.recursive(
 )
 
 
-@settings(deadline=None)
 @given(
     key=st.sampled_from(["inventory", "name", "cluster", "labels", "priority", "fleet", "every", "kubernetes"]),
     value=VALUES,

@@ -55,13 +55,13 @@ def edit_randomly(rng, path):
             assert all(meta.txid > txid for meta in bolt.metas)
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 @given(seed=st.integers(0, 1 << 32))
 def test_edits_match_a_model(tmp_path_factory, seed):
     edit_randomly(random.Random(seed), tmp_path_factory.getbasetemp() / "edited.db")
 
 
-@settings(max_examples=20, deadline=None)
+@settings(max_examples=20)
 @given(seed=st.integers(0, 1 << 32))
 def test_bbolt_accepts_the_result(tmp_path_factory, etcd_dir, seed):
     """``snapshot status`` runs bbolt's integrity check."""

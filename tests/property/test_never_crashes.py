@@ -33,7 +33,8 @@ from tests.limits import scaled_timeout
 
 pytestmark = pytest.mark.timeout(scaled_timeout(60))
 fuzz_settings = settings(
-    deadline=None, max_examples=50 if store.SEED is None else 150, suppress_health_check=[HealthCheck.data_too_large]
+    max_examples=50 if store.SEED is None else 150,
+    suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
 )
 PAGE = 4096
 EVERYTHING = records.KeyFilter(ranges=((b"\0", b"\0"),))

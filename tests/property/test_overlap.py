@@ -109,7 +109,7 @@ def facts(tmp_path_factory):
     return dbfile.read_facts(str(path))
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200)
 @given(rng=RANDOMS)
 def test_true_history_is_accepted_despite_holes_and_compaction(facts, rng):
     history = History()
@@ -126,7 +126,7 @@ def create(key):
     return txn([condition("mod", EQUAL, 0, key)], [Op.put(put(key))])
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=100)
 @given(rng=RANDOMS, conditional=st.booleans())
 def test_one_missing_write_is_noticed(facts, rng, conditional):
     history = History()

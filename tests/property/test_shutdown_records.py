@@ -4,7 +4,7 @@ import json
 from dataclasses import replace
 from typing import Any
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from requorum.evidence.shutdown_record import RecordedDisk, ShutdownRecord
@@ -18,7 +18,6 @@ ANY = st.none() | st.booleans() | st.integers() | st.floats() | st.text() | st.l
 DURATIONS = st.from_regex(r"([0-9.]{1,4}(9{400})?[hmsµn]{0,2}){1,3}", fullmatch=True)
 
 
-@settings(deadline=None)
 @given(at=ANY | st.datetimes().map(str), late=ANY | DURATIONS, noise=st.text())
 def test_any_late_heartbeat_line_gives_a_finite_pause(at: Any, late: Any, noise: str) -> None:
     """This covers both of etcd's log formats."""
@@ -41,7 +40,6 @@ DISKS = st.builds(
 )
 
 
-@settings(deadline=None)
 @given(st.builds(ShutdownRecord, cluster_id=st.just(evidence.CLUSTER), disks=st.lists(DISKS, max_size=4).map(tuple)))
 def test_startup_refuses_a_disk_that_is_behind_its_shutdown_record(record: ShutdownRecord) -> None:
     """This holds even after an interrupted run."""

@@ -52,7 +52,7 @@ from tests.limits import examples
 pytestmark = pytest.mark.timeout(600)
 T = TypeVar("T")
 default_examples = settings(
-    deadline=None, max_examples=examples(400), suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large]
+    max_examples=examples(400), suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large]
 )
 more_examples = settings(default_examples, max_examples=examples(600))
 few_examples = settings(default_examples, max_examples=examples(120))

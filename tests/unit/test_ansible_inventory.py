@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import HealthCheck, example, given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from requorum.errors import UsageError
@@ -23,7 +23,7 @@ from requorum.user_input.input_files import Malformed
 
 pytestmark = pytest.mark.timeout(60)
 DATA = Path(__file__).parents[1] / "data" / "inventories"
-many_examples = settings(deadline=None, max_examples=300, suppress_health_check=[HealthCheck.too_slow])
+many_examples = settings(max_examples=300)
 
 
 @pytest.fixture(autouse=True)

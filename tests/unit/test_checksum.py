@@ -1,7 +1,7 @@
 """The checksums match their published test vectors, and the pure Python CRC matches the native one."""
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from requorum.etcdfiles import checksum
@@ -24,7 +24,6 @@ def test_crc32c_matches_rfc_3720(data: bytes, expected: int) -> None:
     assert checksum.crc32c(data) == expected
 
 
-@settings(deadline=None)
 @given(data=st.binary(max_size=300), seed=st.integers(0, 0xFFFFFFFF))
 def test_python_crc_matches_the_native_one(data: bytes, seed: int) -> None:
     expected = checksum.crc32c(data, seed)
@@ -33,7 +32,6 @@ def test_python_crc_matches_the_native_one(data: bytes, seed: int) -> None:
     assert checksum.crc32c(memoryview(data), seed) == expected
 
 
-@settings(deadline=None)
 @given(data=st.binary(max_size=300), cut=st.integers(0, 300))
 def test_crc_can_be_computed_incrementally(data: bytes, cut: int) -> None:
     """The CRC chain of a WAL depends on this."""
@@ -41,7 +39,6 @@ def test_crc_can_be_computed_incrementally(data: bytes, cut: int) -> None:
         assert crc(data[cut:], crc(data[:cut])) == crc(data)
 
 
-@settings(deadline=None)
 @given(first=st.binary(max_size=300), second=st.binary(max_size=300), zeroes=st.sampled_from([0, 1, 1 << 20]))
 def test_combined_crcs_equal_the_crc_of_the_concatenation(first: bytes, second: bytes, zeroes: int) -> None:
     second += bytes(zeroes)
@@ -49,7 +46,6 @@ def test_combined_crcs_equal_the_crc_of_the_concatenation(first: bytes, second: 
     assert joined == checksum.crc32c(first + second)
 
 
-@settings(deadline=None)
 @given(data=st.binary(min_size=1, max_size=300), where=st.integers(0), bit=st.integers(0, 7))
 def test_single_bit_flip_changes_both_checksums(data: bytes, where: int, bit: int) -> None:
     flipped = bytearray(data)

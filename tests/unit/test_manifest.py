@@ -5,7 +5,6 @@ import io
 import json
 from pathlib import Path
 
-import hypothesis
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -177,7 +176,6 @@ VALUES = st.recursive(
 )
 
 
-@hypothesis.settings(deadline=None)  # a slow machine must not fail the test
 @given(VALUES, VALUES)
 def test_arbitrary_yaml_is_read_or_refused_without_a_crash(pod: object, container: object) -> None:
     for data in (pod, {"kind": "Pod", "spec": pod}, {"kind": "Pod", "spec": {"containers": [container]}}):

@@ -133,7 +133,7 @@ U64 = st.integers(0, (1 << 64) - 1)
 I64 = st.integers(-(1 << 63), (1 << 63) - 1)
 INDEX = st.integers(1, (1 << 64) - 1)
 BODY = st.binary(max_size=40)
-few_examples = settings(deadline=None, max_examples=60)
+few_examples = settings(max_examples=60)
 
 
 def proto(name: str, **values: Any) -> Any:
@@ -196,7 +196,7 @@ def test_malformed_message_is_rejected(data: bytes) -> None:
         list(protowire.fields(data))
 
 
-@settings(deadline=None, max_examples=300)
+@settings(max_examples=300)
 @given(data=st.binary(max_size=60))
 def test_every_accepted_message_is_also_accepted_by_protobuf(data: bytes) -> None:
     try:

@@ -132,7 +132,7 @@ def observable_state(reader: Records, kept: int) -> tuple[object, ...]:
     return reader.last_main, checksums, reader.live, reader.gaps, last
 
 
-@settings(deadline=None, max_examples=examples(400))
+@settings(max_examples=examples(400))
 @given(
     history=histories(),
     cuts=st.lists(st.integers(0, 60), max_size=3),

@@ -223,7 +223,7 @@ def test_flipped_bit_loses_only_that_entry(real: RealWal, tmp_path: Path, which:
     assert_only_lost(wal, real, [target.index])
 
 
-@settings(deadline=None, max_examples=40)
+@settings(max_examples=40)
 @given(pick=st.data())
 def test_any_flipped_bit_in_any_entry_loses_only_that_entry(real: RealWal, scratch: Path, pick: st.DataObject) -> None:
     """This includes the bits of the entry's index and term."""
