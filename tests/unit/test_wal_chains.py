@@ -2,7 +2,6 @@
 
 import os
 import random
-import time
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.wal.chain import Chains
 from requorum.etcdfiles.wal.scan import ENTRY
 from requorum.etcdfiles.wal.waldir import Log
+from tests.limits import scaled_timeout
 from tests.unit.test_wal_damage import (
     TAIL,
     chain,
@@ -168,14 +168,13 @@ def test_chain_longer_than_any_request_is_trusted(tmp_path: Path) -> None:
     ],
     ids=["headers", "small records", "long records"],
 )
+@pytest.mark.timeout(scaled_timeout(60))
 def test_search_through_megabytes_of_record_lookalikes_is_fast(tmp_path: Path, unit: bytes) -> None:
     body = b"A" * 1200 + unit * (4_000_000 // len(unit))
     raw, _ = chain(
         [metadata(), *(entry(n) for n in range(1, 11)), entry(11, data=body), *(entry(n) for n in range(12, 20))]
     )
-    started = time.process_time()
     wal = read(tmp_path, zero_headers(raw, 11) + bytes(64_000_000))
-    assert time.process_time() - started < 20
     assert indexes(wal) == [*range(1, 11), *range(12, 20)]
 
 

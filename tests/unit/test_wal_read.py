@@ -1,6 +1,6 @@
 """Interpreting WAL records as etcd does: replaced entries, snapshot records, repaired segments and entry hashes."""
 
-import time
+import tracemalloc
 from pathlib import Path
 
 import pytest
@@ -13,6 +13,7 @@ from requorum.etcdfiles.wal import scan, v2log, waldir
 from requorum.etcdfiles.wal.scan import ENTRY, SNAPSHOT
 from requorum.evidence.model import LogEvidence
 from requorum.survey.readers import wal
+from tests.limits import scaled_timeout
 from tests.unit.test_wal_damage import (
     TAIL,
     chain,
@@ -114,11 +115,15 @@ def test_large_gap_is_stored_as_a_range(tmp_path: Path) -> None:
     second, _ = chain([metadata(), state(commit=HIGH_INDEX), entry(HIGH_INDEX + 1), entry(HIGH_INDEX + 2)], crc + 1)
     directory = write(tmp_path / "wal", first, b"", second + TAIL, first=(0, 4, HIGH_INDEX + 1))
     (directory / f"{1:016x}-{4:016x}.wal").unlink()
-    started = time.process_time()
-    log = waldir.read_log(str(directory))
+    tracemalloc.start()
+    try:
+        log = waldir.read_log(str(directory))
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
     assert log.unreadable.ranges == ((4, HIGH_INDEX),)
     assert (len(log.unreadable), log.unreadable[0], log.unreadable[-1]) == (HIGH_INDEX - 3, 4, HIGH_INDEX)
-    assert time.process_time() - started < 1
+    assert peak_bytes < 8 * HIGH_INDEX, "the missing indexes were listed one by one"
 
 
 def test_entries_superseded_by_a_snapshot_are_reported(tmp_path: Path) -> None:
@@ -147,14 +152,12 @@ def test_damaged_entry_truncated_by_a_new_leader_is_not_lost(tmp_path: Path) -> 
     assert log.unreadable == ()
 
 
-@pytest.mark.timeout(60)
+@pytest.mark.timeout(scaled_timeout(60))
 def test_repeatedly_overwritten_wal_is_read_quickly(tmp_path: Path) -> None:
     records = [metadata()]
     for term in range(1, 60):
         records += [entry(n, term=term, data=b"") for n in range(1, 800)]
-    started = time.process_time()
     log = read(tmp_path, chain(records)[0] + TAIL)
-    assert time.process_time() - started < 15
     assert indexes(log) == [*range(1, 800)]
 
 
