@@ -15,6 +15,7 @@ from lab.programs import LabError
 from release import runtime
 from requorum.errors import INTERRUPTED, RequorumError
 from tests.suites.selection import ETCD, INTEGRATION, QUICK, SOAK
+from tests.suites.shards import Shard
 
 ROOT = Path(__file__).parents[2]
 RUFF = (["ruff", "check", "."], ["ruff", "format", "--check", "."])
@@ -75,13 +76,18 @@ def lint() -> None:
 
 @main.command(context_settings={"ignore_unknown_options": True})
 @click.option("--integration", is_flag=True, help="Run the integration suite on the bundled Python. Needs root.")
+@click.option("--shard", type=Shard.parse, metavar="K/N", help="With --integration, run only part K of N.")
 @click.option("--all", "everything", is_flag=True, help="Run every test of every suite. Takes hours.")
 @click.option("--coverage", is_flag=True, help="Run the quick suite and report branch coverage.")
 @click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[PYTEST-ARGUMENT]...")
-def test(integration: bool, everything: bool, coverage: bool, words: tuple[str, ...]) -> None:
+def test(integration: bool, shard: Shard | None, everything: bool, coverage: bool, words: tuple[str, ...]) -> None:
     """Run the linters and the quick suite. With a path or a test id, run just those tests, whatever their suite."""
     if integration + everything + coverage > 1:
         raise click.UsageError("choose one of --integration, --all and --coverage")
+    if shard:
+        if not integration:
+            raise click.UsageError("--shard needs --integration")
+        words = (f"--suite-shard={shard.number}/{shard.count}", *words)
     if not (integration or everything or coverage) and words:
         sys.exit(run([*PYTEST, *words]))
     os.environ.pop("REQUORUM_SEED", None)  # the gate never depends on a seed left in the shell

@@ -10,6 +10,7 @@ import pytest
 
 from tests.suites import selection
 from tests.suites.selection import INTEGRATION, NEEDS, PRIVILEGED, QUICK, SOAK, Lists
+from tests.suites.shards import Shard
 from tests.suites.soak import Soak
 
 SUMMARY = pytest.StashKey[str]()
@@ -18,6 +19,7 @@ SUMMARY = pytest.StashKey[str]()
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--suite", choices=selection.SUITES, help="run this suite only")
     parser.addoption("--matching", default="", help="with --suite: only tests whose id contains this text")
+    parser.addoption("--suite-shard", type=Shard.parse, metavar="K/N", help="with --suite: only part K of N")
     parser.addoption("--order", action="store_true", help="with --suite soak: list the tests instead of running them")
     parser.addoption("--minutes", type=float, default=math.inf, help="with --suite soak: start no test after this time")
 
@@ -72,6 +74,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         privileged = {test for test in chosen if PRIVILEGED & markers[test]}
         chosen -= privileged
         summary = _left_out([markers[test] for test in privileged], "run the soak as root to include them")
+    if shard := config.getoption("--suite-shard"):
+        chosen = shard.select({test: markers[test] for test in chosen})
     config.stash[SUMMARY] = getattr(config, "workeroutput", {})["summary"] = summary
     items[:] = [item for item in items if item.nodeid in chosen]
     if suite == INTEGRATION:  # the longest tests first, so that no worker is left alone with one at the end

@@ -10,6 +10,7 @@ import pytest
 
 from tests.suites.history import History
 from tests.suites.selection import INTEGRATION, QUICK, SOAK, Lists
+from tests.suites.shards import Shard
 
 LISTS = Lists(quick=["a.py::recovery"], integration=["b.py::table[*-up]", "c.py"], reseeded=["drawn"])
 SAMPLE = """
@@ -49,6 +50,23 @@ def test_a_stale_or_impossible_list_is_reported():
     assert len(LISTS.faults(tests | {"a.py::recovery": ["root"]})) == 1
     del tests["c.py::x"]
     assert [fault.split()[0] for fault in LISTS.faults(tests)] == ["c.py"]
+
+
+@pytest.mark.parametrize("count", [1, 4, 20])
+def test_shards_partition_a_suite_by_file_in_any_order(count):
+    tests = {f"{file}.py::t[{n}]": ["kubeadm"] * (file < 4) for file in range(12) for n in range(1 + file % 3)}
+    shards = [Shard.parse(f"{number + 1}/{count}") for number in range(count)]
+    parts = [shard.select(tests) for shard in shards]
+    assert sorted(test for part in parts for test in part) == sorted(tests)
+    assert sum(len({test.partition("::")[0] for test in part}) for part in parts) == 12
+    assert parts == [shard.select(dict(reversed(tests.items()))) for shard in shards]
+    assert all(any(tests[test] for test in part) for part in parts[:4]), "the costly files are spread out"
+
+
+@pytest.mark.parametrize("text", ["", "2", "0/4", "5/4", "1/0", "-1/4", "1/2/3"])
+def test_an_impossible_shard_is_rejected(text):
+    with pytest.raises(ValueError, match="K/N"):
+        Shard.parse(text)
 
 
 def test_order_survives_an_interrupted_write(tmp_path):
