@@ -13,6 +13,7 @@ import click
 from lab import baseline, etcds, rootfs
 from lab.programs import LabError
 from release import runtime
+from requorum.cli.options import parse_time
 from requorum.errors import INTERRUPTED, RequorumError
 from tests.suites.selection import ETCD, INTEGRATION, QUICK, SOAK
 from tests.suites.shards import Shard
@@ -129,9 +130,11 @@ def _quick() -> int:
 @main.command()
 @click.option("--minutes", type=click.FloatRange(0, min_open=True), help="Start no test after this time.")
 @click.option("--jobs", type=click.IntRange(1), default=2, show_default=True, help="Tests to run at once.")
+@click.option("--once", is_flag=True, help="Run only one variant of each test function that CI never runs.")
+@click.option("--since", callback=parse_time, metavar="TIME", help="Omit the tests that have passed since this time.")
 @click.option("--list", "only_list", is_flag=True, help="Print the tests in order, and when each last passed.")
 @click.argument("pattern", default="")
-def soak(minutes: float | None, jobs: int, only_list: bool, pattern: str) -> None:
+def soak(minutes: float | None, jobs: int, once: bool, since: float | None, only_list: bool, pattern: str) -> None:
     """Run the tests that CI leaves out, least recently passed first, with a fresh seed (or REQUORUM_SEED).
 
     PATTERN keeps the tests whose id contains it, such as tests/lab or test_following_hints; * matches anything.
@@ -141,6 +144,10 @@ def soak(minutes: float | None, jobs: int, only_list: bool, pattern: str) -> Non
     if not seed.isdecimal():
         raise click.UsageError(f"REQUORUM_SEED must be a whole number, not {seed!r}")
     args = [f"--matching={pattern}", *([f"--minutes={minutes}"] if minutes else [])]
+    if once:
+        args.append("--once")
+    if since:
+        args.append(f"--since={since}")
     if only_list:
         code = run([*PYTEST, "--suite", SOAK, "--order", "-q", "--no-summary", *args])
     else:
@@ -148,8 +155,11 @@ def soak(minutes: float | None, jobs: int, only_list: bool, pattern: str) -> Non
         if os.geteuid() == 0:
             rootfs.install_programs(rootfs.REQUIRED_PROGRAMS | rootfs.TEST_PROGRAMS)
         code = run([*PYTEST, *suite(SOAK, jobs), *args])
-        if not (pattern or minutes):
+        if not (pattern or minutes or once or since):
             code = run([sys.executable, "-m", "lab.bench", "--against", baseline.last_release()]) or code
+    if code == NO_TESTS and since:
+        click.echo(f"no soak test that matches {pattern or '*'!r} is left to run")
+        return
     if code == NO_TESTS:
         raise LabError(
             f"no soak test that can run here matches {pattern!r}",

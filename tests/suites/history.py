@@ -2,9 +2,11 @@
 
 import json
 import random
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+
+from tests.suites.selection import NEEDS, function_of
 
 
 @dataclass
@@ -46,6 +48,27 @@ class History:
             return self.passed.get(test, 0), self.tried.get(test, 0), random.Random(f"{seed} {file}").random()
 
         return sorted(tests, key=key)
+
+    def one_variant_each(self, tests: Mapping[str, Collection[str]]) -> set[str]:
+        """Choose one variant of each function, given the tests' markers by id.
+
+        A variant that failed comes first, so that no other hides it. Next is the one that passed last, so that short runs
+        add up, and then the first of the least demanding.
+        """
+
+        def key(test: str) -> tuple[bool, float, list[bool]]:
+            passed = self.passed.get(test, 0)
+            failed = self.tried.get(test, 0) > passed
+            return not failed, -passed, [need in tests[test] for need in NEEDS]
+
+        chosen: dict[str, str] = {}
+        for test in sorted(tests, key=key):
+            chosen.setdefault(function_of(test), test)
+        return set(chosen.values())
+
+    def passed_since(self, test: str, moment: float) -> bool:
+        """Return whether a test's last run passed, and ended no earlier than a Unix time."""
+        return test in self.passed and self.passed[test] >= max(moment, self.tried[test])
 
     def _note(self, test: str, at: float, *, passed: bool) -> None:
         self.tried[test] = at

@@ -21,6 +21,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--matching", default="", help="with --suite: only tests whose id contains this text")
     parser.addoption("--suite-shard", type=Shard.parse, metavar="K/N", help="with --suite: only part K of N")
     parser.addoption("--order", action="store_true", help="with --suite soak: list the tests instead of running them")
+    parser.addoption("--once", action="store_true", help="with --suite soak: one variant of each function not in CI")
+    parser.addoption("--since", type=float, default=math.inf, help="with --suite soak: omit tests passed since then")
     parser.addoption("--minutes", type=float, default=math.inf, help="with --suite soak: start no test after this time")
 
 
@@ -65,6 +67,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     chosen = {
         test for test in markers if selection.contains(test, text) and suite in lists.suites_of(test, markers[test])
     }
+    if suite == SOAK and config.getoption("--once"):
+        in_ci = {selection.function_of(test) for test in markers if lists.suites_of(test, markers[test]) != {SOAK}}
+        chosen = {test for test in chosen if selection.function_of(test) not in in_ci}
     summary = ""
     if suite == QUICK:
         summary = _left_out(

@@ -71,6 +71,11 @@ def need_of(markers: Collection[str]) -> str:
     return next((need for need in NEEDS if need in markers), "")
 
 
+def function_of(test: str) -> str:
+    """Return a test's id without its parameters."""
+    return test.partition("[")[0]
+
+
 def listed(test: str, patterns: Sequence[str]) -> bool:
     """Return whether a pattern names the test, its function, its file or its directory. ``*`` matches anything."""
     return any(_compiled(pattern).match(test) for pattern in patterns)

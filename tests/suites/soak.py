@@ -21,9 +21,15 @@ class Soak:
         self.failed: set[str] = set()
 
     @pytest.hookimpl(trylast=True)
-    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
+    def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> None:
         by_id = {item.nodeid: item for item in items}
-        items[:] = [by_id[test] for test in self.history.ordered(list(by_id), self.seed)]
+        tests = list(by_id)
+        if config.getoption("--once"):
+            markers = {item.nodeid: {marker.name for marker in item.iter_markers()} for item in items}
+            chosen = self.history.one_variant_each(markers)
+            tests = [test for test in tests if test in chosen]
+        tests = [test for test in tests if not self.history.passed_since(test, config.getoption("--since"))]
+        items[:] = [by_id[test] for test in self.history.ordered(tests, self.seed)]
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtestloop(self, session: pytest.Session) -> bool | None:

@@ -24,6 +24,16 @@ def test_skips(): pytest.skip("a tool is missing")
 
 def test_quick(): pass
 """
+VARIANTS = """
+import pytest
+
+@pytest.mark.slow
+@pytest.mark.parametrize("n", [1, 2])
+def test_only_in_soak(n): pass
+
+@pytest.mark.parametrize("n", [1, pytest.param(2, marks=pytest.mark.slow)])
+def test_partly_in_ci(n): pass
+"""
 
 
 @pytest.mark.parametrize(
@@ -81,16 +91,40 @@ def test_order_survives_an_interrupted_write(tmp_path):
     assert ordered == ["f::new", "f::broken", "f::old", "f::recent"]
 
 
-def test_a_soak_fails_on_a_skip_keeps_its_history_and_stops_in_time(tmp_path):
-    (tmp_path / "test_sample.py").write_text(SAMPLE)
+def test_once_prefers_a_failed_variant_then_a_passed_one_then_a_cheap_one(tmp_path):
+    history, tests = History(tmp_path / "history"), {"f::t[a]": ["lab"], "f::t[b]": ["slow"], "f::t[c]": ["slow"]}
+    assert history.one_variant_each(tests) == {"f::t[b]"}
+    history.record("f::t[a]", 10, passed=True)
+    history.record("f::t[c]", 30, passed=True)
+    assert history.one_variant_each(tests) == {"f::t[c]"}
+    history.record("f::t[a]", 20, passed=False)
+    assert history.one_variant_each(tests) == {"f::t[a]"}
+    assert [test for test in tests if history.passed_since(test, 5)] == ["f::t[c]"]
+    assert not history.passed_since("f::t[c]", 31)
+
+
+@pytest.fixture
+def soak(tmp_path):
+    """Run the soak on the tests in ``tmp_path``, and return its exit code and results."""
     env = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[2]), "XDG_CACHE_HOME": str(tmp_path)}
     env["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
 
-    def soak(*words):
+    def run(*words):
         argv = [sys.executable, "-m", "pytest", "-p", "tests.suites.plugin", "--suite", SOAK, "-v", *words]
         result = subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True, timeout=120, check=False)
-        return result.returncode, re.findall(r"::test_(\w+) (PASSED|FAILED)", result.stdout)
+        return result.returncode, re.findall(r"::test_(\S+) (PASSED|FAILED)", result.stdout)
 
+    return run
+
+
+def test_once_runs_each_function_that_ci_leaves_out_until_none_is_left(soak, tmp_path):
+    (tmp_path / "test_sample.py").write_text(VARIANTS)
+    assert soak("--once", "--since=1") == (0, [("only_in_soak[1]", "PASSED")])
+    assert soak("--once", "--since=1") == (pytest.ExitCode.NO_TESTS_COLLECTED, [])
+
+
+def test_a_soak_fails_on_a_skip_keeps_its_history_and_stops_in_time(soak, tmp_path):
+    (tmp_path / "test_sample.py").write_text(SAMPLE)
     assert soak() == (1, [("passes", "PASSED"), ("skips", "FAILED")])
     assert soak() == (1, [("skips", "FAILED"), ("passes", "PASSED")])
     assert soak("--matching", "sample*pass") == (0, [("passes", "PASSED")])
