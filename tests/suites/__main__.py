@@ -1,5 +1,6 @@
 """The implementation of ``./dev lint``, ``./dev test`` and ``./dev soak``, run once the environment is set up."""
 
+import json
 import os
 import random
 import signal
@@ -15,6 +16,7 @@ from lab.programs import LabError
 from release import runtime
 from requorum.cli.options import parse_time
 from requorum.errors import INTERRUPTED, RequorumError
+from tests.suites import branches
 from tests.suites.selection import ETCD, INTEGRATION, QUICK, SOAK
 from tests.suites.shards import Shard
 
@@ -28,6 +30,7 @@ PREPARE = [sys.executable, "-m", "lab", "prepare"]
 WORKERS = max(3, min(len(os.sched_getaffinity(0)), 8))
 """The number of pytest workers. It is at least three even on two cores, because some tests mostly wait."""
 SLOWEST = ("--durations", "10")
+TESTS_FAILED = 1
 NO_TESTS = 5
 """pytest's exit code when it collects nothing."""
 
@@ -79,18 +82,23 @@ def lint() -> None:
 @click.option("--integration", is_flag=True, help="Run the integration suite on the bundled Python. Needs root.")
 @click.option("--shard", type=Shard.parse, metavar="K/N", help="With --integration, run only part K of N.")
 @click.option("--all", "everything", is_flag=True, help="Run every test of every suite. Takes hours.")
-@click.option("--coverage", is_flag=True, help="Run the quick suite and report branch coverage.")
+@click.option("--coverage", is_flag=True, help="Report each package's branch coverage. Runs no linters.")
+@click.option("--append", is_flag=True, help="With --coverage, add to the earlier measurements of the same code.")
 @click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[PYTEST-ARGUMENT]...")
-def test(integration: bool, shard: Shard | None, everything: bool, coverage: bool, words: tuple[str, ...]) -> None:
+def test(
+    integration: bool, shard: Shard | None, everything: bool, coverage: bool, append: bool, words: tuple[str, ...]
+) -> None:
     """Run the linters and the quick suite. With a path or a test id, run just those tests, whatever their suite."""
-    if integration + everything + coverage > 1:
-        raise click.UsageError("choose one of --integration, --all and --coverage")
+    if everything and (integration or coverage):
+        raise click.UsageError("--all cannot be combined with --integration or --coverage")
+    if append and not coverage:
+        raise click.UsageError("--append needs --coverage")
     if shard:
         if not integration:
             raise click.UsageError("--shard needs --integration")
         words = (f"--suite-shard={shard.number}/{shard.count}", *words)
-    if not (integration or everything or coverage) and words:
-        sys.exit(run([*PYTEST, *words]))
+    if not (integration or everything) and words:
+        sys.exit(_measure(*words, append=append) if coverage else run([*PYTEST, *words]))
     os.environ.pop("REQUORUM_SEED", None)  # the gate never depends on a seed left in the shell
     if integration or everything:
         if os.geteuid() != 0:
@@ -98,13 +106,28 @@ def test(integration: bool, shard: Shard | None, everything: bool, coverage: boo
         use_etcd(SOAK if everything else INTEGRATION)
         if everything:
             sys.exit(run(*RUFF, *SLOW_LINTERS, [*PREPARE, "--all"], [*PYTEST, "-n", "2", "-q", *SLOWEST, *words]))
+        if coverage:  # not on the bundled Python, which has no sqlite3 to store the measurements
+            sys.exit(run(PREPARE) or _measure(*suite(INTEGRATION, 3), *words, append=append))
         bundled_python = runtime.ensure_cached() / "bin/python3"
         sys.exit(run(PREPARE, pytest_on(bundled_python, *suite(INTEGRATION, 3), *words)))
     if coverage:
         use_etcd(QUICK)
-        measured = [*COVERAGE, "run", "-m", "pytest", *suite(QUICK), *words]
-        sys.exit(run([*COVERAGE, "erase"], measured, [*COVERAGE, "combine", "-q"], [*COVERAGE, "report"]))
+        sys.exit(_measure(*suite(QUICK), append=append))
     sys.exit(run(*RUFF) or _quick())
+
+
+def _measure(*args: str, append: bool) -> int:
+    """Run pytest with coverage, and print the result for each package even if some tests fail."""
+    erase = [] if append else [[*COVERAGE, "erase"]]
+    code = run(*erase, [*COVERAGE, "run", "-m", "pytest", *args])
+    if code not in (0, TESTS_FAILED):
+        return code
+    report = ROOT / "build/branches.json"
+    if failure := run([*COVERAGE, "combine", "-q", "--append"], [*COVERAGE, "json", "-q", "-o", str(report)]):
+        return failure
+    click.echo("\n".join(branches.table(json.loads(report.read_text()))))
+    click.echo("to list the lines and branches that did not run: ./dev run coverage report")
+    return code
 
 
 def _quick() -> int:
