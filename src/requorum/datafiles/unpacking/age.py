@@ -12,7 +12,6 @@ from requorum.datafiles.unpacking.identities import CHANGE_KEY, Keys
 from requorum.datafiles.workspace import Workspace, blocks_of, head_of
 from requorum.messages.long_lists import abridged
 
-MAX_IDENTITY_BYTES = identity_files.MAX_BYTES
 _COMMAND = "age -d -i KEY -o backup FILE"
 _ADD_KEY = "add `--identity FILE` with the backup's private key"
 
