@@ -86,6 +86,10 @@ def loaded(store):
     return catalog.load_all(catalog.list_entries(store, "demo"))
 
 
+def contents(store):
+    return {item.key: b"".join(store.get(item.key)) for item in store.objects()}
+
+
 def ids(store):
     return [entry.id for entry in catalog.list_entries(store, "demo")]
 

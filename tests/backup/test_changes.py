@@ -9,7 +9,19 @@ import pytest
 from requorum.backups.stores.opening import open_stores
 from requorum.inventory.backups import Retention
 from requorum.operations.backup.prune import prune_store
-from tests.backup.stored import DAY, NOW, SNAPSHOT, directory_store, history_of, ids, loaded, manifest, upload, write
+from tests.backup.stored import (
+    DAY,
+    NOW,
+    SNAPSHOT,
+    contents,
+    directory_store,
+    history_of,
+    ids,
+    loaded,
+    manifest,
+    upload,
+    write,
+)
 from tests.cli.process import Requorum
 
 
@@ -24,16 +36,25 @@ def backup(tmp_path, store):
     return lambda *words, code=0: requorum("backup", *words, "--store", store.url, code=code)
 
 
-def contents(store):
-    return {item.key: b"".join(store.get(item.key)) for item in store.objects()}
+@pytest.fixture
+def not_deleted(tmp_path, store):
+    """Assert that ``backup delete`` is refused and leaves the store as it was, and return the error."""
+
+    def run(*words):
+        requorum, before = Requorum(tmp_path, in_process=True), contents(store)
+        ended = requorum.fails("delete-unsafe", "backup", "delete", "--store", store.url, *words)
+        assert contents(store) == before
+        return ended.err
+
+    return run
 
 
-def test_a_pinned_backup_is_neither_pruned_nor_deleted(store, backup):
+def test_a_pinned_backup_is_neither_pruned_nor_deleted(store, backup, not_deleted):
     new, _, old = (write(store, age).name for age in range(3))
     backup("pin", old[-6:])
     assert "verified, pinned" in backup("list").out
     backup("prune", "--keep-last", 1)
-    assert "backup unpin" in backup("delete", old, code=4).err
+    assert "backup unpin" in not_deleted(old, "--allow-last")
     assert ids(store) == [new, old]
     backup("unpin", old)
     backup("prune", "--keep-last", 1)
@@ -48,7 +69,7 @@ def test_a_pin_also_keeps_a_snapshot_whose_manifest_is_lost(store, backup):
     assert ids(store) == [new.name, old.name]
 
 
-def test_delete_needs_a_whole_id_and_spares_the_last_good_backup(store, backup):
+def test_delete_needs_a_whole_id_and_spares_the_last_good_backup(store, backup, not_deleted):
     unverified, verified, old = write(store, 0, without="verified"), write(store, 1), write(store, 40)
     write(store, 2, cluster_id="c2", url="https://b:2380")
     before = store.objects()
@@ -56,9 +77,9 @@ def test_delete_needs_a_whole_id_and_spares_the_last_good_backup(store, backup):
         backup("delete", name, code=2)
     assert store.objects() == before
     backup("delete", old.name[-6:])
-    assert "last verified backup" in backup("delete", verified.name, code=4).err
+    assert "last verified backup" in not_deleted(verified.name)
     backup("delete", verified.name, "--allow-last")
-    assert "last usable backup" in backup("delete", unverified.name, code=4).err
+    assert "last usable backup" in not_deleted(unverified.name)
     assert [path.exists() for path in (unverified, verified, old)] == [True, False, False]
 
 
@@ -121,11 +142,18 @@ def test_a_late_copy_of_a_wiped_clusters_old_backup_does_not_displace_the_new_on
     assert not (new.parent / old.name).exists()
 
 
-def test_an_altered_backup_does_not_replace_the_one_to_delete(store, backup):
+def test_an_altered_backup_does_not_replace_the_one_to_delete(store, not_deleted):
     new, old = write(store, 0), write(store, 1)
     (new / SNAPSHOT).write_bytes(b"SNAPSHOT")
-    backup("delete", old.name, code=4)
-    assert old.exists()
+    assert "last verified backup" in not_deleted(old.name)
+
+
+def test_a_refusal_in_one_store_keeps_the_copies_in_all(store, not_deleted, tmp_path):
+    other = directory_store(tmp_path / "other")
+    _, old, _ = write(store, 0), write(store, 1), write(other, 1)
+    before = contents(other)
+    assert f"last verified backup in {other.url}" in not_deleted(old.name, "--store", other.url)
+    assert contents(other) == before
 
 
 def test_a_pin_that_missed_a_store_is_reported_and_copied_later(store, backup, tmp_path):
@@ -140,12 +168,12 @@ def test_a_pin_that_missed_a_store_is_reported_and_copied_later(store, backup, t
     assert loaded(other)[0].entry.pinned
 
 
-def test_an_upload_that_may_be_running_is_listed_once_and_not_deleted(store, backup, tmp_path):
+def test_an_upload_that_may_be_running_is_listed_once_and_not_deleted(store, backup, not_deleted, tmp_path):
     other = directory_store(tmp_path / "other")
     write(store, 1)
     running = [write(each, (NOW - time.time()) / DAY, 5, without=("manifest",)).name for each in (store, other)]
     assert backup("list", "--store", other.url, code=(0, 3)).out.count("incomplete") == len(set(running))
-    assert "may still be running" in backup("delete", running[0], code=4).err
+    assert "may still be running" in not_deleted(running[0])
     backup("delete", write(store, 0.5, without=("manifest",)).name)
 
 

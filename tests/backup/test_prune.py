@@ -4,20 +4,23 @@ import itertools
 import shutil
 import signal
 import subprocess
+from pathlib import Path
 
 import pytest
 
 from lab import rootfs
-from requorum.backups import catalog
-from requorum.backups.stores.base import partial_key
+from requorum.backups import catalog, failed_uploads
+from requorum.backups.stores.base import StoreError, partial_key
 from requorum.backups.stores.opening import open_stores
+from requorum.backups.timelines import records
 from requorum.hosts.parallel import parallel_map
 from requorum.inventory import backup_section
 from requorum.inventory.backups import Retention
 from requorum.inventory.fields import Field
 from requorum.operations.backup.prune import prune_store
 from requorum.operations.hosts import HostSelection
-from tests.backup.stored import SNAPSHOT, check, directory_store, ids, loaded, manifest, upload, write
+from tests.backup.signing import new_signer
+from tests.backup.stored import SNAPSHOT, check, contents, directory_store, ids, loaded, manifest, upload, write
 from tests.cli.process import Requorum, argv
 
 ONE = Retention(last=1)
@@ -32,6 +35,19 @@ def store(tmp_path):
 def prune(tmp_path, store):
     requorum = Requorum(tmp_path, in_process=True)
     return lambda *words, code=0: requorum("backup", "prune", "--store", store.url, *words, code=code)
+
+
+@pytest.fixture
+def not_pruned(tmp_path, store):
+    """Assert that ``backup prune`` is refused and keeps every object, and return the error. It may record damage."""
+
+    def run(*words):
+        requorum, before = Requorum(tmp_path, in_process=True), contents(store)
+        ended = requorum.fails("prune-unsafe", "backup", "prune", "--store", store.url, "--keep-last", 1, *words)
+        assert contents(store).items() >= before.items()
+        return ended.err
+
+    return run
 
 
 def test_only_a_policy_deletes_and_only_requorums_files(store, prune):
@@ -52,17 +68,17 @@ def test_only_a_policy_deletes_and_only_requorums_files(store, prune):
     assert not (old / SNAPSHOT).exists()
 
 
-def test_an_altered_last_verified_backup_stops_the_prune(store, prune):
+def test_an_altered_last_verified_backup_stops_the_prune(store, not_pruned):
     paths = [write(store, age) for age in range(3)]
     (paths[0] / SNAPSHOT).write_bytes(b"SNAPSHOT")
-    prune("--keep-last", 1, "--dry-run", code=4)
+    not_pruned("--dry-run")
     assert loaded(store)[0].verified
-    prune("--keep-last", 1, code=4)
+    assert "was altered" in not_pruned()
     assert [bool(copy.verified) for copy in loaded(store)] == [False, True, True]
     assert prune_store(store, "demo", ONE).removed == (paths[2].name,)
 
 
-def test_another_cluster_with_the_same_name_is_kept(store, prune, tmp_path):
+def test_another_cluster_with_the_same_name_is_kept(store, prune, not_pruned, tmp_path):
     theirs = [write(store, age, cluster_id="c2", url="https://b:2380") for age in (0, 7)]
     (tmp_path / "etcd.yaml").write_text(
         f"name: m1\ndata-dir: {tmp_path}/data\ninitial-advertise-peer-urls: https://127.0.0.1:1\n"
@@ -71,9 +87,9 @@ def test_another_cluster_with_the_same_name_is_kept(store, prune, tmp_path):
     inventory.write_text(
         "schema: requorum/Inventory/v1\ncluster: demo\nhosts: {m1: {etcd: {deployment: process, config: etcd.yaml}}}\n"
     )
-    prune("--keep-last", 1, "-i", inventory, code=4)
+    assert "are of another cluster" in not_pruned("-i", inventory)
     ours = [write(store, age, url="https://127.0.0.1:1") for age in (1, 2, 3)]
-    prune("--keep-last", 1, code=4)
+    assert "are of different clusters" in not_pruned()
     prune("--keep-last", 2, "--cluster-of", ours[2].name)
     assert len(ids(store)) == 4
     prune("--keep-last", 1, "-i", inventory)
@@ -81,15 +97,57 @@ def test_another_cluster_with_the_same_name_is_kept(store, prune, tmp_path):
 
 
 @pytest.mark.parametrize("age", [0, 900, -900])
-def test_a_failed_upload_stops_the_prune_whatever_its_date(store, prune, age):
+def test_a_failed_upload_stops_the_prune_whatever_its_date(store, prune, not_pruned, age):
     good, old = write(store, 1), write(store, 2)
     failed = manifest(age)
     assert prune_store(store, "demo", ONE, ours=failed).state == "refused"
     store.put(partial_key(f"demo/{failed.id}/{SNAPSHOT}"), [b"x"])
-    prune("--keep-last", 1, code=4)
+    assert f"the upload of {failed.id} failed" in not_pruned()
     assert old.exists()
     prune("--keep-last", 1, "--ignore-failed-upload")
     assert {*ids(store)} == {good.name, failed.id}
+
+
+def test_a_failed_upload_that_left_no_file_stops_the_prune(store, prune, not_pruned, tmp_path, monkeypatch):
+    new, _ = write(store, 0), write(store, 1)
+    monkeypatch.setenv("REQUORUM_STATE_DIR", str(tmp_path))
+    failed_uploads.record("demo", [store], [StoreError("the store is full")])
+    assert "last upload failed" in not_pruned()
+    prune("--keep-last", 1, "--ignore-failed-upload")
+    assert ids(store) == [new.name]
+
+
+def test_damaged_backups_are_kept_while_there_is_no_good_one(store, prune, not_pruned):
+    for age in (1, 2):
+        (write(store, age) / SNAPSHOT).write_bytes(b"cut")
+    assert "every recent backup is damaged" in not_pruned()
+    new = write(store, 0)
+    prune("--keep-last", 1)
+    assert ids(store) == [new.name]
+
+
+def test_a_damaged_timeline_record_stops_the_prune(store, prune, not_pruned):
+    _, old = write(store, 0), write(store, 1)
+    record = records.write(store, "demo", records.Record(timeline="c1", cause="start", time=manifest(2).time))
+    Path(store.url, record.key).write_bytes(record.raw[:20])
+    assert "a timeline record cannot be read" in not_pruned()
+    Path(store.url, record.key).write_bytes(record.raw)
+    prune("--keep-last", 1)
+    assert not old.exists()
+
+
+@pytest.mark.slow
+def test_an_unsigned_timeline_record_stops_the_prune(store, prune, not_pruned, tmp_path, monkeypatch):
+    _, old = write(store, 0), write(store, 1)
+    signer, requorum = new_signer(tmp_path / "key"), Requorum(tmp_path, in_process=True)
+    monkeypatch.setenv("REQUORUM_SIGNERS", signer["signers"][0])
+    monkeypatch.setenv("REQUORUM_SIGNING_KEY", signer["signing_key"])
+    requorum("backup", "sign", "--all", "--store", store.url, code=0)
+    records.write(store, "demo", records.Record(timeline="c1", cause="start", time=manifest(2).time))
+    assert "no valid signature, so any backup may be needed" in not_pruned()
+    requorum("backup", "sign", "--all", "--store", store.url, code=0)
+    prune("--keep-last", 1)
+    assert not old.exists()
 
 
 def test_only_old_uploads_are_cleared(store):

@@ -13,7 +13,8 @@ from requorum.hosts.connection import LocalConnection
 from requorum.inventory.find import open_inventory
 from requorum.operations.backup.schedule import machines, plan
 from tests.backup.recovery_site import new_key
-from tests.cli.process import Requorum
+from tests.cli import process
+from tests.cli.process import CommandResult, Requorum, logged_error
 
 
 def write(directory, backups):
@@ -84,6 +85,21 @@ def test_dry_run_prints_the_units_but_no_secret(tmp_path, output):
 def test_schedule_that_cannot_work_is_rejected(tmp_path, backups, flags):
     requorum = Requorum(tmp_path, in_process=True)
     requorum("backup", "schedule", "--dry-run", "-i", write(tmp_path, backups), *flags.split(), code=2)
+
+
+@pytest.mark.root
+@pytest.mark.slow
+def test_schedule_of_another_inventory_is_not_replaced(tmp_path):
+    """The other schedule's unit is in systemd's directory only within a private mount namespace."""
+    path = write(tmp_path, "{name: prod, every: 1h, stores: [store]}")
+    unit, text = tmp_path / units.Paths("prod").service.name, f"[Unit]\n{units.INVENTORY_KEY}=/srv/other.yaml\n"
+    unit.write_text(text)
+    mounted = ["unshare", "--mount", "sh", "-c", f'mount --bind "$0" {units.UNIT_DIRECTORY} && exec "$@"', tmp_path]
+    argv = [*mounted, *process.argv("--log-json", "backup", "schedule", "--dry-run", "-i", path)]
+    ended = subprocess.run(argv, env=Requorum(tmp_path).env, capture_output=True, text=True, check=False)
+    refused = logged_error(CommandResult(ended.returncode, ended.stdout, ended.stderr), "schedule-conflict")
+    assert "/srv/other.yaml" in refused.err
+    assert (refused.code, unit.read_text()) == (4, text)
 
 
 @pytest.mark.parametrize("named", [True, False])
