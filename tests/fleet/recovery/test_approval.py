@@ -4,12 +4,16 @@ from random import Random
 
 import pytest
 
-from requorum.errors import Refused, UsageError
+from requorum.errors import Locked, Refused, UsageError
 from requorum.fleet import plans
+from requorum.fleet.tasks import approved_run
+from requorum.operations.hosts import HostSelection, open_cluster
 from requorum.operations.operator import Operator
 from requorum.rehearsal import damage
 from requorum.rehearsal.cluster import kill_at_once
+from tests.cli import history
 from tests.cli.clusters import corrupt_wal, most_lagging
+from tests.cli.originals import Originals
 from tests.cli.process import wait_until
 from tests.fleet import clusters
 from tests.fleet.recovery_site import lost_writes
@@ -187,3 +191,17 @@ def test_cluster_that_was_shut_down_stays_down(make_site, one, requorum):
     requorum("shutdown", "-i", one.inventory, *one.yes, code=(0, 3))
     (result,) = make_site(one).recover()
     assert (result.state, result.next_args) == ("needs-approval", ("startup",))
+
+
+def test_run_that_was_rolled_back_while_its_process_was_cut_off_stays_rolled_back(make_site, one, requorum, tmp_path):
+    site, originals = make_site(one), Originals(one)
+    plan = site.kill_pod_at("done", "fence")
+    saved, approval = plans.load(site.records, "c1"), plans.approve(site.records, "c1", plan.digest, "approver")
+    with open_cluster(HostSelection(inventory_path=one.inventory)) as access:
+        journal = approved_run.claim(saved.plan, access)
+        access.connections["m1"].close()  # the claim ends with the connection
+        history.elsewhere(requorum, tmp_path / "elsewhere")("rollback", plan.run, "-i", one.inventory, *one.yes, code=0)
+        with pytest.raises(Locked) as caught:
+            approved_run.finish(saved.proposal, approval, journal, access, Operator(yes=True, confirm=one.confirm))
+    assert caught.value.code == "lock-lost"
+    assert originals.changed(one.members) == []

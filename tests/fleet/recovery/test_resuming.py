@@ -155,6 +155,7 @@ def test_process_that_was_cut_off_cannot_act_after_a_takeover(make_site, one, tm
         host.close()
         lock.path_of(member).unlink()  # the successor has finished
         for _ in range(2):
-            with pytest.raises(Locked):
+            with pytest.raises(Locked) as caught:
                 host.call(files.make_dir, tmp_path / "late")
+            assert caught.value.code == "lock-lost"
     assert not (tmp_path / "late").exists()
