@@ -4,6 +4,13 @@ import shutil
 
 import pytest
 
+from requorum.operations.cleanup import clean_up
+from requorum.operations.hosts import HostSelection
+from requorum.operations.operator import Operator
+from requorum.rehearsal import wreck
+from requorum.run.history import data_extent
+from tests.unit.refusals import refuses
+
 from . import clusters, history
 
 
@@ -68,6 +75,44 @@ def test_either_name_is_accepted_on_a_terminal(requorum, one, on_terminal, name)
     current = history.confirmation(requorum, one)[-1]
     code, screen = on_terminal(f"{current if name == 'current' else one.confirm}\n".encode(), "cleanup", run.name)
     assert (code, current in screen) == (0, True)
+
+
+@pytest.fixture
+def rolled_back(requorum, one):
+    """The member's directory of a run that was rolled back after its fence."""
+    requorum.killed_at("done", "fence", 1, "recover", "-i", one.inventory, *one.yes)
+    requorum("rollback", requorum.run_name(), *one.yes, code=0)
+    return one.data.with_name("data.requorum") / requorum.run_name()
+
+
+def test_no_flag_deletes_original_data_that_a_rollback_left_aside(requorum, one, rolled_back):
+    before, old = wreck.fingerprint(one.data), one.data.rename(rolled_back / "old")
+    words = "cleanup", rolled_back.name, *one.yes, "--delete-newer-data", "--take-over"
+    assert str(old) in requorum.fails("old-data-left", *words).err
+    assert wreck.fingerprint(old) == before
+    old.rename(one.data)
+    requorum(*words, code=0)
+
+
+def test_checks_are_repeated_after_the_prompt(requorum, one, rolled_back, monkeypatch):
+    monkeypatch.setenv("REQUORUM_STATE_DIR", str(requorum.state))
+    before, aside = wreck.fingerprint(one.data), rolled_back / data_extent.ROLLED_BACK
+    lock = rolled_back.with_name("lock.json")
+
+    def confirm_after(change):
+        def ask(*_):
+            change()
+            return True
+
+        clean_up(rolled_back.name, HostSelection(), Operator(attended=True, ask=ask), delete_newer_data=True)
+
+    with refuses("other-run-active"):
+        confirm_after(lambda: lock.write_text('{"run": "x", "holder": "ann@elsewhere", "pid": 7}'))
+    assert (rolled_back / "plan.json").exists()
+    lock.unlink()
+    with refuses("not-confirmed"):  # the prompt did not say that the run has the only copy
+        confirm_after(lambda: one.data.rename(aside))
+    assert wreck.fingerprint(aside) == before
 
 
 @pytest.mark.parametrize(

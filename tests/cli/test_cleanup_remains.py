@@ -2,8 +2,14 @@
 
 import json
 import shlex
+import shutil
 
 import pytest
+
+from requorum.operations.cleanup import clean_up
+from requorum.operations.hosts import HostSelection
+from requorum.operations.operator import Operator
+from tests.unit.refusals import refuses
 
 from . import clusters, history
 
@@ -54,6 +60,21 @@ def test_a_lock_keeps_the_files(requorum, three, run_dir, holder):
     (run_dir.parent / "lock.json").write_text(json.dumps({"run": holder, "pid": 1, "holder": "ann@gone"}))
     requorum.fails("other-run-active", "cleanup", RUN, "-i", three.inventory, *three.yes, "--delete-newer-data")
     assert (run_dir / "old/member/snap/db").exists()
+
+
+def test_files_that_the_prompt_did_not_name_are_kept(requorum, three, run_dir, monkeypatch):
+    monkeypatch.setenv("REQUORUM_STATE_DIR", str(requorum.state))
+    late = work_of(three.members[1]) / RUN
+
+    def ask(*_):
+        shutil.copytree(run_dir, late)
+        return True
+
+    with refuses("not-confirmed"):
+        clean_up(
+            RUN, HostSelection(inventory_path=three.inventory), Operator(attended=True, ask=ask), delete_newer_data=True
+        )
+    assert [(path / "old/member/snap/db").read_text() for path in (run_dir, late)] == ["data", "data"]
 
 
 def test_a_fence_keeps_the_files_and_a_lift_says_what_it_released(requorum, three, run_dir):
