@@ -1,5 +1,6 @@
 """``check`` detects problems that build up over time, and ``maintain`` frees db space."""
 
+import contextlib
 import json
 import os
 import signal
@@ -13,14 +14,16 @@ import pytest
 
 from lab import etcds
 from requorum.etcdfiles.wal import waldir
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import processes
 from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.gateway import b64
+from requorum.run.state import lock
 
 from .clusters import Cluster
 from .process import Requorum, argv, wait_until, warning_codes
 from .terminal import dialogue
-from .test_alarms import MAX_WRITES, QUOTA, Make, fill, made, put, raise_alarm, run_suggested_etcdctl
+from .test_alarms import FORMER_MEMBER_ID, MAX_WRITES, QUOTA, Make, fill, made, put, raise_alarm, run_suggested_etcdctl
 from .test_shutdown_startup import change_members, id_of, replace_by_hand, run_confirmed, with_confirmation, with_writes
 
 pytestmark = pytest.mark.etcd
@@ -131,6 +134,20 @@ def test_corrupt_alarm_suggests_replacing_the_diverged_member(requorum: Requorum
     assert "all members now have the same hash" in error
     run_suggested_etcdctl(live, error)
     put(live.members[1], "/after")
+
+
+@pytest.mark.slow
+def test_history_is_kept_during_another_command_or_a_corrupt_alarm(requorum: Requorum, made: Make) -> None:
+    live = with_writes(made(0))
+    words, work = ("maintain", "-i", live.inventory, *live.yes), live.data.with_name("data.requorum")
+    work.mkdir()
+    with contextlib.closing(LocalConnection()) as other:
+        other.hold(str(work / lock.BUSY_FILE))
+        requorum.fails("locked", *words, code=8)
+    raise_alarm(live, "CORRUPT")
+    requorum.fails("corrupt-alarm", *words)
+    live.call("/v3/maintenance/alarm", action="DEACTIVATE", memberID=str(FORMER_MEMBER_ID), alarm="CORRUPT")
+    live.call("/v3/kv/range", key=b64("/k0"), revision="2")  # fails after a compaction
 
 
 def findings(requorum: Requorum, live: Cluster, *wrapper: str) -> dict[str, str]:

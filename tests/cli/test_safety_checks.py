@@ -338,6 +338,42 @@ def test_seen_revision_ahead_of_all_disks_is_reported_by_each_command(requorum: 
     assert "revision-ahead" in finding_codes(report, "danger")
 
 
+def test_rebuild_is_refused_if_two_members_share_a_data_dir(requorum: Requorum, three: Cluster) -> None:
+    corrupt_all_wals(three)
+    shutil.rmtree(three.data)
+    three.data.symlink_to(three.members[1].data_dir)
+    before = three.disks(), three.configs()
+    requorum.fails("shared-data-dir", "recover", "-i", three.inventory, *three.yes)
+    assert (three.disks(), three.configs()) == before
+
+
+@pytest.mark.parametrize("command", ["rebuild", "salvage"])
+def test_no_snapshot_is_made_of_files_that_are_open_for_writing(requorum: Requorum, one: Cluster, command: str) -> None:
+    before, target = one.disks(), requorum.state / "out.db"
+    with one.db.open("ab") as db, subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=db):
+        for source in ([one.data], [f"m1:{one.data}", "-i", one.inventory]):
+            requorum.fails("member-running", command, *source, "-o", target, "--etcd-dir", one.etcd_dir)
+    assert (one.disks(), target.exists()) == (before, False)
+
+
+def _binaries_that_alter(three: Cluster, other: Member) -> Path:
+    """Return binaries whose throwaway etcd first changes a value in the db of ``other``."""
+    db = other.data_dir / DB
+    before = db.read_bytes()
+    damage.value_flipped(other.data_dir, Random(3))
+    (place,) = [number for number, (old, new) in enumerate(zip(before, db.read_bytes(), strict=True)) if old != new]
+    db.write_bytes(before)
+    programs = three.root / "programs"
+    programs.mkdir()
+    (programs / "etcdctl").symlink_to(three.etcd_dir / "etcdctl")
+    (programs / "etcd").write_text(
+        f'#!/bin/sh\n[ "$1" = --name ] && printf X | dd of={db} bs=1 seek={place} conv=notrunc 2>/dev/null\n'
+        f'exec {three.etcd_dir}/etcd "$@"\n'
+    )
+    (programs / "etcd").chmod(0o755)
+    return programs
+
+
 class TestSnapshotAudit:
     """The built snapshot is compared with every trusted db before any data is moved."""
 
@@ -358,19 +394,7 @@ class TestSnapshotAudit:
         corrupt_all_wals(three)
         plan = json.loads(requorum("plan", "-i", three.inventory, "-o", "json", code=0).out)
         other = next(member for member in three.members if member.name != plan["source"]["member"])
-        db = other.data_dir / DB
-        before = db.read_bytes()
-        damage.value_flipped(other.data_dir, Random(3))
-        (place,) = [number for number, (old, new) in enumerate(zip(before, db.read_bytes(), strict=True)) if old != new]
-        db.write_bytes(before)
-        programs = three.root / "programs"
-        programs.mkdir()
-        (programs / "etcdctl").symlink_to(three.etcd_dir / "etcdctl")
-        (programs / "etcd").write_text(
-            f'#!/bin/sh\n[ "$1" = --name ] && printf X | dd of={db} bs=1 seek={place} conv=notrunc 2>/dev/null\n'
-            f'exec {three.etcd_dir}/etcd "$@"\n'
-        )
-        (programs / "etcd").chmod(0o755)
+        programs = _binaries_that_alter(three, other)
         three.inventory.write_text(three.inventory.read_text().replace(str(three.etcd_dir), str(programs)))
         configs = three.configs()
         ended = requorum.fails("source-differs", "recover", "-i", three.inventory, *three.yes)
@@ -378,6 +402,15 @@ class TestSnapshotAudit:
         assert "no member's data was changed" in one_line(ended.err)
         requorum("rollback", requorum.run_name(), *three.yes, code=0)
         assert three.configs() == configs
+
+    @pytest.mark.etcd
+    @pytest.mark.slow
+    def test_db_changed_during_an_offline_rebuild_leaves_no_snapshot(self, requorum: Requorum, three: Cluster) -> None:
+        dirs, target = [member.data_dir for member in three.members], three.root / "out" / "out.db"
+        target.parent.mkdir()
+        programs = _binaries_that_alter(three, three.first)
+        requorum.fails("source-differs", "rebuild", *dirs, "-o", target, "--etcd-dir", programs)
+        assert not list(target.parent.iterdir())
 
     @pytest.mark.etcd
     def test_rebuild_reports_the_matching_dbs(self, requorum: Requorum, three: Cluster, tmp_path: Path) -> None:
@@ -487,3 +520,16 @@ def _guard_passes(context: Context) -> bool:
     except Refused:
         return False
     return True
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [("maintain", "not-all-serving"), ("harden", "not-all-serving"), ("startup --force", "startup-unsafe")],
+)
+def test_routine_commands_leave_a_broken_cluster_alone(
+    requorum: Requorum, one: Cluster, words: str, error: str
+) -> None:
+    clusters.truncate_wal_before_db(one.first)
+    before = one.disks(), one.configs()
+    requorum.fails(error, *words.split(), "-i", one.inventory, *one.yes)
+    assert (one.disks(), one.configs()) == before

@@ -270,7 +270,10 @@ def test_wrong_clock_blocks_startup_and_invalid_records_are_ignored(requorum: Re
     record = run_confirmed(requorum, live, "shutdown")["certificate"]
     later = [{**disk, "clock": disk["clock"] + 365 * 86400} for disk in record["disks"]]
     shutdown_record_path(live.first).write_text(json.dumps({**record, "serial": 2, "disks": later}))
-    assert "it is 365 days behind the time recorded at shutdown" in refused_startup(requorum, live)
+    before = live.disks()
+    refused = requorum.fails("clock-wrong", "startup", "-i", live.inventory, *live.yes)
+    assert "it is 365 days behind the time recorded at shutdown" in refused.err
+    assert (running(live), live.disks()) == ([], before)
     others = [{**record, "cluster_id": 7, "serial": 9, "disks": []}, {**record, "run": "before-off", "serial": 0}, [1]]
     for member, other in zip(live.members, others, strict=True):
         shutdown_record_path(member).write_text(json.dumps(other))
