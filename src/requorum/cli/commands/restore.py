@@ -78,8 +78,8 @@ def restore(
     The cluster may be serving or down. To keep as many writes as possible instead, use `requorum recover`.
 
     The command verifies the snapshot, states how many writes it will discard, and asks you to type the cluster name.
-    It then fences etcd, kubelet and the control plane, sets the current data aside, and restores the snapshot on every
-    member with a revision bump. Use `requorum rollback RUN` to put the data back.
+    It stages the snapshot on every member with a revision bump, if possible while the cluster still serves. It fences
+    etcd, kubelet and the control plane, and sets the current data aside. Use `requorum rollback RUN` to put the data back.
 
     To undo an upgrade, install the older etcd, and restore a snapshot from before the upgrade.
     """
