@@ -24,6 +24,7 @@ class Headline:
     - ``description``: the recommended action, or the problem if there is no recommendation.
     - ``confidence``: how certain the verdict is. "seen" means that the state was observed directly.
     - ``reason``: the explanation for ``confidence``.
+    - ``brief_age``: ``age`` without its caveats.
     """
 
     description: str
@@ -31,6 +32,7 @@ class Headline:
     confidence: Confidence
     reason: str
     age: str = ""
+    brief_age: str = ""
 
 
 def summarize(survey: Survey, verdict: Verdict, named: Source | None = None) -> Headline:
@@ -90,13 +92,25 @@ def _summarize_recovery(
     loss = source.loss if source else replace(start_loss(verdict.basis), since=verdict.since)
     confidence, reason = _assess_confidence(verdict, loss)
     age = _describe_age(modified, survey.at)
+    brief_ages = [f"db file last modified {format_ago(modified, survey.at) or modified}"] if modified else []
     if source and source.from_snapshot and modified:
         age = f"snapshot file last modified {_with_age(modified, survey.at)}"
         age += "; the WAL adds later writes" if source.pieces else ""
+        brief_ages = [age]
     if loss.since and loss.since.started_about:  # shown here so that the loss fits on one line
         age += f"; cluster first started about {loss.since.started_about}"
+        # A recent first start may be the only sign that the cluster was wiped.
+        started = format_ago(loss.since.started_about, survey.at) or loss.since.started_about
+        brief_ages.append(f"cluster first started about {started}")
     text = loss_text(loss, with_time=False) + rolled_back.format_caveat(rolled_back.writes_missing_from(survey, source))
-    return Headline(description=description, loss=text, confidence=confidence, reason=reason, age=age)
+    return Headline(
+        description=description,
+        loss=text,
+        confidence=confidence,
+        reason=reason,
+        age=age,
+        brief_age="; ".join(brief_ages),
+    )
 
 
 def _assess_confidence(verdict: Verdict, loss: Loss) -> tuple[Confidence, str]:
