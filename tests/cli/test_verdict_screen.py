@@ -161,7 +161,7 @@ def test_only_a_backup_fits_and_shows_its_age(cluster):
     assert height(screen) <= ROWS, screen
     assert "  unproven: " in screen
     assert "  age: " in screen
-    assert screen.count("no db: ") == 1, screen
+    assert screen.count("warning: m1, m2, m3: no WAL, no db\n") == 1, screen
 
 
 def test_an_undecided_verdict_fits_and_shows_a_source_for_each_timeline():
@@ -199,6 +199,15 @@ def test_the_screen_overflows_rather_than_hide_a_risk_or_refusal(level, code):
     assert "refused: wrong version; install 3.5" in screen
 
 
+def test_a_crowded_screen_keeps_every_finding_and_has_dangers_and_loss_next_to_the_question():
+    survey, verdict = crowded("info", "clock-skew")
+    danger = Finding(level="danger", code="disk-io-errors", subject="m2", text="the disk fails")
+    screen = screen_of(survey, replace(verdict, findings=(danger, *verdict.findings)), question_rows=8)
+    assert all(finding.text in screen for finding in verdict.findings)
+    visible = "\n".join(screen.splitlines()[8 - ROWS :])
+    assert all(text in visible for text in (danger.text, "verdict: ", "  summary: ", "  loss: ")), screen
+
+
 @pytest.mark.parametrize("refusal", ["", "wrong version"])
 def test_an_unfinished_run_is_reported_once_as_a_danger(refusal):
     survey = evidence.survey(*(with_leftovers(number, runs=(UNFINISHED_RUN,)) for number in (1, 2, 3)))
@@ -224,7 +233,8 @@ def test_a_member_with_the_same_loss_is_named(index, tied):
     survey = evidence.survey(evidence.sound(1), evidence.member(2, evidence.db(index), evidence.GONE), evidence.lost(3))
     screen = screen_of(survey, decide(survey))
     assert after_cause(screen).startswith("verdict: rebuild")
-    assert ("  tie: " in screen) == tied, screen
+    assert "  tie: " not in screen
+    assert ("  tie: " in screen_of(survey, decide(survey), explain=True)) == tied
 
 
 def test_notices_and_obstacles_are_kept_and_count_toward_the_height():

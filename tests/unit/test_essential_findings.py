@@ -12,4 +12,4 @@ from requorum.verdict.model import Finding
 )
 def test_only_findings_that_point_to_more_data_keep_their_text(code, level, kept):
     finding = Finding(code=code, level=level, subject="m1", text="details " * 50)
-    assert (shorten([finding], only_damage=False) == [finding]) == kept
+    assert (shorten([finding]) == [finding]) == kept

@@ -31,7 +31,8 @@ The following lines appear below the verdict if they apply:
 
   summary:    The recommended action, or the state of the cluster.
   loss:       The writes that a recovery would lose.
-  age:        When the db file to recover from was last modified.
+  age:        When the db file to recover from was last modified. A file copy or
+              a failed start also updates this time.
   refused:    Why requorum will not act on the verdict, and what to do about it.
   blocked:    A problem to fix before you run the suggested command.
   next:       The command to run next.
@@ -46,9 +47,9 @@ One more line states how certain the verdict is, or why it was reached:
   undecided:  Why requorum cannot recommend an action.
   reason:     The basis of a verdict that only reports the observed state.
 
-On a terminal, `requorum survey` omits details to fit one screen. Add --explain
-to see them, along with the letter and code of the rule that decided the
-verdict. The rules are:
+On a terminal, details are omitted to fit one screen, but never a danger. Add
+--explain to see them, along with the letter and code of the rule that decided
+the verdict. The rules are:
 """
 
 _CODES = """

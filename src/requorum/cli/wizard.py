@@ -34,6 +34,9 @@ from requorum.verdict.checks import found_data, hidden_data
 from requorum.verdict.cluster.addresses import suggest_addresses
 from requorum.verdict.explain.summary import summarize
 
+_DECISION_ROWS = 6
+"""The usual rows between the verdict and the question: a heading, the offer of a backup, the summary and the loss."""
+
 
 @dataclass(slots=True)
 class _Answers:
@@ -148,7 +151,12 @@ def _survey(answers: _Answers) -> SurveyAndVerdict:
         _offer_login(answers, cluster, judged.survey)
     answers.off_hosts = [host.name for host in judged.survey.powered_off]
     print_verdict(
-        judged.survey, judged.verdict, explain=False, needs=plan.recovery_obstacle(cluster, judged, answers.powered_off)
+        judged.survey,
+        judged.verdict,
+        explain=False,
+        needs=plan.recovery_obstacle(cluster, judged, answers.powered_off),
+        one_screen=True,
+        question_rows=_DECISION_ROWS,
     )
     source = unused_snapshots.recommended_source(judged.verdict)
     for note in unused_snapshots.notes(answers.snapshots, judged.survey, judged.verdict, source):

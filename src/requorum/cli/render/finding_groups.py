@@ -1,10 +1,10 @@
 """Print findings, and shorten their text so that a problem shared by several members is printed once."""
 
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from requorum.cli.terminal import console
-from requorum.evidence.model import Survey
+from requorum.evidence.model import Survey, Unknown
 from requorum.verdict.codes import FINDINGS, FindingCode
 from requorum.verdict.model import Finding
 
@@ -12,6 +12,8 @@ LEVEL_STYLES = {"danger": "bold red", "warning": "yellow", "info": ""}
 """The text style of each finding level, most severe first."""
 _MISSING_FILE_CODES = ("wal-missing", "wal-not-read", "db-missing", "db-not-read")
 _DAMAGE_CODES = ("wal-damaged", "wal-truncated", "db-damaged")
+_ROUTINE_CODES = ("known-etcd-bugs", "would-bootstrap")
+"""Findings whose specifics do not bear on whether to recover."""
 _BROAD_CODES = ("hazardous-setting", "wal-recreated")
 """Finding codes with several possible causes. Their generic description is too vague to replace a finding's text."""
 _ECHOES: dict[FindingCode, tuple[FindingCode, ...]] = {
@@ -76,18 +78,39 @@ def generalize_paths(survey: Survey, findings: Sequence[Finding]) -> list[Findin
     ]
 
 
-def shorten(findings: Sequence[Finding], *, only_damage: bool) -> list[Finding]:
+def file_damage(survey: Survey, findings: Iterable[Finding], *, with_missing: bool) -> list[Finding]:
+    """Return the findings that only say where a member's files are damaged or, with ``with_missing``, are gone."""
+    wanted: set[tuple[str, str]] = set()
+    for member in survey.members:
+        wanted.update((member.name, code) for code in _DAMAGE_CODES)
+        for code, file in (("wal-missing", member.log), ("db-missing", member.db)):
+            # A file that could not be read may hold the newest data, so the operator needs the reason.
+            if with_missing and isinstance(file, Unknown) and file.code in ("absent", "empty", "invalid"):
+                wanted.add((member.name, code))
+    return [it for it in findings if (it.subject, it.code) in wanted and not it.fix and not is_essential(it)]
+
+
+def one_per_member(damage: Iterable[Finding], states: Mapping[str, str]) -> list[Finding]:
+    """Replace each member's findings with one, whose text is the state of that member's files."""
+    merged = []
+    for group in _group_by(damage, lambda finding: finding.subject):
+        text = states[group[0].subject]
+        if any(finding.code == "wal-truncated" for finding in group):
+            text += "; the last WAL entries may be missing"
+        merged.append(replace(group[0], text=text))
+    return merged
+
+
+def shorten(findings: Sequence[Finding], *, only_routine: bool = False) -> list[Finding]:
     """Replace the text of each non-essential finding with a generic description, if that saves space.
 
-    With ``only_damage``, shorten findings only if several members have the same kind of file damage and their messages
-    differ.
+    With ``only_routine``, keep every text that could change the operator's answer to a question.
     """
     shortened: list[Finding] = []
     for group in _group_by(findings, lambda finding: (finding.level, finding.code)):
         first, texts = group[0], {finding.text for finding in group}
         description = "" if first.code in _BROAD_CODES else FINDINGS.get(first.code, "").removesuffix(".")
-        shared = len(texts) > 1 and len({finding.subject for finding in group}) > 1
-        eligible = not is_essential(first) and (not only_damage or (shared and first.code in _DAMAGE_CODES))
+        eligible = not is_essential(first) and (not only_routine or first.code in _ROUTINE_CODES)
         if eligible and 0 < len(description) < sum(map(len, texts)):
             shortened += [replace(finding, text=description[0].lower() + description[1:]) for finding in group]
         else:

@@ -13,17 +13,22 @@ from requorum.history.losses.model import suffix
 from requorum.messages.long_lists import grouped_warnings
 from requorum.messages.phrases import format_count, join_names
 from requorum.messages.reasons import reasons_of
-from requorum.procedures import discarded, key_files, leased_keys, repairs, restore
+from requorum.procedures import discarded, key_files, leased_keys, outage, repairs, restore
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import QUOTA_NOTE
 from requorum.reports.plan import PlanReport
 from requorum.reports.runs import Recovery
 from requorum.run.engine import runbook
+from requorum.run.steps.common import confirm
 from requorum.run.support import mirrors
 from requorum.shell import shellwords
 from requorum.shell.shellwords import operand
 from requorum.verdict.explain.summary import summarize
 from requorum.verdict.explain.text import format_since
+
+_UNPROVEN = "the loss is not proven, so more writes may be lost than reported"
+_REPLACEMENT_PROMPT_ROWS = 6
+"""The usual height of the text with which a member replacement asks for confirmation."""
 
 
 def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = False, commands: bool = False) -> None:
@@ -34,49 +39,92 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
     if proposal.plan.restore:
         _print_restore_plan(proposal, wide=wide, explain=explain, commands=commands)
         return
-    chosen_source = proposal.plan.source if proposal.plan.named else None
+    screen, plan = console.console(), proposal.plan
+    chosen_source = plan.source if plan.named else None
+    detailed = explain or wide or commands
+    brief = screen.is_terminal and not detailed
     print_verdict(
         proposal.survey,
         replace(proposal.verdict, refusal="") if chosen_source else proposal.verdict,  # the choice has overcome it
         wide=wide,
-        explain=explain or wide or commands,
+        explain=detailed,
         excluded_rules=not commands,
         named=chosen_source,
+        one_screen=brief,
+        question_rows=_rows_to_question(screen, proposal) if brief else 0,
+        explain_option="-o wide" if plan.kind == "replace member" else "--explain",
     )
-    screen, plan = console.console(), proposal.plan
+    if brief:
+        _print_brief_run(screen, proposal)
+        return
     screen.print()
     if commands:
         screen.print(f"plan {plan.run} for {plan.cluster} (etcd {plan.etcd_version}):")
         screen.print(*runbook.as_text(plan).split("\n"), sep="\n", soft_wrap=True)
     else:
-        preview_command = (
-            shellwords.requorum("member", "replace", plan.lost or plan.replaced.name, "--dry-run")
-            if plan.kind == "replace member"
-            else shellwords.requorum(
-                "plan",
-                *options.source_args(
-                    snapshots=plan.snapshots if plan.named else (),
-                    source=plan.source.id if plan.named and plan.source else "",
-                ),
-                *plan.repairs.args,
-                *(["--drop-leased-keys"] if plan.drop_leased_keys else []),
-            )
-        )
-        screen.print(
-            f"run {plan.run} for {plan.cluster} (etcd {plan.etcd_version}); use `{preview_command}` to see every command"
-        )
-        for line in phase_lines(plan) if explain or wide or plan.kind == "replace member" else ():
-            screen.print(line)
-        for line in runbook.hook_lines(plan):
-            console.print_lines(line)
-    _print_notes(plan)
+        _print_run(screen, plan, phases=detailed or plan.kind == "replace member")
+    _print_notes(screen, plan)
     for warning in grouped_warnings(reasons_of(plan)):
         screen.print(f"warning: {warning}")
     if commands and plan.kind != "replace member":  # the runbook has pushed the verdict off the screen
         screen.print()
         print_outcome(screen, proposal.verdict, summarize(proposal.survey, proposal.verdict, chosen_source))
+    _print_lost_writes(screen, plan)
+
+
+def _print_run(screen: console.Screen, plan: Plan, *, phases: bool) -> None:
+    screen.print(f"run {plan.run} for {plan.cluster} (etcd {plan.etcd_version})")
+    screen.print(f"  to see every command, run `{_preview_command(plan)}`")
+    for line in phase_lines(plan) if phases else ():
+        screen.print(line)
+    for line in runbook.hook_lines(plan):
+        screen.print(line, soft_wrap=True)
+
+
+def _preview_command(plan: Plan) -> str:
+    if plan.kind == "replace member":
+        return shellwords.requorum("member", "replace", plan.lost or plan.replaced.name, "--dry-run")
+    source_args = options.source_args(
+        snapshots=plan.snapshots if plan.named else (), source=plan.source.id if plan.named and plan.source else ""
+    )
+    drop = ["--drop-leased-keys"] if plan.drop_leased_keys else []
+    return shellwords.requorum("plan", *source_args, *plan.repairs.args, *drop)
+
+
+def _print_brief_run(screen: console.Screen, proposal: PlanReport) -> None:
+    """Print the run with all its notes and warnings, but do not repeat why the loss is unproven."""
+    plan = proposal.plan
+    headline = summarize(proposal.survey, proposal.verdict, plan.source if plan.named else None)
+    _print_run(screen, plan, phases=False)
+    _print_notes(screen, plan)
+    warnings = []
+    for warning in reasons_of(plan):
+        repeated = warning.code == "loss-unproven" and plan.unproven == headline.reason
+        warnings.append(replace(warning, text=_UNPROVEN) if repeated else warning)
+    for text in grouped_warnings(warnings):
+        screen.print(f"warning: {text}")
+    _print_lost_writes(screen, plan)
+
+
+def _rows_to_question(screen: console.Screen, proposal: PlanReport) -> int:
+    """Return the number of rows between the verdict and the line on which the operator first answers."""
+    plan = proposal.plan
+    rows = screen.count_rows(lambda: _print_brief_run(screen, proposal))
+    lines = list(proposal.notes)
+    if plan.kind == "replace member":  # it asks only after its first phases, which take a row each
+        rows += _REPLACEMENT_PROMPT_ROWS
+        for phase in plan.phases:
+            lines.append(phase.title)
+            if any(step.kind == confirm.STEP.kind for step in phase.steps):
+                break
+    else:
+        lines += ["", *outage.announcement(plan).split("\n")]
+    return rows + screen.count_rows(lambda: screen.print(*lines, sep="\n"))
+
+
+def _print_lost_writes(screen: console.Screen, plan: Plan) -> None:
     if plan.lost_writes:
-        console.print_lines(f"the recovery {discarded.describe_plan(plan)}")
+        screen.print(f"the recovery {discarded.describe_plan(plan)}", soft_wrap=True)
 
 
 def _print_restore_plan(proposal: PlanReport, *, wide: bool, explain: bool, commands: bool) -> None:
@@ -91,7 +139,7 @@ def _print_restore_plan(proposal: PlanReport, *, wide: bool, explain: bool, comm
         console.print_lines(restore.statement(plan).partition("\n")[0])
     for line in runbook.as_text(plan).split("\n") if commands else runbook.hook_lines(plan):
         console.print_lines(line)
-    _print_notes(plan)
+    _print_notes(screen, plan)
     if commands:  # otherwise the prompt shows the rest
         for warning in grouped_warnings(reasons_of(plan)):
             screen.print(f"warning: {warning}")
@@ -111,9 +159,9 @@ def plan_notes(plan: Plan) -> list[str]:
     return [note for note in (*notes, *leased_keys.notes(plan)) if note]
 
 
-def _print_notes(plan: Plan) -> None:
+def _print_notes(screen: console.Screen, plan: Plan) -> None:
     for note in plan_notes(plan):
-        console.print_lines(f"note: {note}")
+        screen.print(f"note: {note}", soft_wrap=True)
 
 
 def report_recovery(report: Recovery, output: str) -> int:

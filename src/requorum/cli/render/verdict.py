@@ -2,12 +2,10 @@
 
 import contextlib
 import enum
-import math
 from collections.abc import Hashable, Iterator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
 
-from rich.cells import cell_len
 from rich.table import Table
 
 from requorum.cli.render import finding_groups
@@ -33,7 +31,7 @@ _SHOWN: ContextVar[dict[Hashable, object] | None] = ContextVar("shown", default=
 MAX_SOURCES = 3
 """The number of recovery sources to list when the verdict recommends one and ``--explain`` is not given."""
 MAX_ROWS = 23
-"""The height of a standard 24-row terminal, minus one row for the shell prompt."""
+"""The height of a standard 24-row terminal, minus one row for the shell prompt or a question."""
 _VERDICT_COLORS = {"healthy": "green", "start as is": "green", "rebuild": "yellow", "replace members": "yellow"}
 
 
@@ -57,6 +55,8 @@ def print_verdict(
     named: Source | None = None,
     unfinished: Sequence[Item] = (),
     one_screen: bool = False,
+    question_rows: int = 0,
+    explain_option: str = "--explain",
 ) -> None:
     """Print a verdict, followed by the members, the findings and the recovery sources.
 
@@ -66,23 +66,37 @@ def print_verdict(
     - ``needs``: why the ``following`` command would be refused.
     - ``named``: the recovery source that the operator has chosen.
     - ``unfinished``: unfinished runs to report above the verdict, in place of the findings about them.
-    - ``one_screen``: on a terminal, omit details to fit ``MAX_ROWS``. Do not use this before a confirmation prompt.
+    - ``one_screen``: on a terminal, omit details to fit ``MAX_ROWS``.
+    - ``question_rows``: the rows between the verdict and the line of a question, if one follows. No finding is then
+      left out to save space.
+    - ``explain_option``: the current command's option that prints every detail.
     """
     screen = console.console()
+    brief = one_screen and screen.is_terminal and not explain
+    source = named or verdict.source
     page = _VerdictPage(
         screen=screen,
         survey=survey,
         verdict=verdict,
         headline=summarize(survey, verdict, named),
-        tie="" if named else describe_tie(survey, verdict),
+        tie="" if named or brief else describe_tie(survey, verdict),
+        from_backup=source is not None and source.from_snapshot,
         command=following,
         obstacle=needs,
         unfinished=unfinished,
         wide=wide,
         explain=explain,
         excluded_rules=excluded_rules,
+        brief=brief,
+        question_rows=question_rows,
+        explain_option=explain_option,
     )
-    page.print(page.choose_omissions() if one_screen and screen.is_terminal and not explain else _Detail(0))
+    if not brief:
+        page.print(_Detail(0))
+        return
+    omit = page.choose_omissions()
+    # The top of a long page scrolls away, so the remedy and the loss move down to the question.
+    page.print(omit, headline_last=question_rows > 0 and page.height(omit) > MAX_ROWS)
 
 
 def print_outcome(screen: console.Screen, verdict: Verdict, headline: Headline) -> None:
@@ -105,9 +119,7 @@ def print_outcome(screen: console.Screen, verdict: Verdict, headline: Headline) 
 class _Detail(enum.Flag):
     """The parts of the verdict screen that may be omitted, least important first."""
 
-    DAMAGE_POSITIONS = enum.auto()
     EXTRA_SOURCES = enum.auto()
-    TIE = enum.auto()
     INFO_FINDINGS = enum.auto()
     SNAPSHOT_LIST = enum.auto()
     RULE = enum.auto()
@@ -127,38 +139,50 @@ class _VerdictPage:
     verdict: Verdict
     headline: Headline
     tie: str
+    from_backup: bool
     command: str
     obstacle: str
     unfinished: Sequence[Item]
     wide: bool
     explain: bool
     excluded_rules: bool
+    brief: bool
+    question_rows: int
+    explain_option: str
 
     def choose_omissions(self) -> _Detail:
         """Return the details to omit so that the page fits ``MAX_ROWS``, or comes as close to that as possible."""
-        omit = _Detail.DAMAGE_POSITIONS
-        if self._height(omit) <= MAX_ROWS:
-            return omit
-        omit = ~_Detail(0)
-        limit = max(MAX_ROWS, self._height(omit))
-        for detail in reversed(list(~_Detail.DAMAGE_POSITIONS)):
-            if self._height(omit & ~detail) <= limit:
+        always, optional = _Detail(0), ~_Detail(0)
+        if self.question_rows:
+            always = _Detail.WARNING_TEXT  # only that of routine warnings
+            optional &= ~(_Detail.INFO_FINDINGS | _Detail.SOURCE_NOTES | _Detail.EXTRA_SOURCES)
+            if self.survey.other_backups:  # one of them may be the better source
+                optional &= ~_Detail.SNAPSHOT_LIST
+            if self.verdict.kind != model.UNDECIDED:  # otherwise the question is which source to use
+                always |= _Detail.EXTRA_SOURCES
+        if self.height(always) <= MAX_ROWS:
+            return always
+        omit = always | optional
+        limit = max(MAX_ROWS, self.height(omit))
+        for detail in reversed(list(optional & ~always)):
+            if self.height(omit & ~detail) <= limit:
                 omit &= ~detail
         return omit
 
-    def _height(self, omit: _Detail) -> int:
+    def height(self, omit: _Detail) -> int:
+        """Return the rows that the page takes, including those that lead up to a question."""
         # A trial needs its own record of repeats, or its output would count as already printed.
-        with without_repeats(), self.screen.capture() as capture:
-            self.print(omit)
-        lines = console.strip_styles(capture.get()).splitlines()
-        return sum(math.ceil(cell_len(line) / self.screen.width) or 1 for line in lines)
+        with without_repeats():
+            return self.screen.count_rows(lambda: self.print(omit)) + self.question_rows
 
-    def print(self, omit: _Detail) -> None:
+    def print(self, omit: _Detail, *, headline_last: bool = False) -> None:
         """Print the page without the details in ``omit``, and end with a line that lists what was omitted."""
         verdict = self.verdict
         for item in self.unfinished:
             self._print_unfinished(item)
         sections = (self._print_headline, self._print_members, self._print_findings, self._print_sources)
+        if headline_last:
+            sections = (self._print_members, self._print_findings, self._print_sources, self._print_headline)
         omitted = [label for print_section in sections for label in print_section(omit)]
         if self.explain:
             self.screen.print()
@@ -171,7 +195,7 @@ class _VerdictPage:
                 self.screen.item("- ", ranking.explain(verdict.first_source_by))
         elif (omitted or verdict.proof) and _should_print("footer"):
             self._separate(omit)
-            self.screen.print(f"add --explain to see {', '.join(omitted) or 'the reasoning'}")
+            self.screen.print(f"add {self.explain_option} to see {', '.join(omitted) or 'the reasoning'}")
 
     def _separate(self, omit: _Detail) -> None:
         if _Detail.BLANK_LINES not in omit:
@@ -210,12 +234,12 @@ class _VerdictPage:
             else:
                 screen.print(f"  {'reason' if headline.confidence == 'seen' else 'undecided'}: {reason}")
         # The age of a backup may be the only indication of how much is lost.
-        from_backup = verdict.source is not None and verdict.source.from_snapshot
-        if headline.age and _Detail.AGE in omit and not from_backup:
+        age = headline.brief_age if self.brief else headline.age
+        if age and _Detail.AGE in omit and not self.from_backup:
             omitted.append("data age")
-        elif headline.age:
-            screen.print(f"  age: {headline.age}")
-        if self.tie and _Detail.TIE not in omit:
+        elif age:
+            screen.print(f"  age: {age}")
+        if self.tie:
             screen.print(f"  tie: {self.tie}")
         if verdict.refusal:
             refusal = "; ".join(filter(None, [verdict.refusal, verdict.refusal_hint]))
@@ -262,14 +286,24 @@ class _VerdictPage:
         shown = complete if self.explain else finding_groups.without_echoes(complete)
         if _Detail.INFO_FINDINGS in omit:
             shown = [finding for finding in shown if finding.level != "info" or finding_groups.is_essential(finding)]
-        if _Detail.DAMAGE_POSITIONS in omit:
-            shown = finding_groups.shorten(shown, only_damage=_Detail.WARNING_TEXT not in omit)
+        if self.brief:
+            shown = self._shorten(shown, omit)
         if shown:
             self._separate(omit)
+            dangers_last = self.brief and self.question_rows > 0  # nearest to the question, where they stay in view
             levels = list(finding_groups.LEVEL_STYLES)
-            shown = sorted(shown, key=lambda finding: levels.index(finding.level))
+            shown = sorted(shown, key=lambda finding: levels.index(finding.level), reverse=dangers_last)
             finding_groups.print_findings(self.screen, shown, self.verdict.cause.fix if self.verdict.cause else "")
         return [] if set(shown) == set(complete) else ["full findings"]
+
+    def _shorten(self, findings: Sequence[Finding], omit: _Detail) -> list[Finding]:
+        # Without a source, the path of a missing file may show that the wrong directory was read.
+        damage = finding_groups.file_damage(self.survey, findings, with_missing=bool(self.verdict.sources))
+        others = [finding for finding in findings if finding not in damage]
+        if _Detail.WARNING_TEXT in omit:
+            others = finding_groups.shorten(others, only_routine=self.question_rows > 0)
+        states = {member.name: _file_state(self.survey, member) for member in self.survey.members}
+        return [*finding_groups.one_per_member(damage, states), *others]
 
     def _is_the_cause(self, finding: Finding) -> bool:
         cause = self.verdict.cause
@@ -397,8 +431,8 @@ def _format_loss(source: Source) -> str:
 
 @contextlib.contextmanager
 def without_repeats() -> Iterator[None]:
-    """Suppress repeated output for the duration of the ``with`` block."""
-    token = _SHOWN.set({})
+    """Suppress repeated output for the duration of the ``with`` block. A nested block leaves no trace."""
+    token = _SHOWN.set(dict(_SHOWN.get() or {}))
     try:
         yield
     finally:

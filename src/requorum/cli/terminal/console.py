@@ -6,12 +6,14 @@ forge output. Such characters are replaced with visible symbols.
 
 import contextlib
 import io
+import math
 import os
 import re
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
+from rich.cells import cell_len
 from rich.console import Console, ConsoleOptions, RenderableType
 from rich.segment import Segment
 from rich.text import Text
@@ -69,6 +71,12 @@ class Screen(Console):
         if self.is_terminal:
             line = _apply_layout(line, wrapping.wrap_message(line.plain, self.width, len(mark)))
         super().print(line, soft_wrap=True)
+
+    def count_rows(self, action: Callable[[], object]) -> int:
+        """Return the number of rows that ``action`` would print on this console, and print nothing."""
+        with self.capture() as capture:
+            action()
+        return sum(math.ceil(cell_len(line) / self.width) or 1 for line in strip_styles(capture.get()).splitlines())
 
     def render_str(self, text: str, **kwargs: Any) -> Text:
         return super().render_str(_display_text(text), **kwargs)
