@@ -2,6 +2,7 @@
 
 import contextlib
 import sys
+import textwrap
 import threading
 import time
 from collections.abc import Mapping
@@ -14,11 +15,14 @@ from requorum.cli.terminal import waiting
 from requorum.hosts import interrupts
 from requorum.procedures.model import Step
 
+_STANDARD_COLUMNS = 80
 _MARKS = {"done": ("ok", "green"), "failed": ("failed", "bold red"), "undone": ("ok", "green")}
 
 
 class TextProgress:
     """A progress display with live rows on a terminal, and plain lines elsewhere.
+
+    On a terminal, a phase that succeeds leaves only its heading. A log gets each member's result and time.
 
     The first Ctrl-C, SIGTERM or SIGHUP asks the run to stop and report its state. The second exits immediately.
     """
@@ -29,6 +33,8 @@ class TextProgress:
         self.transfers: dict[str, tuple[float, str]] = {}
         self.asked_to_stop = threading.Event()
         self.last_phase = 0
+        self._results: list[terminal_console.StyledText] = []
+        self._phase_failed = False
         self._signals = contextlib.ExitStack()
 
     def __enter__(self) -> Self:
@@ -61,8 +67,11 @@ class TextProgress:
             skipped = f"phase {first} is" if first == last else f"phases {first} to {last} are"
             self.console.print(f"{skipped} already done or not needed")
         self.last_phase = number
-        counter = f"{number}/{of} " if of else ""
-        self.console.print(terminal_console.styled((f"{counter}{title}", "bold")))
+        self._results, self._phase_failed = [], False
+        heading = f"{number}/{of} {title}" if of else title
+        if of and self.console.is_terminal and len(heading) > self.console.width >= _STANDARD_COLUMNS:
+            heading = textwrap.shorten(heading, self.console.width, placeholder="...", break_on_hyphens=False)
+        self.console.print(terminal_console.styled((heading, "bold")))
 
     def moved(self, host: str, done: int, of: int) -> None:
         """Update the byte count and rate shown for a transfer to ``host``."""
@@ -81,7 +90,7 @@ class TextProgress:
             del self.transfers[member]
 
     def step(self, step: Step, state: str, detail: str) -> None:
-        """Add a progress row when a step begins, and print the step's result when it ends."""
+        """Add a progress row when a step begins, and report the step's result when it ends."""
         name = step.who or "all"
         if state == "begins":
             self.rows[step.id] = (time.monotonic(), name, step.host or name, detail)
@@ -89,11 +98,16 @@ class TextProgress:
         started, *_ = self.rows.pop(step.id, (time.monotonic(),))
         mark, style = _MARKS[state]
         seconds = f"{time.monotonic() - started:.1f} s"
-        self.console.print(
+        self._results.append(
             terminal_console.styled(
                 "    ", f"{name:<12} ", (mark, style), f" {seconds}", f"  {detail}" if detail else ""
             )
         )
+        if state == "failed":
+            self._phase_failed = True  # it now matters on which members the phase succeeded
+        if detail or self._phase_failed or not self.console.is_terminal:
+            while self._results:
+                self.console.print(self._results.pop(0))
 
     def _lines(self, actions: Mapping[str, str]) -> list[str]:
         """Return a status line for each running step, file transfer and other host activity."""
