@@ -16,10 +16,11 @@ from typing import Any
 from rich.cells import cell_len
 from rich.console import Console, ConsoleOptions, RenderableType
 from rich.segment import Segment
+from rich.table import Table
 from rich.text import Text
 
 from requorum.cli import log
-from requorum.cli.terminal import current_call, wrapping
+from requorum.cli.terminal import current_call, narrow_tables, wrapping
 from requorum.cli.terminal.text import SPACES
 from requorum.cli.terminal.text import printable as printable  # re-exported
 from requorum.shell import shellwords
@@ -47,6 +48,9 @@ class Screen(Console):
 
     def print(self, *objects: Any, soft_wrap: bool | None = None, **kwargs: Any) -> None:
         """Print sanitized text. With ``soft_wrap``, treat lines indented by four spaces as shell commands."""
+        if self.is_terminal and len(objects) == 1 and isinstance(objects[0], Table) and self._overflows(objects[0]):
+            self._print_wide_table(objects[0])
+            return
         if not all(isinstance(part, str | Text) for part in objects):
             super().print(*objects, soft_wrap=soft_wrap, **kwargs)
             return
@@ -64,6 +68,23 @@ class Screen(Console):
             )
             objects = (Text("\n").join(map(_apply_layout, lines, layouts)),)
         super().print(*objects, soft_wrap=True, **kwargs)
+
+    def _overflows(self, table: Table) -> bool:
+        return self.measure(table, options=self.options.update_width(sys.maxsize)).maximum > self.width
+
+    def _print_wide_table(self, table: Table) -> None:
+        """Print a table that is wider than the terminal. rich would cut names and IDs in two."""
+        columns = [
+            narrow_tables.Column(
+                header=str(column.header),
+                cells=tuple(_display_text(str(cell)) for cell in column.cells),
+                right=column.justify == "right",
+                whole=column.no_wrap,
+            )
+            for column in table.columns
+        ]
+        for line in narrow_tables.lay_out(columns, self.width, headers=table.show_header):
+            super().print(Text(line), soft_wrap=True)
 
     def item(self, mark: str, text: str | Text) -> None:
         """Print ``text`` after a label, with a hanging indent on a terminal."""
