@@ -32,6 +32,7 @@ def test_guides_a_full_recovery_and_shows_each_command(requorum: Requorum, one: 
     assert (shown.count("verdict: "), shown.count("WAL term/index")) == (1, 1)
     assert shown.partition("Recover the")[0].splitlines()[-1].startswith("Loss: ")
     assert f"run {requorum.run_name()} for " in shown
+    assert "the old data is still on disk:" in shown
     assert shown.splitlines()[-1].startswith("Done.")
     assert one.revision() > 100
 
@@ -80,6 +81,9 @@ def test_asks_for_a_backup_if_no_disk_has_data(requorum: Requorum, one: Cluster)
     script = [("newest backup", "/no/such.db"), ("newest backup", str(one.saved)), ("Recover the", "y")]
     code, shown = dialogue(requorum, ["on-call", "-i", one.inventory], *script, *consent("solo-00000000"))
     assert code == 3, shown
+    assert f'rebuilt from the source "snapshot {one.saved}"' in " ".join(shown.split())
+    assert "had no data to set aside" in shown
+    assert lacks(shown, "is still on disk:")
     assert one.revision() > 100
 
 

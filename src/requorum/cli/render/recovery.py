@@ -13,6 +13,7 @@ from requorum.history.losses.model import suffix
 from requorum.messages.long_lists import grouped_warnings
 from requorum.messages.phrases import format_count, join_names
 from requorum.messages.reasons import reasons_of
+from requorum.operations.support import old_data
 from requorum.procedures import discarded, key_files, leased_keys, outage, repairs, restore
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import QUOTA_NOTE
@@ -177,6 +178,8 @@ def report_recovery(report: Recovery, output: str) -> int:
 def _print_recovery(report: Recovery, *, wide: bool) -> None:
     screen = console.console()
     render.print_verification(report.proof, wide=wide)
+    if report.verdict == "rebuild" and not report.restore:  # with --yes, no plan was shown
+        screen.print(f'rebuilt from the source "{report.source}"')
     shown = reasons_of(report.proof)
     for warning in grouped_warnings(reason for reason in reasons_of(report) if reason not in shown):
         screen.print(f"warning: {warning}")
@@ -209,13 +212,27 @@ def _print_recovery(report: Recovery, *, wide: bool) -> None:
         console.print_lines(f"restored {target}, and discarded {writes}")
         if restored.discarded.at_most == 0:
             console.print_lines(f"note: {restore.COUNT_SCOPE}")
-        if not restored.set_aside:
+        if restored.set_aside:
             console.print_lines(
-                f"run {report.run} is done; the members had no data to set aside",
-                f"  run `requorum cleanup {report.run}` to delete the run's files",
+                "the data from before the restore is in:", *(f"  {path}" for path in restored.set_aside)
             )
-            return
-        console.print_lines("the data from before the restore is in:", *(f"  {path}" for path in restored.set_aside))
+    lines = _closing_lines(report)
+    lines += [
+        f"  run `requorum member replace {operand(fenced.member)}` to return {fenced.member} to the cluster"
+        for fenced in report.left_fenced
+    ]
+    screen.print(*lines, sep="\n", soft_wrap=True)
+
+
+def _closing_lines(report: Recovery) -> list[str]:
+    """Return what the run has left on disk, with the commands that restore or delete it."""
+    restored, replaced = report.restore, report.verdict == "replace member"
+    nothing_kept = not restored.set_aside if restored else old_data.found_none(report.run)
+    if nothing_kept:
+        return [
+            f"run {report.run} is done; the {'member' if replaced else 'members'} had no data to set aside",
+            f"  run `requorum cleanup {report.run}` to delete the run's files",
+        ]
     retained = "snapshot" if report.removed else "old data"
     lines = [f"run {report.run} is done; the {retained} is still on disk:"]
     if not replaced:
@@ -227,8 +244,4 @@ def _print_recovery(report: Recovery, *, wide: bool) -> None:
         )
     else:
         lines.append(f"  run `requorum cleanup {report.run}` to delete the {retained} permanently")
-    lines += [
-        f"  run `requorum member replace {operand(fenced.member)}` to return {fenced.member} to the cluster"
-        for fenced in report.left_fenced
-    ]
-    screen.print(*lines, sep="\n", soft_wrap=True)
+    return lines
