@@ -1,9 +1,12 @@
 """In an ordinary outage, the cause, the remedy, the loss and the question share one screen of 80 by 24."""
 
 import re
+import shlex
 import shutil
 
 import pytest
+
+from tests import suggested
 
 from . import clusters
 from .process import argv
@@ -41,3 +44,9 @@ def test_the_first_question_shares_a_screen_with_the_verdict(requorum, three, mo
     assert re.search(r"^cause: .*^  summary: .*^  loss: ", screen, re.MULTILINE | re.DOTALL), screen
     assert not warning or f"warning: {warning}" in lines, screen
     assert all(lacks(screen, detail) for detail in (" at byte ", " tie: ", "also updates this time")), screen
+
+
+def test_a_dry_run_points_to_the_plan(requorum, one):
+    (command,) = suggested.commands(requorum("recover", "--dry-run", "-i", one.inventory, *one.yes, code=2).hint)
+    assert shlex.split(command) == ["requorum", "plan", "-i", str(one.inventory)]
+    requorum(*shlex.split(command)[1:], code=0)

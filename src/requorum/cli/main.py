@@ -3,6 +3,7 @@
 import errno
 import gc
 import io
+import itertools
 import os
 import sys
 from collections.abc import Iterable, Sequence
@@ -17,6 +18,7 @@ from requorum.cli.terminal import current_call, waiting
 from requorum.cli.terminal.failures import print_error, print_failure
 from requorum.errors import RequorumError
 from requorum.hosts import interrupts
+from requorum.messages.suggestion import suggest
 
 __all__ = ["run_command"]
 
@@ -92,7 +94,7 @@ def main() -> None:
     except click.ClickException as err:
         from requorum.cli.terminal import console as terminal_console
 
-        hint = _quoting_hint(err, sys.argv)
+        hint = _quoting_hint(err, sys.argv) or _preview_hint(err)
         buffer = io.StringIO()
         err.show(buffer)
         if "--log-json" in sys.argv:  # click may fail before it applies any option
@@ -137,6 +139,18 @@ def _quoting_hint(err: click.ClickException, argv: Sequence[str]) -> str:
     if expanded and type(err) is click.UsageError:  # its subclasses report other mistakes
         return "quote a pattern so that the shell does not expand it: `--snapshot 'DIR/*'`"
     return ""
+
+
+def _preview_hint(err: click.ClickException) -> str:
+    """Return a hint for ``recover --dry-run``. Other commands have that option, but a recovery has ``plan``."""
+    if not isinstance(err, click.NoSuchOption) or err.option_name != "--dry-run":
+        return ""
+    # No value has been validated yet, and a user name might include a password.
+    args = current_call.again(without=["--plan", "--etcd-user"])
+    if args[:1] != ("recover",):
+        return ""
+    known = itertools.takewhile(lambda word: word != "--", args[1:])
+    return f"to preview the recovery, run `{suggest('plan', *known).command}`"
 
 
 def _report_bug(err: Exception) -> int:
