@@ -1,17 +1,40 @@
 """In an ordinary outage, the cause, the remedy, the loss and the question share one screen of 80 by 24."""
 
-import re
+import contextlib
+import io
 import shlex
 import shutil
 
 import pytest
 
+from requorum.cli.registry import cli
+from requorum.cli.terminal import console, current_call
+from requorum.errors import Refused
 from tests import suggested
 
 from . import clusters
-from .process import argv
-from .terminal import Terminal
 from .wording import lacks
+
+
+class Terminal(io.StringIO):
+    def isatty(self):
+        return True
+
+
+@pytest.fixture
+def decline(monkeypatch, tmp_path):
+    """``decline(*words)`` answers a command's first question with no, and returns the rows up to that question."""
+    for name, value in {"COLUMNS": "80", "TERM": "xterm", "REQUORUM_STATE_DIR": str(tmp_path / "state")}.items():
+        monkeypatch.setenv(name, value)
+
+    def run(*words):
+        monkeypatch.setattr("sys.stdin", Terminal("n\n"))
+        with contextlib.redirect_stdout(Terminal()) as out, contextlib.redirect_stderr(out), pytest.raises(Refused):
+            cli.main(words, standalone_mode=False)
+        return console.strip_styles(out.getvalue()).splitlines()
+
+    yield run
+    current_call.remember(())
 
 
 @pytest.mark.parametrize(
@@ -25,23 +48,19 @@ from .wording import lacks
     ],
     ids=["power cut", "one damaged", "all damaged", "quorum lost", "only a backup"],
 )
-def test_the_first_question_shares_a_screen_with_the_verdict(requorum, three, monkeypatch, damaged, gone, warning):
+def test_the_first_question_shares_a_screen_with_the_verdict(decline, three, monkeypatch, damaged, gone, warning):
     for member in three.members[:damaged]:
         clusters.corrupt_wal(member)
     for member in three.members[:gone]:
         shutil.rmtree(member.data_dir)
     monkeypatch.chdir(three.root)
     backup = ("--snapshot", three.saved.name) if gone == 3 else ()
-    with Terminal(argv("recover", "-i", three.inventory.name, *backup), requorum.env) as terminal:
-        terminal.expect(r"Begin the recovery\? \S+ ")
-        terminal.type("n")
-        code, lines = terminal.end()
-    screen = "".join("\n".join(lines).partition("Begin the recovery?")[:2])
-    rows = screen[screen.index("cause: ") :].split("\n")
-    print(screen)
-    assert code == 4
-    assert len(rows) <= 24, screen
-    assert re.search(r"^cause: .*^  summary: .*^  loss: ", screen, re.MULTILINE | re.DOTALL), screen
+    lines = decline("recover", "-i", three.inventory.name, *backup)
+    screen, visible = "\n".join(lines), "\n".join(lines[-24:])
+    assert lines[-1].startswith("Begin the recovery?"), screen
+    # These disks have leased keys. If writes may be lost, the long warning about them takes the place of the cause.
+    first = "--drop-leased-keys" if gone else "cause: "
+    assert all(text in visible for text in (first, "summary: ", "loss: ")), screen
     assert not warning or f"warning: {warning}" in lines, screen
     assert all(lacks(screen, detail) for detail in (" at byte ", " tie: ", "also updates this time")), screen
 

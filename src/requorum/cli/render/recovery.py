@@ -7,7 +7,7 @@ from requorum import errors
 from requorum.cli import options
 from requorum.cli.render import common as render
 from requorum.cli.render import power as render_power
-from requorum.cli.render.verdict import print_outcome, print_verdict
+from requorum.cli.render.verdict import MAX_ROWS, print_outcome, print_verdict
 from requorum.cli.terminal import console, current_call
 from requorum.history.losses.model import suffix
 from requorum.messages.long_lists import grouped_warnings
@@ -44,6 +44,7 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
     chosen_source = plan.source if plan.named else None
     detailed = explain or wide or commands
     brief = screen.is_terminal and not detailed
+    question_rows = _rows_to_question(screen, proposal) if brief else 0
     print_verdict(
         proposal.survey,
         replace(proposal.verdict, refusal="") if chosen_source else proposal.verdict,  # the choice has overcome it
@@ -52,11 +53,12 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
         excluded_rules=not commands,
         named=chosen_source,
         one_screen=brief,
-        question_rows=_rows_to_question(screen, proposal) if brief else 0,
+        question_rows=question_rows,
         explain_option="-o wide" if plan.kind == "replace member" else "--explain",
     )
     if brief:
         _print_brief_run(screen, proposal)
+        _repeat_hidden_outcome(screen, proposal, question_rows)
         return
     screen.print()
     if commands:
@@ -105,6 +107,17 @@ def _print_brief_run(screen: console.Screen, proposal: PlanReport) -> None:
     for text in grouped_warnings(warnings):
         screen.print(f"warning: {text}")
     _print_lost_writes(screen, plan)
+
+
+def _repeat_hidden_outcome(screen: console.Screen, proposal: PlanReport, question_rows: int) -> None:
+    """Repeat the remedy and the loss if the plan's warnings, which are never cut, push them off the screen."""
+    plan = proposal.plan
+    headline = summarize(proposal.survey, proposal.verdict, plan.source if plan.named else None)
+    # The lines on the age and on --explain take the place of those on the cause and the verdict.
+    rows = screen.count_rows(lambda: print_outcome(screen, proposal.verdict, headline))
+    if headline.loss and rows + question_rows > MAX_ROWS:
+        screen.print(f"summary: {headline.description}")
+        screen.print(console.styled("loss: ", (headline.loss.removesuffix(f": {headline.reason}"), "bold")))
 
 
 def _rows_to_question(screen: console.Screen, proposal: PlanReport) -> int:

@@ -155,7 +155,8 @@ class _VerdictPage:
         always, optional = _Detail(0), ~_Detail(0)
         if self.question_rows:
             always = _Detail.WARNING_TEXT  # only that of routine warnings
-            optional &= ~(_Detail.INFO_FINDINGS | _Detail.SOURCE_NOTES | _Detail.EXTRA_SOURCES)
+            # The age stays, because a recent first start may be the only sign that the cluster was wiped.
+            optional &= ~(_Detail.AGE | _Detail.INFO_FINDINGS | _Detail.SOURCE_NOTES | _Detail.EXTRA_SOURCES)
             if self.survey.other_backups:  # one of them may be the better source
                 optional &= ~_Detail.SNAPSHOT_LIST
             if self.verdict.kind != model.UNDECIDED:  # otherwise the question is which source to use
