@@ -157,6 +157,8 @@ class _VerdictPage:
             always = _Detail.WARNING_TEXT  # only that of routine warnings
             # The age stays, because a recent first start may be the only sign that the cluster was wiped.
             optional &= ~(_Detail.AGE | _Detail.INFO_FINDINGS | _Detail.SOURCE_NOTES | _Detail.EXTRA_SOURCES)
+            if not self.survey.powered_off and not all(member.reachable for member in self.survey.members):
+                optional &= ~_Detail.MEMBER_TABLE  # the question is whether the other members are enough
             if self.survey.other_backups:  # one of them may be the better source
                 optional &= ~_Detail.SNAPSHOT_LIST
             if self.verdict.kind != model.UNDECIDED:  # otherwise the question is which source to use
