@@ -1,6 +1,6 @@
 """The types that describe a deployment, both as an inventory specifies it and as it is discovered on a host.
 
-Code outside this package uses these protocols and never checks the kind of deployment. Not every kind can be specified
+Code outside this package should prefer these protocols to a check of the kind. Not every kind can be specified
 in an inventory: a container that a systemd unit creates is discovered through that unit.
 """
 
