@@ -18,10 +18,9 @@ _TIMEOUT_SECONDS = 900.0
 
 
 def last_release() -> str:
-    """Return the newest version tag or, without one, the commit that set the current version."""
+    """Return the newest version tag or, without one, the last commit of 0.2.0."""
     tags = run(["git", "-C", ROOT, "tag", "--list", "v*", "--merged=HEAD", "--sort=-version:refname"]).stdout.split()
-    args = ("log", "-1", "--format=%h", "-G^__version__", "--", "src/requorum/__init__.py")
-    return tags[0] if tags else run(["git", "-C", ROOT, *args]).stdout.strip()
+    return tags[0] if tags else "fb2a0874"
 
 
 @dataclass(frozen=True)
