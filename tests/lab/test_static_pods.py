@@ -265,7 +265,7 @@ def test_failing_liveness_probe_is_reported_and_the_run_can_resume(pods: World) 
         (directory / "etcd.yaml").write_text(with_failing_probe(manifest))
     yes = pods.yes
     ended = pods.requorum("recover", *yes, codes=(MIDWAY,))
-    assert "probe in the manifest is failing" in ended.err
+    assert "its livenessProbe asks port 2399" in ended.err
     for directory in directories:
         current = (directory / "etcd.yaml").read_text()
         (directory / "etcd.yaml").write_text(current.replace("failureThreshold: 1\n", "failureThreshold: 100000\n"))
