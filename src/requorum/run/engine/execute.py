@@ -160,7 +160,8 @@ def _run_phase(context: Context, steps: list[Step], progress: Progress) -> list[
             with contextlib.suppress(OSError, RequorumError), journal_lock:
                 code = err.code if isinstance(err, RequorumError) else RequorumError.default_code
                 _write(context, journals.FAILED, step, why=str(err), code=code)
-            report(step, "failed", str(err))
+            # An interrupt kills the step's programs, and the resulting error would blame the host.
+            report(step, "failed", "interrupted" if context.interrupted() else str(err))
             return
         report(step, "done", "")
 
