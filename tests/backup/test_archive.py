@@ -261,6 +261,8 @@ def test_two_stores_share_an_interim_base_despite_invalid_claims(start):
     assert "took the interim base" in site("backup", "archive").out
     assert interim_bases(stores[0]) == interim_bases(stores[1])
     assert "verified, interim" in site("backup", "list").out
+    first = min(path.parent.name for path in site.store.glob("prod/*/manifest.json"))
+    assert f"the backup prod/{first} and the entries" in site("history", "latest", "--since", "1d", code=(0, 3)).err
     assert "to recover from the backup" in site("check", "--ready", code=3).out
 
 

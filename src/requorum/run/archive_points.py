@@ -28,6 +28,15 @@ def end_after(listed: StoredBackups, path: str) -> Chosen | None:
     return Chosen(path, end[0], hole=end[1]) if end else None
 
 
+def from_first_base(listed: StoredBackups, chosen: Chosen, since: float) -> Chosen:
+    """Extend ``chosen`` back to the first backup of its period, if that period began after a Unix time."""
+    for period in listed.history.periods(listed.backups):
+        bases = [stored.path_of(base) for base in period.bases]
+        if chosen.backup in bases and since < period.since:
+            return end_after(listed, bases[0]) or chosen
+    return chosen
+
+
 def at_time(listed: StoredBackups, backups: Sequence[Backup], time: float) -> points.Point | None:
     """Return the last of ``backups``, or of the shipments after them, before a Unix time. Raises RequorumError."""
     history = listed.history

@@ -68,9 +68,12 @@ def fetch(
     named = backup_names.resolve(fetcher, search, source)
     listed = StoredBackups(replace(search, name=cluster_in(named.path)), fetcher)
     if wanted == LATEST and (chosen := archive_points.end_after(listed, named.path)):
+        if reach.time is None and reach.since is not None:  # a later backup may have lost changes to compaction
+            chosen = archive_points.from_first_base(listed, chosen, reach.since)
         found = _with_archive(chosen, listed, fetcher)
         if (time := reach.time or reach.since) is not None:
-            text = f"only the newest backup and the entries after it are read, because the WAL archive lacks {format_time(time)}"
+            base = "the newest backup" if chosen.backup == named.path else f"the backup {chosen.backup}"
+            text = f"only {base} and the entries after it are read, because the WAL archive lacks {format_time(time)}"
             advice = f"read another part with `{LATEST}@TIME`"
             where.tell(f"note: {text}; {archive_points.coverage(listed)}; {advice}")
     else:
