@@ -32,6 +32,7 @@ from tests.backup import proxy as faults
 from tests.backup.archiving import Archived
 from tests.cli.process import Requorum, finding_codes, wait_until
 from tests.damage import archives
+from tests.limits import scaled_timeout
 
 pytestmark = pytest.mark.etcd
 slow = pytest.mark.slow
@@ -52,7 +53,7 @@ class Site(Archived):
         return "--yes", "--confirm", self.json("survey")["verdict"]["cluster"]
 
     def served(self):
-        with contextlib.closing(Gateway(self.members[0].client_url)) as gateway:
+        with contextlib.closing(Gateway(self.members[0].client_url, scaled_timeout(30))) as gateway:
             return {record.key for record in gateway.read_all("/acked/")}
 
     def restorable(self, snapshot="latest", **point):
