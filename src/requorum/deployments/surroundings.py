@@ -95,7 +95,7 @@ class InHelper:
         return ""
 
     def transfer_address(self) -> str:
-        return self.host.describe().address
+        return self.host.describe().helper_address
 
     def why_api_server_is_out_of_reach(self) -> str:
         """The operator selected only the container, and the API server may use another etcd, so it is not stopped."""

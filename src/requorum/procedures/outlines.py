@@ -203,8 +203,6 @@ def _can_stage_early(plan: Plan) -> bool:
     restore, source = plan.restore, plan.source
     if restore is None or source is None or not restore.serving:
         return False
-    if any(member.deployment.in_helper for member in plan.members):
-        return False  # the helper that writes to a member's volume takes the place of its pod or container
     if not (source.from_snapshot and restore.hash):
         return False  # a member's own db is still changing, and only the hash shows that a snapshot has not changed
     if source.slices:

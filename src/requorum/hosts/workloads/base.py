@@ -102,6 +102,7 @@ class Description:
     - ``published``: the host's address and port for each of the container's, if the helper uses the host's network.
     - ``names``: the host names of this member alone. ``fixed_addresses`` are its static IP addresses.
     - ``address``: where those names should lead from the helper. Empty if both share a network namespace.
+    - ``helper_address``: the helper's own address. It is the same as ``address`` once the member is fenced.
     - ``wanted``: whether it is meant to run. ``replicas`` is the StatefulSet's count.
     - ``problem``: why it is not running.
     - ``exists``: whether the member's own pod exists, or its container is up.
@@ -125,6 +126,7 @@ class Description:
     names: tuple[str, ...]
     fixed_addresses: tuple[str, ...] = ()
     address: str
+    helper_address: str = ""
     wanted: bool
     replicas: int = 0
     running: bool

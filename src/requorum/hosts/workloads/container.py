@@ -67,7 +67,6 @@ class ContainerWorkload:
         running = state["Status"] == "running"
         own = [it for it in helpers if name_of(it) == self._helper]
         holders = [member, *own] if running and not self.stands_in else own
-        addresses = [details.get("IPAddress") for it in holders for details in network.networks(it).values()]
         found = storage.describe_found(json.loads(labels_of(own[0]).get(storage.FOUND_LABEL, "{}")) if own else {})
         found |= {helper.LAYER + path: "the container's own layer" for path in self._layer.data_dirs}
         problem = f"the container is {state['Status']}, with exit status {state['ExitCode']}"
@@ -85,7 +84,8 @@ class ContainerWorkload:
             user=self._user if self._as_root else "",
             names=network.names(member),
             fixed_addresses=tuple(filter(None, (network.fixed_address(member, name) for name in networks))),
-            address=next(filter(None, addresses), "127.0.0.1") if networks else "",
+            address=network.first_address(holders) if networks else "",
+            helper_address=network.first_address(own) if networks else "",
             published=published,
             wanted=state["Status"] in ("running", "restarting"),
             running=running,

@@ -1,6 +1,7 @@
 """Decide how a helper container reaches its member, and how it takes the member's place on the network."""
 
 import re
+from collections.abc import Sequence
 from urllib.parse import urlsplit
 
 from requorum.hosts.workloads import engine
@@ -17,6 +18,12 @@ def networks(container: Inspected) -> dict[str, Inspected]:
     """Return the networks on which a container has an address of its own. A stopped one lists its mode among them."""
     found = container["NetworkSettings"].get("Networks") or {}
     return {name: network for name, network in found.items() if name.partition(":")[0] not in _NOT_BRIDGES}
+
+
+def first_address(containers: Sequence[Inspected]) -> str:
+    """Return the first address that one of the containers has, or else that of loopback."""
+    addresses = (details.get("IPAddress") for container in containers for details in networks(container).values())
+    return next(filter(None, addresses), "127.0.0.1")
 
 
 def aliases(network: Inspected) -> list[str]:

@@ -102,6 +102,7 @@ class PodWorkload:
             references=pod_specs.references(member, container),
             names=tuple(".".join(parts[:count]) for count in range(1, len(parts) + 1)),
             address="" if member["spec"].get("hostNetwork") else status.get("podIP") or self._helper_address,
+            helper_address="" if member["spec"].get("hostNetwork") else self._helper_address,
             exists=pod is not None,
             left_out=self._is_left_out,
             elsewhere=pod is not None and pod["spec"].get("nodeName", self._helper_node) != self._helper_node,
