@@ -108,12 +108,79 @@ def test_compacted_revision_is_replayed(shop, requorum, base, running):
     assert state(live) == live.seen[16]
 
 
+def start_over(requorum, live, result):
+    """Run the commands of a hint from its rollback on, and return the last result."""
+    commands = [shlex.split(text)[1:] for text in result.hint.split("`")[1::2]]
+    rollback, *rest = commands[[words[0] for words in commands].index("rollback") :]
+    requorum(*rollback, *live.yes, code=0)
+    served_after_rollback(live)
+    return [requorum(*words, *live.yes, code=(0, 3)) for words in rest][-1]
+
+
 @slow
-def test_compaction_after_the_question_changes_the_route(shop, requorum):
+def test_compaction_before_the_build_stops_nothing_and_the_hint_finds_another_route(shop, requorum):
     live = shop()
     child = requorum.stopped_at("done", "lock", 1, *at(live, 16), *live.yes)
-    put(live, "/late")
     compact(live)
+    child.send_signal(signal.SIGCONT)
+    refused = requorum.end(child, code=4)
+    put(live, "/late")
+    assert "key /late" in " ".join(start_over(requorum, live, refused).out.split())
+    assert state(live) == live.seen[16]
+
+
+@slow
+@pytest.mark.parametrize("resumed", [False, True])
+def test_staged_revision_outlives_a_compaction(shop, requorum, resumed):
+    live = shop()
+    child = requorum.stopped_at("done", "restore-beside", 1, *at(live, 16), *live.yes, "-o", "json")
+    compact(live)
+    put(live, "/late")
+    if resumed:
+        requorum.kill_all()
+        child = requorum.start("resume", requorum.run_name(), *live.yes, "-o", "json")
+    child.send_signal(signal.SIGCONT)
+    report = json.loads(requorum.end(child, code=3).out)
+    assert count(report) == ((23, False) if resumed else (8, True))
+    assert "leased-keys-revived" in warning_codes(report)
+    assert state(live) == live.seen[16]
+    assert not list(live.root.rglob("served.db*"))
+
+
+@slow
+def test_user_that_is_added_after_staging_is_kept(shop, requorum):
+    live = shop()
+    child = requorum.stopped_at("done", "restore-beside", 1, *at(live, 16), *live.yes)
+    live.call("/v3/auth/user/add", name="late", password="password")
+    child.send_signal(signal.SIGCONT)
+    start_over(requorum, live, requorum.end(child, code=4))
+    with closing(Gateway(live.first.client_url)) as gateway:
+        assert gateway.call("/v3/auth/user/list", {})["users"] == ["late"]
+    assert state(live) == live.seen[16]
+
+
+@slow
+@pytest.mark.parametrize("route", ["db", "snapshot", "snapshot and WAL"])
+def test_data_that_was_replaced_before_a_resume_is_noticed(shop, requorum, route):
+    live = shop()
+    words = {"db": ["--at", 16], "snapshot": [live.saved], "snapshot and WAL": [live.saved, "--at", 16]}[route]
+    requorum.killed_at("done", "restore-beside", 1, "restore", *words, "-i", live.inventory, *live.yes)
+    live.kill()
+    shutil.rmtree(live.data)
+    live.start()
+    others = history.write(live, "other", 30)
+    requorum("resume", requorum.run_name(), *live.yes, code=4)
+    requorum("rollback", requorum.run_name(), *live.yes, code=0)
+    assert served_after_rollback(live) == others
+
+
+@slow
+@pytest.mark.parametrize("base", ["empty", "snapshot"])
+def test_replay_is_staged_while_the_cluster_serves(shop, requorum, base):
+    live = shop(3)
+    compact(live)
+    child = requorum.stopped_at("done", "ship", 1, *at(live, 16, *[live.saved] * (base == "snapshot")), *live.yes)
+    put(live, "/late")
     child.send_signal(signal.SIGCONT)
     assert "key /late" in " ".join(requorum.end(child, code=3).out.split())
     assert state(live) == live.seen[16]

@@ -351,6 +351,7 @@ def test_three_members_with_static_addresses(compose):
     site.json("fence", "--lift")
     wait_serving(site)
     site.assert_nothing_lost()
+    site.restore_to_now()
     assert containers(site) == ["m0", "m1", "m2"]
 
 

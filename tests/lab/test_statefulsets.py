@@ -629,6 +629,13 @@ def test_the_other_commands(install):
     assert [result["operation"] for row in ended.answer["clusters"] for result in row["results"]] == ["check"]
 
 
+def test_a_revision_is_staged_while_the_pods_serve(install):
+    site = install(layout="bitnami", older=True, rootPassword="hunter2-root")
+    spec = spec_of(site)
+    site.restore_to_now()
+    assert_back(site, spec)
+
+
 def test_a_node_that_is_down(install):
     site = install()
     crash_and(site, tear(site, 0, 1))

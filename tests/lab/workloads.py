@@ -1,5 +1,6 @@
 """A harness for etcd in a StatefulSet or in containers: a client that remembers its writes, and the operator."""
 
+import json
 import os
 import re
 import shlex
@@ -107,6 +108,21 @@ class Site(World):
         assert self.acknowledged
         for member in range(self.size):
             assert self.acknowledged <= self.served(member)
+
+    def restore_to_now(self):
+        """Go back to the current revision. The data must reach every member directly, before any is stopped."""
+        revision = json.loads(run([*self.client(0), "get", "x", "-w", "json"]).stdout)["header"]["revision"]
+        kept = self.served()
+        self.write(3)
+        yes = self.yes
+        child = self.start("restore", "--at", revision, *yes)
+        self.end(child, codes=(0, 3), seconds=600)
+        done = [line for line in child.journal() if line["event"] == "done"]
+        kinds = [line["step"].partition("/")[0][3:] for line in done]
+        assert kinds.index("ship") < kinds.index("fence")
+        assert done[kinds.index("ship")]["result"]["relayed"] == 0
+        assert [self.served(member) for member in range(self.size)] == [kept] * self.size
+        self.acknowledged = kept
 
     def close(self):
         for child in self.children:

@@ -380,6 +380,11 @@ def stages_early(plan: Plan) -> bool:
     return "build source" in kinds and "fence" in kinds[kinds.index("build source") :]
 
 
+def suppliers_of(source: Source) -> set[str]:
+    """Return the members whose own db or WAL a source reads."""
+    return {source.member, *(part.member for part in source.slices if not part.from_copy)} - {""}
+
+
 def host_of(plan: Plan, step: Step) -> str:
     """Return the name of the host that a step acts on, or an empty string for a cluster-wide step."""
     return plan.member(step.member).host if step.member else step.host

@@ -6,7 +6,7 @@ The phase order guarantees that no data is moved before the re-survey, the prefl
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.procedures.model import Phase, Plan, PlanHost, PlanMember, Step, StepKind, images_of
+from requorum.procedures.model import Phase, Plan, PlanHost, PlanMember, Step, StepKind, images_of, suppliers_of
 
 Outline = Sequence[tuple[str, StepKind, object]]
 """A template for a plan's phases, as (title, step kind, selector) rows.
@@ -199,13 +199,11 @@ def outline_for(plan: Plan) -> Outline:
 
 
 def _can_stage_early(plan: Plan) -> bool:
-    """Return whether the plan restores a serving cluster from data that the fence and the re-survey cannot change."""
+    """Return whether the plan restores a serving cluster from data that later writes cannot change."""
     restore, source = plan.restore, plan.source
     if restore is None or source is None or not restore.serving:
         return False
-    if not (source.from_snapshot and restore.hash):
-        return False  # a member's own db is still changing, and only the hash shows that a snapshot has not changed
-    if source.slices:
-        # An entry of the archive is a fixed target. The way to a revision is searched again, also in the members' WALs.
-        return restore.at is not None and restore.at.index > 0
-    return True
+    if source.from_snapshot and not restore.hash:
+        return False  # only the hash shows that a snapshot has not changed
+    # The members' history is final up to a revision that they have served.
+    return not suppliers_of(source) or source.revision <= restore.counted_to

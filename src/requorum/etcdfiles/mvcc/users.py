@@ -1,7 +1,7 @@
-"""Read one user from a db's ``authUsers`` bucket (``User`` in etcd's authpb/auth.proto)."""
+"""Read a db's ``auth`` and ``authUsers`` buckets (``User`` in etcd's authpb/auth.proto)."""
 
 from dataclasses import dataclass, field
-from typing import Optional
+from typing import Optional, Tuple
 
 from requorum.etcdfiles import protowire
 from requorum.etcdfiles.bolt import bbolt
@@ -31,6 +31,20 @@ def read_user(path: str, name: str) -> Optional[User]:
             return decode(bytes(item.value)) if item is not None else None
     except (bbolt.BadPage, protowire.WireError) as err:
         raise EtcdFileError(path, f"cannot read the etcd users from the db: {err}", "failed") from err
+
+
+def read_revision(path: str) -> Tuple[int, bool]:
+    """Return the counter that each change to a user or role raises, and whether authentication is enabled.
+
+    Raises EtcdFileError if the db cannot be read.
+    """
+    try:
+        with bbolt.Bolt(path) as bolt:
+            bucket = bolt.bucket(b"auth")
+            values = {bytes(item.key): bytes(item.value) for item in bolt.items(bucket)} if bucket is not None else {}
+    except bbolt.BadPage as err:
+        raise EtcdFileError(path, f"cannot read the etcd users from the db: {err}", "failed") from err
+    return int.from_bytes(values.get(b"authRevision", b"\1"), "big"), values.get(b"authEnabled") == b"\1"
 
 
 def decode(record: bytes) -> User:

@@ -99,7 +99,7 @@ class Finder:
     def from_members(self) -> Route | None:
         """Return a route that needs no backup."""
         for base in self.dbs:
-            # A running etcd saves its db a moment after each write. The route is found again after the fence.
+            # A running etcd saves its db a moment after each write. A snapshot or the fence saves the rest.
             if self._spans(base.db.compact_revision, max(base.db.revision, self._serving.get(base.name, 0))):
                 return self._route(base, (), max(base.db.revision, self.revision), self._users_in(base.db))
         if not self.clear or not self.timeline:
@@ -110,6 +110,23 @@ class Finder:
         if self.timeline.begins_empty and all(self.revision < base.db.revision for base in self.dbs):
             return self._replay(None, self.timeline.slices_after(0))
         return None
+
+    def from_saved_db(self, member: str, rewind: Rewind, *, watched: bool) -> Route:
+        """Return the route of a restore that saved a member's db before the fence. A later compaction does not end it.
+
+        Set ``watched`` if the run has not been interrupted since. Raises Refused if that member cannot be trusted.
+        """
+        base = next((base for base in self.dbs if base.name == member and base.db.revision >= self.revision), None)
+        if base is None:
+            text = f"the staged data is from {member}, whose db is not an intact copy of the cluster's data"
+            raise Refused(text, code="plan-outdated")
+        route, compacted = self._route(base, (), base.db.revision, rewind.users), base.db.compact_revision
+        if compacted <= self.revision:
+            return route
+        if not watched:  # the dbs can no longer be compared, and someone may have replaced the members' data
+            return replace(route, lineage=Lineage())
+        # The plan saw no bump up to the served revision, and a later bump would have moved the compact revision.
+        return replace(route, lineage=Lineage(shared=self.revision, unbroken=compacted <= self._served))
 
     def from_snapshot(self, snapshot: SnapshotEvidence, *, named: bool) -> Route | None:
         """Return a route that starts from a snapshot. Unless it was ``named``, it must be of the cluster's timeline."""

@@ -130,7 +130,7 @@ def skip_blocker(journal: Journal, hosts: Collection[str]) -> str:
     if stages_early(plan) and staging.builds_on(journal, hosts) and not staging.outlives_builder(journal, hosts):
         return "the restored db has not reached the other members, and a new restore must build it on one of them"
     if stages_early(plan) and plan.source and plan.source.host in hosts and not staging.source_is_final(journal):
-        return "the snapshot is on that host, and is needed to count the discarded writes"
+        return "the restored data comes from that host, which is needed to count the discarded writes"
     had_leader = any(step.kind in ("wait for a leader", "promote") and step.id in journal.done for step in begun_steps)
     # The outcome of a promotion may be unknown. Resuming without the new member will determine it.
     had_leader = had_leader or any(step.kind == "promote" and plan.replaced.host in hosts for step in begun_steps)

@@ -12,10 +12,12 @@ from requorum.deployments import kinds
 from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError, Unreachable
 from requorum.etcd.binaries import Binaries
+from requorum.etcdfiles import datadir
 from requorum.evidence.model import Survey
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import Task
-from requorum.hosts.system import files, member_files, processes
+from requorum.hosts.system import commands, files, member_files, processes
+from requorum.hosts.timeouts import timeout_for_size
 from requorum.procedures.model import DirPair, Plan, PlanMember, Step, dir_pairs, stored_trees, work_dir_of
 from requorum.proof.prove import HEALTH_SECONDS
 from requorum.run.state.journal import Journal
@@ -204,6 +206,15 @@ def require_fenced(context: Context, member: PlanMember) -> None:
             "then resume the run",
         )
     require_stopped(context, member)
+
+
+def save_snapshot(context: Context, member: PlanMember, path: Path) -> None:
+    """Save a running member's snapshot to ``path`` on its host. etcdctl writes ``PATH.part``, fsyncs it and renames it."""
+    limit = timeout_for_size(context.host(member).call(files.read_size, datadir.layout_of(member.place.data_dir).db))
+    try:
+        context.client_of(member).text(["snapshot", "save", str(path)], limit)
+    except commands.ProgramError as err:
+        raise RequorumError(f"{member.name}: cannot save a snapshot: {err}") from err
 
 
 def parts(context: Context, member: PlanMember, name: str) -> tuple[DirPair, DirPair]:

@@ -8,7 +8,8 @@ from requorum.errors import RequorumError
 from requorum.evidence.model import Survey
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.system import files, member_files
-from requorum.procedures.model import Plan, PlanMember, images_of
+from requorum.messages.reasons import reasons_of
+from requorum.procedures.model import Plan, PlanMember, images_of, suppliers_of
 from requorum.run.support import mirrors
 from requorum.run.support.context import Context, parts
 from requorum.shell.shellwords import quote
@@ -120,8 +121,13 @@ def require_space(plan: Plan, survey: Survey) -> None:
 
 
 def obstacle_to_early_staging(plan: Plan, survey: Survey, connections: Connections) -> str:
-    """Say why the run's files could harm a cluster that is still serving, or return an empty string."""
-    db_size = _source_size(plan, survey)
+    """Say why the data cannot be built beside a serving cluster without harming it, or return an empty string."""
+    db_size, source = _source_size(plan, survey), plan.source
+    if source and suppliers_of(source) and plan.without_python:
+        return f"{plan.without_python[0]} has no usable Python"
+    needs_root = source and source.member and source.db
+    if needs_root and any(reason.code == "credentials-unconfirmed" for reason in reasons_of(plan)):
+        return "a snapshot of a serving member needs root access to etcd"
     for member in plan.started:
         builds = member.name == plan.source_on
         needed = space_to_build(db_size) if builds else min_free_space(db_size, builds=False)

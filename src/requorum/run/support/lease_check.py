@@ -9,6 +9,7 @@ from requorum.history.losses.model import LeasedKeys
 from requorum.messages.reasons import add_warnings
 from requorum.procedures import discarded, leased_keys
 from requorum.procedures.model import Plan
+from requorum.run.support.staged_early import staged_source
 from requorum.survey.readers.leased_keys import Held
 from requorum.verdict.model import Verdict
 
@@ -20,7 +21,7 @@ def add_to(plan: Plan, survey: Survey, verdict: Verdict, files: DataFiles, agree
     if agreed and agreed.leased_keys == LeasedKeys() and _data_of(agreed) == _data_of(plan):
         return replace(plan, leased_keys=agreed.leased_keys)  # it has none, so a second read would only add downtime
 
-    source = leased_keys.kept_source(plan, verdict)
+    source = (staged_source(agreed) if agreed else None) or leased_keys.kept_source(plan, verdict)
     cut = bool(plan.restore and plan.restore.at and plan.restore.at.cuts)
     kept = leases.of_source(source, survey, files, cut=cut) if source else None
     latest = None if kept == () else _read_latest(plan, survey, verdict, files, agreed)

@@ -9,12 +9,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from requorum.errors import RequorumError
-from requorum.etcdfiles import datadir
 from requorum.hosts.parallel import Task
-from requorum.hosts.system import commands, files
-from requorum.hosts.timeouts import timeout_for_size
+from requorum.hosts.system import files
 from requorum.procedures.model import Plan
-from requorum.run.support.context import Context
+from requorum.run.support.context import Context, save_snapshot
 from requorum.run.support.manual_commands import etcdctl_argv, work_path
 from requorum.run.support.step_type import StepType
 from requorum.runtime.polling import wait_until
@@ -58,7 +56,7 @@ def do(context: Context, _: None) -> SnapshotStarted:
     path, host = snapshot_path(context), context.host(context.plan.speaker)
     if host.call(files.check_exists, path):
         return SnapshotStarted(path=str(path))
-    task = Task(lambda: save(context, path))
+    task = Task(lambda: save_snapshot(context, context.plan.speaker, path))
     context.snapshot_tasks.append(task)
     if not wait_until(lambda: task.wait(0) or _has_data(context, path), FIRST_BYTE_SECONDS, 0.02):
         reasons = [reason for member in context.plan.started if (reason := context.down_reason(member.config))]
@@ -95,17 +93,6 @@ def _has_data(context: Context, path: Path) -> bool:
 
 def snapshot_path(context: Context) -> Path:
     return context.work_dir(context.plan.speaker) / snapshot_name(context.plan)
-
-
-def save(context: Context, path: Path) -> None:
-    """Save a snapshot to ``path``. etcdctl writes ``PATH.part``, fsyncs it and renames it."""
-    member = context.plan.speaker
-    host = context.host(member)
-    limit = timeout_for_size(host.call(files.read_size, datadir.layout_of(member.place.data_dir).db))
-    try:
-        context.client_of(member).text(["snapshot", "save", str(path)], limit)
-    except commands.ProgramError as err:
-        raise RequorumError(f"{member.name}: cannot save a snapshot: {err}") from err
 
 
 STEP = StepType(

@@ -6,7 +6,7 @@ from functools import partial
 from requorum.hosts.system import files
 from requorum.procedures.model import Plan
 from requorum.run.steps.common import begin_snapshot
-from requorum.run.support.context import Context
+from requorum.run.support.context import Context, save_snapshot
 from requorum.run.support.step_type import StepType
 from requorum.shell.shellwords import Line, comment
 
@@ -32,7 +32,7 @@ def do(context: Context, _: None) -> SavedSnapshot:
     if context.snapshot_tasks:
         failed = begin_snapshot.finish_saving(context, context.snapshot_tasks.pop().result)
     elif not host.call(files.check_exists, path):
-        failed = begin_snapshot.finish_saving(context, partial(begin_snapshot.save, context, path))
+        failed = begin_snapshot.finish_saving(context, partial(save_snapshot, context, context.plan.speaker, path))
     size = 0 if failed else host.call(files.read_size, str(path))
     return SavedSnapshot(host=context.plan.speaker.host, path=str(path), size=size, failed=failed)
 

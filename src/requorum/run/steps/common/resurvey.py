@@ -26,14 +26,14 @@ from requorum.messages.reasons import reasons_of, with_warnings
 from requorum.messages.suggestion import suggest
 from requorum.procedures import discarded, effective_plan, key_files, leased_keys, names, obstacles, restore
 from requorum.procedures.effective_plan import ResurveyResult
-from requorum.procedures.model import Plan, Restore, stages_early
+from requorum.procedures.model import Plan, Restore, stages_early, suppliers_of
 from requorum.procedures.obstacles import Obstructed
 from requorum.procedures.recover import holding_run, make_plan
 from requorum.procedures.regressions import find_regressions
 from requorum.procedures.skip_host import skip_hosts
 from requorum.run.state import own_restores
 from requorum.run.steps.restore import build_snapshot
-from requorum.run.support import lease_check, lost_writes, mirrors, rewind
+from requorum.run.support import lease_check, lost_writes, mirrors, rewind, staged_early
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
 from requorum.shell.shellwords import Line, comment, line, repeated
@@ -69,31 +69,9 @@ def do(context: Context, _: None) -> ResurveyResult:
     verdict = decide_again(agreed, survey)
     changed = f"etcd is fenced on {', '.join(member.name for member in context.members)}; no member's data was changed"
     changed += "; certificates and keys from the backup are in place" if agreed.key_files else ""
-    hint = Hint(
-        "run ",
-        suggest("rollback", agreed.run),
-        " to lift the fences, then make a new plan from the current state of the disks",
-    )
-    if flags := repeated("--powered-off", context.journal.left_out):
-        hint = Hint(
-            "run ",
-            suggest("rollback", agreed.run),
-            " to lift the fences, then ",
-            agreed.fresh_start.with_options(*flags).when("after the previous command"),
-            " to start over without the skipped hosts",
-        )
-    elif agreed.restore or any(item.failure for item in survey.salvaged):
-        hint = Hint(
-            "fix the problem and run ",
-            suggest("resume", agreed.run).blocked(),
-            ", or run ",
-            suggest("rollback", agreed.run),
-            " to lift the fences",
-        )
-    elif agreed.without_python:
-        hint = mirrors.replan_hint(agreed, verdict)
+    hint = _way_out(agreed, survey, verdict, context.journal.left_out)
     try:
-        current = replan(agreed, survey, verdict, *_retrace(agreed, survey, verdict, files))
+        current = replan(agreed, survey, verdict, *_retrace(agreed, survey, verdict, files, resumed=not context.fresh))
         current = _keep_builder(context, current)
         _require_same_salvage(context, current)
         if context.check_resurvey:
@@ -119,6 +97,7 @@ def do(context: Context, _: None) -> ResurveyResult:
         ) from err
     current = lost_writes.add_to(current, survey, files, agreed)
     current = lease_check.add_to(current, survey, verdict, files, agreed)
+    current = staged_early.with_staged_source(agreed, current)
     if leased_keys.cannot_drop(current) and (kept := leased_keys.kept_source(current, verdict)):
         hint = leased_keys.start_over(agreed, kept.id)
         raise Refused(leased_keys.CANNOT_DROP, code="drop-needs-rebuild", changed=changed, hint=hint)
@@ -157,6 +136,22 @@ def do(context: Context, _: None) -> ResurveyResult:
     )
 
 
+def _way_out(agreed: Plan, survey: Survey, verdict: Verdict, left_out: Sequence[str]) -> Hint:
+    """Return what to do if the fenced disks do not allow the agreed plan."""
+    rollback = Hint("run ", suggest("rollback", agreed.run), " to lift the fences")
+    resume = Hint("fix the problem and run ", suggest("resume", agreed.run).blocked())
+    if flags := repeated("--powered-off", left_out):
+        again = agreed.fresh_start.with_options(*flags).when("after the previous command")
+        return Hint(rollback, ", then ", again, " to start over without the skipped hosts")
+    if stages_early(agreed) and agreed.source and suppliers_of(agreed.source):
+        return Hint(resume, ". Otherwise, ", staged_early.start_over(agreed, fenced=True))
+    if agreed.restore or any(item.failure for item in survey.salvaged):
+        return Hint(resume, ", or ", rollback)
+    if agreed.without_python:
+        return mirrors.replan_hint(agreed, verdict)
+    return Hint(rollback, ", then make a new plan from the current state of the disks")
+
+
 def _parked_note(context: Context, verdict: Verdict) -> str:
     """Say where the fence has moved the configuration of each member that fails a start check."""
     return "".join(
@@ -174,8 +169,7 @@ def _keep_builder(context: Context, current: Plan) -> Plan:
     """
     plan = context.plan
     if stages_early(plan):
-        if _build_inputs(plan) != _build_inputs(current):
-            raise RequorumError("its source no longer gives the data that was staged before the fence")
+        staged_early.require_same_data(plan, current)
         return replace(current, source_on=plan.source_on)
     if not build_snapshot.STEP.result_in(context.journal, plan.source_on):
         return current
@@ -231,7 +225,9 @@ def finder_for(
     )
 
 
-def _retrace(agreed: Plan, survey: Survey, verdict: Verdict, files: DataFiles) -> tuple[Lineage | None, Route | None]:
+def _retrace(
+    agreed: Plan, survey: Survey, verdict: Verdict, files: DataFiles, *, resumed: bool
+) -> tuple[Lineage | None, Route | None]:
     """Return the lineage and the route of a restore, now that the disks no longer change."""
     if (before := agreed.restore) is None:
         return None, None
@@ -245,6 +241,8 @@ def _retrace(agreed: Plan, survey: Survey, verdict: Verdict, files: DataFiles) -
     if before.at.index:
         route = rewind.require_archived_route(finder, verdict, before.snapshot, before.at.index)[0]
         route = replace(route, rewind=replace(route.rewind, kept_until=before.at.kept_until))
+    elif agreed.source and staged_early.reads_serving_db(agreed):
+        route = finder.from_saved_db(agreed.source.member, before.at, watched=not resumed)
     else:
         route = rewind.require_route(finder, verdict, before.snapshot)
     return route.lineage, route

@@ -9,9 +9,8 @@ from requorum.messages.reasons import Reason, add_warnings
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.shutdown import SNAPSHOTS_KEPT
 from requorum.proof import prove
-from requorum.run.steps.common import begin_snapshot
 from requorum.run.support import power, sending
-from requorum.run.support.context import Context
+from requorum.run.support.context import Context, save_snapshot
 from requorum.run.support.manual_commands import etcdctl_argv, work_path
 from requorum.run.support.power import Outcome
 from requorum.run.support.step_type import StepType
@@ -43,7 +42,7 @@ def _save_and_distribute(context: Context) -> Outcome:
     owner = context.plan.speaker
     host, path = context.host(owner), context.work_dir(owner) / NAME
     prove.wait_healthy(context.client_of(owner), context.down_reason)
-    begin_snapshot.save(context, path)
+    save_snapshot(context, context.plan.speaker, path)
     db = host.call(data_dir.read_snapshot, str(path), owner.host, in_full=True).sound_db
     if db is None:
         raise RequorumError(

@@ -18,9 +18,10 @@ from requorum.hosts.system import files
 from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan, PlanMember, Restore, stages_early, work_dir_of
-from requorum.run.support import manual_restore, mirrors, rewind
+from requorum.run.support import manual_restore, mirrors, rewind, staged_early
 from requorum.run.support.context import Context, require_fenced
 from requorum.run.support.disk_probe import min_free_space
+from requorum.run.support.manual_commands import etcdctl_argv
 from requorum.run.support.step_type import StepType
 from requorum.shell.shellwords import Line, comment, line
 from requorum.survey.compare import merge
@@ -47,6 +48,8 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     assert source is not None
     work, peer = work_dir_of(member, plan.run), "http://127.0.0.1:PORT"
     db = f"{work}/brought.db" if source.data_origin in ("stored-backup", "salvage") else source.db or "empty.db"
+    if staged_early.reads_serving_db(plan):
+        db = f"{work}/{staged_early.SNAPSHOT}"
     restore = [db, "--data-dir", f"{work}/bench/data"]
     restore += [
         "--name",
@@ -73,6 +76,8 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     if plan.restore and plan.restore.at and plan.restore.at.cuts:
         notes.append(f"remove the records after revision {source.revision} from the db; etcd has no tool for this step")
     preparation = [*_unpacking_lines(plan, source.db, db)] if mirrors.source_is_packed(plan) else []
+    if staged_early.reads_serving_db(plan):
+        preparation = [line(*etcdctl_argv((member,)), "snapshot", "save", db)]
     if source.salvage:
         text = "in a manual recovery, run `requorum rebuild DIR -o FILE --source ID` on copies instead of this step"
         preparation = [comment(f"{db} is the salvage of {source.db}; {text}")]
@@ -103,7 +108,7 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
     source, host = context.source, context.host(member)
     work = context.work_dir(member)
     if source.member:
-        require_fenced(context, context.plan.member(source.member))
+        _require_final(context, context.plan.member(source.member))
     require_same_snapshot(context)
     connection = mirrors.source_reader(context)
     on_other_host = connection.name != host.name and not (connection.local and host.local)
@@ -116,21 +121,29 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
             f"{work}",
             hint="free up space on that disk, then resume the run",
         )
-    recipe, copied_db = recipe_of(source), work / "brought.db"
-    if on_other_host and source.db:
-        digest = connection.call(files.compute_sha256, Path(source.db))
-        transfer.copy(connection, source.db, [(host, str(copied_db))], digest, context.on_transfer)
-        recipe = replace(recipe, db=str(copied_db), disposable=host.has_python)
-    other_dbs = [db for db in reference_dbs(context) if db.host is not host]
-    with in_background(lambda: audit.read_ahead(other_dbs, source.revision)) as reading:
-        try:
-            snapshot = _build_to_revision(context, member, recipe)
-        finally:
-            host.call(files.remove_created, copied_db)
-            host.call(files.remove_created, work / SLICES_DIRECTORY)
+    copied_db = work / "brought.db"
+    with staged_early.unchanging_db(context) as base:
+        recipe = replace(recipe_of(source), db=base)
+        if on_other_host and base:
+            digest = connection.call(files.compute_sha256, Path(base))
+            transfer.copy(connection, base, [(host, str(copied_db))], digest, context.on_transfer)
+            recipe = replace(recipe, db=str(copied_db), disposable=host.has_python)
+        other_dbs = [db for db in reference_dbs(context) if db.host is not host]
+        with in_background(lambda: audit.read_ahead(other_dbs, source.revision)) as reading:
+            try:
+                snapshot = _build_to_revision(context, member, recipe)
+            finally:
+                host.call(files.remove_created, copied_db)
+                host.call(files.remove_created, work / SLICES_DIRECTORY)
     require_same_snapshot(context)
     context.read_ahead[:] = filter(None, [reading.result()])
     return BuiltSource(path=snapshot.path, revision=snapshot.revision, size=snapshot.size)
+
+
+def _require_final(context: Context, member: PlanMember) -> None:
+    """Raise RequorumError if what the build reads of a member may still change. Before the fence, it reads the past."""
+    if not stages_early(context.plan):
+        require_fenced(context, member)
 
 
 def is_verified_snapshot(context: Context, agreed: Restore) -> bool:
@@ -148,14 +161,19 @@ def require_same_snapshot(context: Context) -> None:
     The re-survey is too late for this: the right file could be back by then, with the wrong data staged.
     """
     plan = context.plan
-    if plan.restore and stages_early(plan) and not is_verified_snapshot(context, plan.restore):
+    if (
+        plan.restore
+        and plan.restore.snapshot
+        and stages_early(plan)
+        and not is_verified_snapshot(context, plan.restore)
+    ):
         builder = plan.member(plan.source_on)
         if not STEP.result_in(context.journal, builder.name):  # a survey would take it for this cluster's data
             context.host(builder).call(files.remove_created, context.work_dir(builder) / "source.db")
         raise Refused(
             f"{plan.restore.snapshot} is missing or has changed since it was verified",
             code="plan-outdated",
-            changed="nothing was stopped, and no member's data was changed",
+            changed=staged_early.NOTHING_STOPPED,
             hint=Hint(
                 "put the snapshot at that path and run ",
                 suggest("resume", plan.run).blocked(),
@@ -233,7 +251,7 @@ def _collect_slices(context: Context, member: PlanMember) -> tuple[WalPart, ...]
     for wal_slice in context.source.slices:
         if not wal_slice.from_copy:
             owner = context.plan.member(wal_slice.member)
-            require_fenced(context, owner)
+            _require_final(context, owner)
             connection = context.host(owner)
             if connection.name == host.name or (connection.local and host.local):
                 wal_dir = wal_slice.wal_dir or owner.place.wal_dir
@@ -254,7 +272,7 @@ def _entries(context: Context) -> Iterator[Entry]:
 def _batches(context: Context) -> Iterator[tuple[bytes, ...]]:
     for wal_slice in context.source.slices:
         if not wal_slice.from_copy:
-            require_fenced(context, context.plan.member(wal_slice.member))
+            _require_final(context, context.plan.member(wal_slice.member))
         yield from _fetch(context, wal_slice)
 
 

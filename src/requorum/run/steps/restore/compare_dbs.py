@@ -1,9 +1,10 @@
 """Compare a db that was staged before the fence with the members' dbs, now that those no longer change."""
 
-from requorum.errors import RequorumError
+from requorum.errors import Refused, RequorumError
+from requorum.etcdfiles.mvcc import users
 from requorum.procedures.model import Plan
 from requorum.run.steps.restore import build_snapshot, stage
-from requorum.run.support import mirrors
+from requorum.run.support import mirrors, staged_early
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
 from requorum.shell.shellwords import Line, comment
@@ -16,7 +17,10 @@ def runbook_lines(_plan: Plan, _: None) -> tuple[Line, ...]:
 
 
 def do(context: Context, _: None) -> Audit:
-    """Return the result of the comparison. The operator chose the snapshot, so a difference becomes a warning."""
+    """Return the result of the comparison. If the operator chose the snapshot, a difference is only a warning.
+
+    Raises Refused for any other difference, and if the plan promised to keep users that have changed since.
+    """
     plan = context.plan
     staged = stage.STEP.result_in(context.journal, plan.source_on)
     if staged is None or staged.snapshot is None:
@@ -26,7 +30,20 @@ def do(context: Context, _: None) -> Audit:
     path = str(stage.restored_db(context, member))
     host = mirrors.reader(context, member.host, files=[path])
     restored = audit.Db(name="source", host=host, path=path, before_restore=staged.snapshot)
-    return audit.audit(restored, build_snapshot.reference_dbs(context))
+    member_dbs = build_snapshot.reference_dbs(context)
+    if plan.restore and plan.restore.at and plan.restore.at.users == "current" and member_dbs:
+        ours, *theirs = (db.host.call(users.read_revision, db.path) for db in (restored, *member_dbs))
+        if ours != max(theirs):
+            raise _outdated(plan, "etcd's users or roles have changed since the data was staged")
+    audited = audit.audit(restored, member_dbs)
+    if audited.differ and not plan.named:
+        raise _outdated(plan, f"the staged data differs from the members' own history: {'; '.join(audited.differ)}")
+    return audited
+
+
+def _outdated(plan: Plan, text: str) -> Refused:
+    changed = f"etcd is fenced on {', '.join(member.name for member in plan.members)}; no member's data was changed"
+    return Refused(text, code="plan-outdated", changed=changed, hint=staged_early.start_over(plan, fenced=True))
 
 
 STEP = StepType(

@@ -10,12 +10,10 @@ from pathlib import Path
 from requorum.errors import Refused, RequorumError
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan, PlanMember, dir_pairs, stages_early
 from requorum.run.steps.restore import stage
 from requorum.run.steps.restore.stage import Restored, chown_and_sync, restored_db
-from requorum.run.support import sending
+from requorum.run.support import sending, staged_early
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
 from requorum.shell.shellwords import INTO, PIPE, Line, Syntax, comment, join, line, operands
@@ -88,13 +86,8 @@ def require_intact(context: Context) -> None:
             raise Refused(
                 f"{member.name}: the staged db {db} is missing or has changed",
                 code="plan-outdated",
-                changed="nothing was stopped, and no member's data was changed",
-                hint=Hint(
-                    "run ",
-                    suggest("rollback", context.plan.run),
-                    ", and then ",
-                    context.plan.fresh_start.when("after the previous command"),
-                ),
+                changed=staged_early.NOTHING_STOPPED,
+                hint=staged_early.start_over(context.plan),
             )
 
     parallel_map(check, context.plan.started)
