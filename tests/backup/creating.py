@@ -12,6 +12,7 @@ from requorum.backups import catalog
 from requorum.backups.stores.directory import DirectoryStore
 from requorum.etcdfiles.bolt.bbolt import Bolt
 from requorum.rehearsal import cluster
+from tests import forked
 from tests.limits import scaled_timeout
 
 VALUE = "the-original-value"
@@ -82,7 +83,7 @@ class Live:
     def start(self, *words, prefix=(), command=("backup", "create")):
         argv = [*prefix, sys.executable, "-m", "requorum", *command, "-ojson", *map(str, words)]
         env = {**os.environ, "REQUORUM_STATE_DIR": str(self.work / "state")}
-        return subprocess.Popen(argv, cwd=self.work, env=env, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        return forked.Popen(argv, cwd=self.work, env=env, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
 
     def create(self, *words, code=0, **options):
         return json.loads(finish(self.start(*words, **options), code)[0])

@@ -12,6 +12,7 @@ from lab import etcds
 from requorum.backups.manifest import Manifest
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, b64
+from tests import forked
 
 
 @dataclass
@@ -68,7 +69,7 @@ def backup_command(directory, *args, wrapper=()):
     """Run ``requorum backup`` in ``directory``, with its state directory there."""
     argv = [*wrapper, sys.executable, "-m", "requorum", "backup", *map(str, args)]
     env = {**os.environ, "REQUORUM_STATE_DIR": str(directory / "state")}
-    return subprocess.run(argv, cwd=directory, env=env, capture_output=True, text=True, timeout=900, check=False)
+    return forked.run(argv, cwd=directory, env=env)
 
 
 def wrapped_tools(directory, tools, name, script):

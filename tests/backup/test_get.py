@@ -14,6 +14,7 @@ import pytest
 
 from lab import packers
 from requorum.backups import publish, spool
+from tests import forked
 from tests.backup import single_etcd
 from tests.backup.single_etcd import backup_command
 from tests.backup.stored import directory_store, manifest
@@ -104,14 +105,15 @@ def test_an_archive_cannot_write_outside_the_directory(requorum, tmp_path, name,
 def test_a_kill_at_any_call_leaves_the_whole_directory_or_none(taken, requorum, tmp_path):
     def get(name, number, when):
         words = "backup", "get", "latest", tmp_path / name, "--store", taken.store, "--identity", taken.key
-        child = killer.start([*map(str, (tmp_path / "calls", number, when, "kill", *words))], tmp_path, requorum.env)
-        child.join(120)
+        child = forked.run(
+            killer.argv(tmp_path / "calls", number, when, "kill", *words), cwd=tmp_path, env=requorum.env
+        )
         found = {
             path.relative_to(tmp_path / name): path.read_bytes()
             for path in (tmp_path / name).rglob("*")
             if path.is_file()
         }
-        return child.exitcode, found
+        return child.returncode, found
 
     backup = {path: path.read_bytes() for path in taken.store.glob("*/2*/*")}
     get("first", 0, "before")  # later runs find the state directory and the record of the key

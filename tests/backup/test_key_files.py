@@ -20,6 +20,7 @@ from requorum.backups.host_archive import Saved
 from requorum.backups.manifest import BackupHost
 from requorum.hosts.system import processes
 from requorum.hosts.system.ownership import Owner
+from tests import forked
 from tests.backup import recovery_site, stored
 from tests.backup.signing import new_signer
 from tests.cli.process import warning_codes
@@ -231,11 +232,10 @@ def test_damaged_archives_are_rejected_or_read():
 def killed(site, number, when, *words):
     """Run a command until its call ``number``. Return whether it was killed, and the calls that it made."""
     log = site.cluster.root / "calls"
-    args = [str(word) for word in (log, number, when, "kill", *words, *site.hosts, "-o", "json")]
-    child = killer.start(args, site.cluster.root, site.requorum.env)
-    child.join(120)
-    assert child.exitcode in (0, 3, -signal.SIGKILL), (site.cluster.root / "err").read_text()
-    return child.exitcode == -signal.SIGKILL, log.read_text().splitlines()
+    argv = killer.argv(log, number, when, "kill", *words, *site.hosts, "-o", "json")
+    child = forked.run(argv, cwd=site.cluster.root, env=site.requorum.env)
+    assert child.returncode in (0, 3, -signal.SIGKILL), child.stderr
+    return child.returncode == -signal.SIGKILL, log.read_text().splitlines()
 
 
 @pytest.mark.timeout(1800)

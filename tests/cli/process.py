@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests import suggested
+from tests import forked, suggested
 from tests.limits import scaled_timeout
 
 from . import in_process
@@ -33,7 +33,7 @@ class CommandResult:
         return next((line for line in self.err.splitlines() if line.startswith("hint: ")), "")
 
 
-class _Child(subprocess.Popen):
+class _Child(forked.Popen):
     """A requorum process that checks the suggested commands whenever its output is collected."""
 
     def communicate(self, *args, **kwargs):

@@ -106,7 +106,7 @@ def test_signals_at_random_moments(sites, tmp_path, command, count):
     site, (encrypt, key), rng = sites(), new_key(tmp_path / "key"), Random(os.environ.get("REQUORUM_SEED", command))
     scratch, state = tmp_path / "scratch", site.requorum.state
     scratch.mkdir()
-    site.requorum.more = {"TMPDIR": str(scratch)}
+    site.requorum.more = {"TMPDIR": str(scratch), "REQUORUM_TEST_FORK": "0"}  # a signal may come during the imports
     site.configure(stores=[tmp_path / "store"], recipients=[encrypt[1]])
     path, keys = site.back_up()
     assert SECRET in site.cluster.db.read_bytes()

@@ -40,7 +40,8 @@ from lab.field.installers import LAYOUTS
 from lab.lab import Lab
 from lab.programs import LabError
 from requorum.rehearsal import damage
-from tests.damage import archives, cases, cli_claims, draw, faults, outages, trial
+from tests import forked
+from tests.damage import archives, cases, draw, faults, outages, trial
 from tests.damage.faults import Faults
 from tests.damage.histories import cases as histories
 from tests.damage.sequences.draw import COMMANDS, FailureTarget, possible_steps
@@ -238,7 +239,7 @@ class WorkerOptions:
 
 def run_worker(options: WorkerOptions, pipe: Connection) -> None:
     """Create clusters and run their cases until the time limit, sending each report to the parent process."""
-    cli_claims.load_modules()
+    forked.load_modules()
     number = options.first
     while options.number or time.monotonic() < options.end:
         root = Path(tempfile.mkdtemp(prefix="requorum-campaign-"))
@@ -344,7 +345,7 @@ def run_outage_worker(options: WorkerOptions, pipe: Connection) -> None:
 def run_history_worker(options: WorkerOptions, pipe: Connection) -> None:
     """Run histories of an archive until the time limit, sending each report to the parent process."""
     with pipe, contextlib.suppress(KeyboardInterrupt):
-        cli_claims.load_modules()
+        forked.load_modules()
         for seed in itertools.count(options.first, options.step):
             if time.monotonic() > options.end or (options.last is not None and seed > options.last):
                 break

@@ -2,10 +2,8 @@
 
 import contextlib
 import gc
-import importlib
 import json
 import os
-import pkgutil
 import re
 import sys
 import time
@@ -13,8 +11,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Literal
-
-import requorum
 
 COMMAND_SECONDS = 240.0
 TIMED_OUT = -1
@@ -38,14 +34,6 @@ class CommandResult:
         words = " ".join(self.err.split())
         position = words.find("error:")
         return words[position : position + 600] if position >= 0 else words[-600:]
-
-
-def load_modules() -> None:
-    """Import all of requorum once, so that each forked child starts without a second of imports."""
-    for module in pkgutil.walk_packages(requorum.__path__, "requorum."):
-        if not module.name.endswith("__main__"):
-            importlib.import_module(module.name)
-    gc.freeze()  # otherwise every collection rescans the modules
 
 
 def run(words: Sequence[str | Path], state: Path, log: Path, killed_at: str = "") -> CommandResult:

@@ -9,6 +9,7 @@ import pytest
 from crc32c import crc32c
 
 from requorum.rehearsal.load import DELETE, PUT, Operation
+from tests import forked
 from tests.damage import bits, campaign, cli_claims, draw, judge, pasts, rawdisk
 from tests.damage.cli_claims import Claim, CommandResult
 from tests.damage.judge import FORK_KEYS, GroundTruth, StoreContents, check_claim
@@ -354,7 +355,7 @@ def test_entries_truncated_by_etcd_are_read_from_broken_file(tmp_path: Path) -> 
 
 
 def test_campaign_can_preload_commands() -> None:
-    cli_claims.load_modules()
+    forked.load_modules()
 
 
 def test_campaign_fails_on_false_claim_changed_disk_or_error() -> None:

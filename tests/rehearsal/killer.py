@@ -4,24 +4,17 @@
 
 Every fsync, rename, link and truncate is counted and written to LOG, one per line. The process signals itself before or
 after call NUMBER. If NUMBER is 0, it only counts.
-
-The tests need about a thousand runs, so :func:`start` forks them from a process that has already imported requorum.
 """
 
-import multiprocessing
 import os
 import signal
 import sys
 import threading
 from collections.abc import Callable, Sequence
-from importlib import import_module
-from multiprocessing.context import ForkServerProcess
-from pathlib import Path
 from typing import Any
 
-from requorum.cli import main, registry
+from requorum.cli import main
 from requorum.hosts.system import files
-from requorum.operations import MODULES
 
 COUNTED = ((os, ("fsync", "replace", "rename", "link", "truncate")), (files, ("rename",)))
 SIGNALS = {"kill": signal.SIGKILL, "stop": signal.SIGSTOP}
@@ -74,35 +67,10 @@ def run(args: Sequence[str]) -> None:
     main.main()
 
 
-def start(args: Sequence[str], directory: Path, env: dict[str, str]) -> ForkServerProcess:
-    """Start requorum in a child process, with its output in the files ``out`` and ``err`` of its working directory."""
-    context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload([__name__])
-    child = context.Process(target=_run_child, args=(tuple(args), str(directory), env))
-    child.start()
-    return child
-
-
-def _run_child(args: Sequence[str], directory: str, env: dict[str, str]) -> None:
-    os.chdir(directory)
-    os.environ.clear()
-    os.environ.update(env)
-    for number, name, flags in ((0, os.devnull, os.O_RDONLY), (1, "out", os.O_WRONLY), (2, "err", os.O_WRONLY)):
-        descriptor = os.open(name, flags | (os.O_CREAT | os.O_TRUNC if number else 0))
-        os.dup2(descriptor, number)
-        os.close(descriptor)
-    run(args)
+def argv(*args: object) -> list[str]:
+    """Return the command line that runs this script."""
+    return [sys.executable, __file__, *map(str, args)]
 
 
 if __name__ == "__main__":
     run(sys.argv[1:])
-else:
-    for module in {module for group in registry.COMMANDS.values() for module, _ in group.values()}:
-        import_module(f"requorum.cli.commands.{module}")
-    for module in (
-        "cli.render.progress",
-        "cli.render.recovery",
-        "proof.next_step",
-        *(f"operations.{name}" for name in MODULES),
-    ):
-        import_module(f"requorum.{module}")

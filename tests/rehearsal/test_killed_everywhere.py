@@ -10,7 +10,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -28,6 +27,7 @@ from requorum.hosts.connection import LocalConnection
 from requorum.rehearsal import cluster, wreck
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.load import Load
+from tests import forked
 from tests.limits import scaled_timeout
 from tests.rehearsal import killer
 
@@ -96,8 +96,8 @@ class Stage:
 
     def start(self, *args: str, point: CrashPoint) -> "subprocess.Popen[str]":
         """Start requorum so that it suspends itself at ``point``."""
-        return subprocess.Popen(
-            [sys.executable, killer.__file__, *self.killer_args(point, "stop", args)],
+        return forked.Popen(
+            killer.argv(*self.killer_args(point, "stop", args)),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -111,14 +111,9 @@ class Stage:
 
         ``code=None`` accepts both success and SIGKILL, because the number of calls varies when steps run in parallel.
         """
-        child = killer.start(self.killer_args(point, "kill", args), self.base, self.env)
-        try:
-            child.join(SECONDS)
-            exit_code = child.exitcode  # read before the kill below, because the child must have exited by itself
-        finally:
-            child.kill()
-            child.join(10)
-        out, err = ((self.base / name).read_text() for name in ("out", "err"))
+        argv = killer.argv(*self.killer_args(point, "kill", args))
+        ended = forked.run(argv, timeout=SECONDS, stdin=subprocess.DEVNULL, cwd=self.base, env=self.env)
+        exit_code, out, err = ended.returncode, ended.stdout, ended.stderr
         expected = (0, -signal.SIGKILL) if code is None else (code,)
         assert exit_code in expected, f"{args[0]} at {point} ended with {exit_code}, not {code}: {err}{out}"
         report = json.loads(out) if exit_code == 0 else {}

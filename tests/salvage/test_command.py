@@ -5,13 +5,13 @@ import json
 import os
 import resource
 import shutil
-import subprocess
 import sys
 
 import pyrage
 import pytest
 
 from requorum.operations import rebuild
+from tests import forked
 from tests.cli.process import Requorum
 from tests.cli.terminal import Terminal
 from tests.fixtures import kubernetes, store
@@ -31,7 +31,7 @@ def salvage(tmp_path):
     def run(*words, code, **options):
         command = [sys.executable, "-m", "requorum", "salvage", "-o", tmp_path / "out", *words]
         env = {**os.environ, "REQUORUM_STATE_DIR": str(tmp_path / "state")}
-        done = subprocess.run(command, capture_output=True, text=True, check=False, env=env, **options)
+        done = forked.run(command, env=env, **options)
         assert done.returncode == code
         assert (tmp_path / "out").exists() == (code in (0, 3))
         assert not list(tmp_path.glob(".requorum-*"))

@@ -3,7 +3,6 @@
 import ast
 import io
 import json
-import subprocess
 import sys
 from pathlib import Path
 
@@ -13,6 +12,7 @@ import requorum
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
 from requorum.cli.terminal.console import Screen
+from tests import forked
 
 HOSTILE = "m1\x1b[1A\x1b[2K\x1b]52;c;ZXZpbA==\x07\u202egnp\r\x9b2J\x7f\nverdict: healthy"
 ESCAPED = "m1␛[1A␛[2K␛]52;c;ZXZpbA==␇�gnp␍�2J␡␊verdict: healthy"
@@ -51,7 +51,7 @@ def test_file_names_in_errors_are_escaped(tmp_path: Path) -> None:
     hostile.mkdir()
     for words in (("survey", hostile), ("survey", "--etcd-dir", hostile / "none"), ("inspect", hostile)):
         argv = [sys.executable, "-m", "requorum.cli.main", *map(str, words)]
-        result = subprocess.run(argv, capture_output=True, text=True, timeout=60, check=False)
+        result = forked.run(argv)
         assert result.returncode
         assert "\x1b" not in result.stderr + result.stdout
         assert "␛[2Kfine␊" in result.stderr or r"\x1b[2Kfine\n" in result.stderr
