@@ -47,3 +47,17 @@ def test_every_host_that_died_is_named(rebuild):
     hint = rebuild.requorum.end(child, code=7).hint
     assert all(name in hint for name in ("m1", "m2", "m3"))
     assert not [command for command in commands(hint) if "--without" in command or "--powered-off" in command]
+
+
+def test_staged_revision_outlives_the_member_that_supplied_it(rebuild):
+    requorum, hosts = rebuild.requorum, ("-i", rebuild.made.inventory)
+    revision = requorum.json("recover", *hosts, *rebuild.made.yes)["revision"]
+    plan = requorum.json("restore", "--at", revision, *hosts, "--dry-run")
+    yes, supplier = ("--yes", "--confirm", plan["cluster"]), plan["source"]["member"]
+    child = requorum.stopped_at("done", "ship", 1, "restore", "--at", revision, *hosts, *yes)
+    rebuild.hosts.cut(supplier)
+    child.send_signal(signal.SIGCONT)
+    hint = requorum.end(child, code=7).hint
+    resume = next(command for command in commands(hint) if command.startswith("resume") and supplier in command)
+    requorum(*resume.split(), *yes, code=3)
+    assert_all_writes_served(rebuild, *({"m1", "m2", "m3"} - {supplier}))

@@ -4,7 +4,9 @@ import json
 import shlex
 import shutil
 import signal
+import time
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -109,12 +111,12 @@ def test_compacted_revision_is_replayed(shop, requorum, base, running):
 
 
 def start_over(requorum, live, result):
-    """Run the commands of a hint from its rollback on, and return the last result."""
+    """Run a hint's rollback and its new restore, and return the result."""
     commands = [shlex.split(text)[1:] for text in result.hint.split("`")[1::2]]
-    rollback, *rest = commands[[words[0] for words in commands].index("rollback") :]
+    rollback, again, *_ = commands[[words[0] for words in commands].index("rollback") :]
     requorum(*rollback, *live.yes, code=0)
     served_after_rollback(live)
-    return [requorum(*words, *live.yes, code=(0, 3)) for words in rest][-1]
+    return requorum(*again, *live.yes, code=3)
 
 
 @slow
@@ -130,21 +132,45 @@ def test_compaction_before_the_build_stops_nothing_and_the_hint_finds_another_ro
 
 
 @slow
-@pytest.mark.parametrize("resumed", [False, True])
-def test_staged_revision_outlives_a_compaction(shop, requorum, resumed):
+def test_staged_revision_outlives_a_compaction(shop, requorum):
     live = shop()
     child = requorum.stopped_at("done", "restore-beside", 1, *at(live, 16), *live.yes, "-o", "json")
     compact(live)
     put(live, "/late")
-    if resumed:
-        requorum.kill_all()
-        child = requorum.start("resume", requorum.run_name(), *live.yes, "-o", "json")
     child.send_signal(signal.SIGCONT)
     report = json.loads(requorum.end(child, code=3).out)
-    assert count(report) == ((23, False) if resumed else (8, True))
+    assert count(report) == (8, True)
     assert "leased-keys-revived" in warning_codes(report)
     assert state(live) == live.seen[16]
     assert not list(live.root.rglob("served.db*"))
+
+
+@slow
+def test_resumed_run_asks_before_it_uses_data_that_cannot_be_compared(shop, requorum, on_terminal):
+    live = shop()
+    requorum.killed_at("done", "restore-beside", 1, *at(live, 16), *live.yes)
+    compact(live)
+    requorum.fails("plan-weaker", "resume", requorum.run_name(), *live.yes)
+    code, screen = on_terminal(f"{live.confirm}\n".encode(), "resume", requorum.run_name())
+    assert (code, state(live)) == (3, live.seen[16])
+    assert "at most 22 writes" in screen
+
+
+@slow
+def test_staged_replay_outlives_a_purge_of_the_wal(shop, requorum):
+    live = shop()
+    history.stop(live)
+    live.set(live.first, snapshot_count=5, max_wals=1)
+    live.start()
+    compact(live)
+    child = requorum.stopped_at("done", "restore-beside", 1, *at(live, 16, live.saved), *live.yes, "-o", "json")
+    first = live.wal
+    for _ in range(150):
+        live.call("/v3/kv/put", key=b64("/large"), value=b64("x" * 1_000_000))
+    wait_until(lambda: not first.exists(), "etcd has purged its first WAL file")
+    child.send_signal(signal.SIGCONT)
+    assert count(json.loads(requorum.end(child, code=3).out)) == (157, True)
+    assert state(live) == live.seen[16]
 
 
 @slow
@@ -153,7 +179,9 @@ def test_user_that_is_added_after_staging_is_kept(shop, requorum):
     child = requorum.stopped_at("done", "restore-beside", 1, *at(live, 16), *live.yes)
     live.call("/v3/auth/user/add", name="late", password="password")
     child.send_signal(signal.SIGCONT)
-    start_over(requorum, live, requorum.end(child, code=4))
+    refused = requorum.end(child, code=4)
+    start_over(requorum, live, refused)
+    assert Path(refused.hint.rpartition(" m1:")[2]).is_file()
     with closing(Gateway(live.first.client_url)) as gateway:
         assert gateway.call("/v3/auth/user/list", {})["users"] == ["late"]
     assert state(live) == live.seen[16]
@@ -178,6 +206,9 @@ def test_data_that_was_replaced_before_a_resume_is_noticed(shop, requorum, route
 @pytest.mark.parametrize("base", ["empty", "snapshot"])
 def test_replay_is_staged_while_the_cluster_serves(shop, requorum, base):
     live = shop(3)
+    wait_until(lambda: clusters.db_revision(live.members[2]) == 23, "m3 has saved its db")
+    members.kill_at_once(live.running[2:])  # after the fence, its db offers a shorter route
+    members.wait_ready(live.first, time.monotonic() + 60)
     compact(live)
     child = requorum.stopped_at("done", "ship", 1, *at(live, 16, *[live.saved] * (base == "snapshot")), *live.yes)
     put(live, "/late")

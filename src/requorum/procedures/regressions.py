@@ -11,7 +11,7 @@ from requorum.messages.phrases import format_count
 from requorum.messages.reasons import reasons_of, with_warnings
 from requorum.messages.warning_codes import WarningCode
 from requorum.procedures import leased_keys
-from requorum.procedures.model import Plan
+from requorum.procedures.model import Plan, stages_early
 from requorum.verdict.explain.rolled_back import format_writes
 from requorum.verdict.explain.text import format_since, loss_text
 from requorum.verdict.model import BARE_DB, OWN_LOG, Finding
@@ -39,6 +39,7 @@ def find_regressions(approved: Plan, current: Plan) -> tuple[str, ...]:
             *(_compare_users if approved.restore.at else _compare_source)(approved, current),
             *_compare_loss(approved, current),
             *_compare_lineage(approved.restore.lineage, current.restore.lineage),
+            *_compare_staged(approved, current.restore.lineage),
             *_compare_members(approved, current),
             *leased_keys.regressions(approved, current),
         )
@@ -82,6 +83,15 @@ def _compare_lineage(approved: Lineage, current: Lineage) -> tuple[str, ...]:
     if not current.diverged or current.shared >= approved.shared:
         return ()
     return (f"the snapshot differs from the cluster's data after revision {current.shared}, so more is discarded",)
+
+
+def _compare_staged(approved: Plan, current: Lineage) -> tuple[str, ...]:
+    before = approved.restore
+    if not (stages_early(approved) and before and before.at and not before.at.index):
+        return ()
+    if current.shared or not before.lineage.shared:
+        return ()
+    return ("the staged data can no longer be compared with the cluster's, which may have been replaced since",)
 
 
 def _compare_kind(approved: Plan, current: Plan) -> tuple[str, ...]:

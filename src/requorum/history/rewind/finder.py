@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property
+from math import inf
 
 from requorum.backups.archive import layout
 from requorum.backups.timelines import points
@@ -15,7 +16,7 @@ from requorum.errors import Refused, RequorumError
 from requorum.etcdfiles.messages import decode_entry
 from requorum.etcdfiles.wal import first_start
 from requorum.evidence import ranges, revision_bumps
-from requorum.evidence.bases import Base, list_bases
+from requorum.evidence.bases import Base, find_base, list_bases
 from requorum.evidence.lineage import Lineage
 from requorum.evidence.merge_plan import MergePlan
 from requorum.evidence.model import (
@@ -44,7 +45,7 @@ from requorum.survey.compare import base_fit, merge, pairwise, wal_copies
 from requorum.survey.readers import bases as base_reader
 from requorum.survey.snapshots import archives
 from requorum.survey.snapshots.stored import StoredBackups
-from requorum.verdict.model import Loss, Verdict
+from requorum.verdict.model import Loss, Source, Verdict
 from requorum.verdict.recovery.candidates import Candidate
 
 FIRST_WRITE = 2
@@ -111,22 +112,44 @@ class Finder:
             return self._replay(None, self.timeline.slices_after(0))
         return None
 
-    def from_saved_db(self, member: str, rewind: Rewind, *, watched: bool) -> Route:
-        """Return the route of a restore that saved a member's db before the fence. A later compaction does not end it.
+    def from_staged(self, source: Source, rewind: Rewind, lineage: Lineage, *, resumed: bool) -> Route:
+        """Return the route on which data was staged before the fence, even if etcd has compacted or purged it since.
 
-        Set ``watched`` if the run has not been interrupted since. Raises Refused if that member cannot be trusted.
+        Raises Refused if the fenced disks do not confirm what the members supplied.
         """
-        base = next((base for base in self.dbs if base.name == member and base.db.revision >= self.revision), None)
-        if base is None:
-            text = f"the staged data is from {member}, whose db is not an intact copy of the cluster's data"
-            raise Refused(text, code="plan-outdated")
-        route, compacted = self._route(base, (), base.db.revision, rewind.users), base.db.compact_revision
-        if compacted <= self.revision:
-            return route
-        if not watched:  # the dbs can no longer be compared, and someone may have replaced the members' data
-            return replace(route, lineage=Lineage())
-        # The plan saw no bump up to the served revision, and a later bump would have moved the compact revision.
-        return replace(route, lineage=Lineage(shared=self.revision, unbroken=compacted <= self._served))
+        base = self._db_of(source.member) if source.member and source.db else find_base(self.survey, source.base)
+        if any(not part.from_copy for part in source.slices):
+            self._require_continued(base, source.from_index, resumed=resumed)
+        route = self._route(base, source.slices, rewind.reaches, rewind.users)
+        compacted = min((it.db.compact_revision for it in self.dbs if it.db.revision >= self.revision), default=inf)
+        if compacted <= self.revision:  # the run compares the staged db with that one
+            return replace(route, lineage=lineage)
+        if resumed:  # someone may have replaced the members' data meanwhile
+            snapshot = next((it for it in self.survey.snapshots if it.name == source.base), None)
+            again = self.from_snapshot(snapshot, named=True) if snapshot else None
+            if again is None or again.lineage.shared < lineage.shared:
+                return replace(route, lineage=Lineage())
+        # The plan knew the history up to the served revision. A later bump would have moved the compact revision.
+        return replace(route, lineage=replace(lineage, unbroken=lineage.unbroken and compacted <= self._served))
+
+    def _db_of(self, member: str) -> Base:
+        """Return a member's db, or any other if the run has left that member out. Raises Refused unless it is trusted."""
+        surveyed = any(it.name == member for it in self.survey.members)
+        for base in self.dbs:
+            if (base.name == member or not surveyed) and base.db.revision >= self.revision:
+                return base
+        text = f"the staged data is from {member}, whose db is not known to be an intact copy of the cluster's data"
+        raise Refused(text, code="plan-outdated")
+
+    def _require_continued(self, base: Base | None, index: int, *, resumed: bool) -> None:
+        """Raise Refused unless the members' WAL continues ``base`` after entry ``index``."""
+        if timeline := self.timeline:
+            fit = self._fit(base) if base else None
+            continues = fit.confirmed and fit.index == index if fit else base is None and timeline.begins_empty
+            purged = index < timeline.wal.last_index and not timeline.slices_after(index)
+            if continues or (purged and not resumed):  # this process checked the purged entries for its plan
+                return
+        raise Refused("the members' WAL no longer confirms the entries that were replayed", code="plan-outdated")
 
     def from_snapshot(self, snapshot: SnapshotEvidence, *, named: bool) -> Route | None:
         """Return a route that starts from a snapshot. Unless it was ``named``, it must be of the cluster's timeline."""

@@ -129,8 +129,8 @@ def skip_blocker(journal: Journal, hosts: Collection[str]) -> str:
         )
     if stages_early(plan) and staging.builds_on(journal, hosts) and not staging.outlives_builder(journal, hosts):
         return "the restored db has not reached the other members, and a new restore must build it on one of them"
-    if stages_early(plan) and plan.source and plan.source.host in hosts and not staging.source_is_final(journal):
-        return "the restored data comes from that host, which is needed to count the discarded writes"
+    if staging.needs_source_on(journal, hosts):
+        return "the restored data comes from that host, and the run still has to read it"
     had_leader = any(step.kind in ("wait for a leader", "promote") and step.id in journal.done for step in begun_steps)
     # The outcome of a promotion may be unknown. Resuming without the new member will determine it.
     had_leader = had_leader or any(step.kind == "promote" and plan.replaced.host in hosts for step in begun_steps)

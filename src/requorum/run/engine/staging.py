@@ -6,9 +6,10 @@ Otherwise the remaining disks are surveyed again, and another host builds the sn
 
 from collections.abc import Collection
 
-from requorum.procedures.model import Step, stages_early
+from requorum.procedures.model import Step, stages_early, suppliers_of
 from requorum.run.state.journal import Journal
 from requorum.run.steps.restore import build_snapshot, distribute, stage
+from requorum.run.support import staged_early
 from requorum.run.support.context import Context
 
 STOPPING = ("stop services", "fence")
@@ -41,6 +42,17 @@ def source_is_final(journal: Journal) -> bool:
     if journal.decision and journal.decision.weaker:  # --yes must not accept a weaker plan
         return False
     return build_snapshot.STEP.result_in(journal, plan.source_on) is not None
+
+
+def needs_source_on(journal: Journal, hosts: Collection[str]) -> bool:
+    """Return whether a run that stages early has yet to read from one of ``hosts``. It has no other source."""
+    plan, source = journal.plan, journal.plan.source
+    if not stages_early(plan) or source is None or source_is_final(journal):
+        return False
+    is_built = build_snapshot.STEP.result_in(journal, plan.source_on) is not None
+    if is_built and staged_early.reads_serving_db(plan):
+        return False  # any member's db gives the count of discarded writes
+    return source.host in hosts or any(plan.member(name).host in hosts for name in suppliers_of(source))
 
 
 def lacks_record(journal: Journal, hosts: Collection[str]) -> bool:

@@ -125,9 +125,8 @@ def obstacle_to_early_staging(plan: Plan, survey: Survey, connections: Connectio
     db_size, source = _source_size(plan, survey), plan.source
     if source and suppliers_of(source) and plan.without_python:
         return f"{plan.without_python[0]} has no usable Python"
-    needs_root = source and source.member and source.db
-    if needs_root and any(reason.code == "credentials-unconfirmed" for reason in reasons_of(plan)):
-        return "a snapshot of a serving member needs root access to etcd"
+    if source and source.member and source.db and not _can_save_snapshot(plan, survey, source.member):
+        return f"requorum may lack the access to take a snapshot of {source.member}"
     for member in plan.started:
         builds = member.name == plan.source_on
         needed = space_to_build(db_size) if builds else min_free_space(db_size, builds=False)
@@ -137,6 +136,13 @@ def obstacle_to_early_staging(plan: Plan, survey: Survey, connections: Connectio
         if has_pods and kubelet.disk_pressure(connections[member.host], {member.place.data_dir: needed}):
             return f"kubelet on {member.host} may evict pods for lack of disk space"
     return ""
+
+
+def _can_save_snapshot(plan: Plan, survey: Survey, name: str) -> bool:
+    status = next(member.status for member in survey.members if member.name == name)
+    if status is None or not status.cluster_id or status.denied:  # etcdctl got no answer
+        return False
+    return all(reason.code != "credentials-unconfirmed" for reason in reasons_of(plan))
 
 
 def space_for_copies(survey: Survey, hosts: tuple[str, ...], *, built: int) -> int:

@@ -19,6 +19,7 @@ from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan, dir_pairs, stages_early, suppliers_of
 from requorum.run.support.context import Context, save_snapshot
+from requorum.survey.member.endpoint import Denied
 from requorum.verdict.model import Source
 
 SNAPSHOT = "served.db"
@@ -31,10 +32,25 @@ def reads_serving_db(plan: Plan) -> bool:
     return stages_early(plan) and bool(plan.source and plan.source.member and plan.source.db)
 
 
-def start_over(plan: Plan, *, fenced: bool = False) -> Hint:
-    """Return the way to a new restore. With ``fenced``, it reads every disk in full before it chooses its data."""
-    fence = Hint(", stop the cluster with ", suggest("fence").when(_NEXT)) if fenced else ""
-    return Hint("run ", suggest("rollback", plan.run), fence, ", and then run ", plan.fresh_start.when(_NEXT))
+def start_over(plan: Plan) -> Hint:
+    """Return the way to a new restore."""
+    return Hint("run ", suggest("rollback", plan.run), ", and then ", plan.fresh_start.when(_NEXT))
+
+
+def _start_over_or_fence(plan: Plan) -> Hint:
+    """A stopped cluster's disks are read in full before the data is chosen, and need no snapshot call."""
+    fence = suggest("fence").when("if the new restore fails in the same way")
+    return Hint(start_over(plan), "; if that fails in the same way, stop the cluster first with ", fence)
+
+
+def after_fence(plan: Plan) -> Hint:
+    """Return what to do if the fenced disks do not confirm the staged data, which may be the revision's last copy."""
+    member = plan.started[0]
+    return _start_over_or_fence(plan) + f". Until a cleanup, the staged db stays in {member.host}:{_staged_db(plan)}"
+
+
+def _staged_db(plan: Plan) -> str:
+    return f"{dir_pairs(plan.started[0], plan.run, 'new')[1].kept}/db"  # every member has the same bytes
 
 
 @contextlib.contextmanager
@@ -64,8 +80,9 @@ def _save_with_revision(context: Context, path: Path) -> None:
         raise
     except RequorumError as err:
         resume = suggest("resume", plan.run).blocked()
-        hint = Hint("fix the problem and run ", resume, ". Otherwise, ", start_over(plan, fenced=True))
-        raise Refused(err.message, code="plan-outdated", changed=NOTHING_STOPPED, hint=hint) from err
+        hint = Hint(err.advice or "fix the problem", "; then run ", resume, ". Otherwise, ", _start_over_or_fence(plan))
+        code = err.code if isinstance(err, Denied) else "plan-outdated"
+        raise Refused(err.message, code=code, changed=NOTHING_STOPPED, hint=hint) from err
     facts = context.host(member).call(dbfile.read_facts, str(path))
     if not facts.compact_revision <= revision <= facts.revision:
         raise Refused(
@@ -78,33 +95,14 @@ def _save_with_revision(context: Context, path: Path) -> None:
 
 
 def staged_source(plan: Plan) -> Source | None:
-    """Return the staged db as a source, if it came from a member's db. That one may have been compacted since."""
-    if not (plan.source and reads_serving_db(plan)):
+    """Return the staged db as a source, if it came from members' files. etcd may have compacted or purged those."""
+    if not (plan.source and stages_early(plan) and suppliers_of(plan.source)):
         return None
-    member = plan.started[0]  # every member has the same bytes
-    return replace(plan.source, member="", host=member.host, db=f"{dir_pairs(member, plan.run, 'new')[1].kept}/db")
+    return replace(plan.source, member="", host=plan.started[0].host, db=_staged_db(plan), pieces=(), to_index=0)
 
 
-def require_same_data(staged: Plan, current: Plan) -> None:
-    """Raise RequorumError unless ``current``, which was planned from the fenced disks, confirms the ``staged`` data."""
-    before, after = staged.source, current.source
-    assert before is not None
-    assert after is not None
-    same = _base_and_result(before) == _base_and_result(after)
-    if suppliers_of(before):
-        # Only a route through the members' WALs shows that those continue the base. Any member may supply an entry.
-        same = same and bool(suppliers_of(after)) and before.from_index == after.from_index
-    if not same or (staged.bump, staged.token) != (current.bump, current.token):
-        raise RequorumError("its source no longer gives the data that was staged before the fence")
-
-
-def _base_and_result(source: Source) -> tuple[object, ...]:
-    return source.host if source.db else "", source.db, source.restore_bump, source.revision
-
-
-def with_staged_source(staged: Plan, current: Plan) -> Plan:
-    """Return ``current`` with the route that the staged data took, and with its own count of the loss."""
-    if not (stages_early(staged) and staged.source and staged.restore and current.source and current.restore):
+def with_saved_db(agreed: Plan, current: Plan) -> Plan:
+    """Return ``current`` with the member whose db was staged as its source, even if that member is lost by now."""
+    if not (reads_serving_db(agreed) and agreed.source and current.source):
         return current
-    source, restore = replace(staged.source, loss=current.source.loss), replace(current.restore, at=staged.restore.at)
-    return replace(current, source=source, restore=restore)
+    return replace(current, source=replace(agreed.source, loss=current.source.loss))

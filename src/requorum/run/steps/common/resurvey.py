@@ -72,7 +72,7 @@ def do(context: Context, _: None) -> ResurveyResult:
     hint = _way_out(agreed, survey, verdict, context.journal.left_out)
     try:
         current = replan(agreed, survey, verdict, *_retrace(agreed, survey, verdict, files, resumed=not context.fresh))
-        current = _keep_builder(context, current)
+        current = _keep_builder(context, staged_early.with_saved_db(agreed, current))
         _require_same_salvage(context, current)
         if context.check_resurvey:
             context.check_resurvey(survey, current)
@@ -97,7 +97,6 @@ def do(context: Context, _: None) -> ResurveyResult:
         ) from err
     current = lost_writes.add_to(current, survey, files, agreed)
     current = lease_check.add_to(current, survey, verdict, files, agreed)
-    current = staged_early.with_staged_source(agreed, current)
     if leased_keys.cannot_drop(current) and (kept := leased_keys.kept_source(current, verdict)):
         hint = leased_keys.start_over(agreed, kept.id)
         raise Refused(leased_keys.CANNOT_DROP, code="drop-needs-rebuild", changed=changed, hint=hint)
@@ -144,7 +143,7 @@ def _way_out(agreed: Plan, survey: Survey, verdict: Verdict, left_out: Sequence[
         again = agreed.fresh_start.with_options(*flags).when("after the previous command")
         return Hint(rollback, ", then ", again, " to start over without the skipped hosts")
     if stages_early(agreed) and agreed.source and suppliers_of(agreed.source):
-        return Hint(resume, ". Otherwise, ", staged_early.start_over(agreed, fenced=True))
+        return Hint(resume, ". Otherwise, ", staged_early.after_fence(agreed))
     if agreed.restore or any(item.failure for item in survey.salvaged):
         return Hint(resume, ", or ", rollback)
     if agreed.without_python:
@@ -169,7 +168,8 @@ def _keep_builder(context: Context, current: Plan) -> Plan:
     """
     plan = context.plan
     if stages_early(plan):
-        staged_early.require_same_data(plan, current)
+        if _build_inputs(plan) != _build_inputs(current):
+            raise RequorumError("its source no longer gives the data that was staged before the fence")
         return replace(current, source_on=plan.source_on)
     if not build_snapshot.STEP.result_in(context.journal, plan.source_on):
         return current
@@ -241,8 +241,8 @@ def _retrace(
     if before.at.index:
         route = rewind.require_archived_route(finder, verdict, before.snapshot, before.at.index)[0]
         route = replace(route, rewind=replace(route.rewind, kept_until=before.at.kept_until))
-    elif agreed.source and staged_early.reads_serving_db(agreed):
-        route = finder.from_saved_db(agreed.source.member, before.at, watched=not resumed)
+    elif stages_early(agreed) and agreed.source and (agreed.source.member or agreed.source.slices):
+        route = finder.from_staged(agreed.source, before.at, before.lineage, resumed=resumed)
     else:
         route = rewind.require_route(finder, verdict, before.snapshot)
     return route.lineage, route

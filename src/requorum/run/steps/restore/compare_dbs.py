@@ -17,9 +17,9 @@ def runbook_lines(_plan: Plan, _: None) -> tuple[Line, ...]:
 
 
 def do(context: Context, _: None) -> Audit:
-    """Return the result of the comparison. If the operator chose the snapshot, a difference is only a warning.
+    """Return the result of the comparison. The operator chose the data, so a difference is normally a warning.
 
-    Raises Refused for any other difference, and if the plan promised to keep users that have changed since.
+    Raises Refused if it disproves the plan: that its revision is in the cluster's history, or that the users stay.
     """
     plan = context.plan
     staged = stage.STEP.result_in(context.journal, plan.source_on)
@@ -36,14 +36,15 @@ def do(context: Context, _: None) -> Audit:
         if ours != max(theirs):
             raise _outdated(plan, "etcd's users or roles have changed since the data was staged")
     audited = audit.audit(restored, member_dbs)
-    if audited.differ and not plan.named:
+    restore = plan.restore
+    if audited.differ and restore and restore.at and restore.lineage.shared >= restore.at.revision:
         raise _outdated(plan, f"the staged data differs from the members' own history: {'; '.join(audited.differ)}")
     return audited
 
 
 def _outdated(plan: Plan, text: str) -> Refused:
     changed = f"etcd is fenced on {', '.join(member.name for member in plan.members)}; no member's data was changed"
-    return Refused(text, code="plan-outdated", changed=changed, hint=staged_early.start_over(plan, fenced=True))
+    return Refused(text, code="plan-outdated", changed=changed, hint=staged_early.after_fence(plan))
 
 
 STEP = StepType(
