@@ -350,8 +350,10 @@ def test_rebuild_is_refused_if_two_members_share_a_data_dir(requorum: Requorum, 
 @pytest.mark.parametrize("command", ["rebuild", "salvage"])
 def test_no_snapshot_is_made_of_files_that_are_open_for_writing(requorum: Requorum, one: Cluster, command: str) -> None:
     before, target = one.disks(), requorum.state / "out.db"
+    (link := one.root / "link.db").symlink_to(one.db)
     with one.db.open("ab") as db, subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=db):
-        for source in ([one.data], [f"m1:{one.data}", "-i", one.inventory]):
+        on_host = [[f"m1:{path}", "-i", one.inventory] for path in (one.data, one.db)]
+        for source in ([one.data], [one.db], [link], *on_host):
             requorum.fails("member-running", command, *source, "-o", target, "--etcd-dir", one.etcd_dir)
     assert (one.disks(), target.exists()) == (before, False)
 

@@ -6,13 +6,14 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.datafiles.files import DataFiles
+from requorum.datafiles.files import DataFiles, is_in_use
 from requorum.distributions import detect
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.evidence.model import Survey
+from requorum.evidence.model import SnapshotEvidence, Survey
 from requorum.hosts.connection import LocalConnection
+from requorum.hosts.location import Location
 from requorum.messages.reasons import Reason, with_warnings
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import HostSelection, find_binaries
@@ -106,7 +107,7 @@ def _build(
     request: rebuild_for.Request | None,
 ) -> RebuildResult:
     survey, verdict = assessment.survey, assessment.verdict
-    _require_stopped(survey)
+    _require_stopped(files, survey)
     _require_rebuildable(survey, verdict, explicit_source=bool(source))
     chosen = _choose_source(survey, verdict, surveys.resolve_source(survey, source))
     if request:
@@ -179,7 +180,8 @@ def _check_target(target: Path, inputs: Sequence[Path]) -> None:
             )
 
 
-def _require_stopped(survey: Survey) -> None:
+def _require_stopped(files: DataFiles, survey: Survey) -> None:
+    """Raise Refused if a process may be writing to a data dir or a db that the operator named."""
     for member in survey.members:
         if member.known_process and member.known_process.running:
             raise Refused(
@@ -188,6 +190,25 @@ def _require_stopped(survey: Survey) -> None:
                 code="member-running",
                 hint="stop etcd before copying the data dir, or run `etcdctl snapshot save` to take a snapshot",
             )
+    for snapshot in survey.snapshots:
+        if not snapshot.found and _is_live_db(files, snapshot):
+            raise Refused(
+                f"{Location(snapshot.host, snapshot.path)} is in use by a running process",
+                code="member-running",
+                changed="nothing was written",
+                hint="if etcd still serves, run `etcdctl snapshot save` and pass that file; otherwise stop etcd first",
+            )
+
+
+def _is_live_db(files: DataFiles, snapshot: SnapshotEvidence) -> bool:
+    """Return whether a file that was given as a snapshot is the db of a data dir in use."""
+    db = snapshot.readable_db
+    if db is None or snapshot.data_origin == "stored-backup":
+        return False
+    host = files.host(snapshot.host)
+    path = Path(db.path)
+    names = {path, path.resolve()} if host.local else {path}
+    return any(name.match("snap/db") and is_in_use(host, str(name.parent)) for name in names)
 
 
 def _require_rebuildable(survey: Survey, verdict: Verdict, *, explicit_source: bool) -> None:
