@@ -106,6 +106,10 @@ def test_offers_replacement_if_quorum_is_intact(requorum: Requorum, three: Clust
     )
     assert code == 3, shown  # the other members still have initial-cluster-state: new
     assert f"$ requorum member replace {broken.name}" in shown
+    replacement = " ".join(shown.partition("$ requorum member replace")[2].split())
+    assert f"{broken.name} (the WAL is damaged) will be removed" in replacement
+    assert "probable: based on a quick survey" in replacement
+    assert all(lacks(replacement, detail) for detail in (" at byte ", "add --verify")), shown
 
 
 def test_undecided_verdict_has_no_default_source(requorum: Requorum, three: Cluster) -> None:

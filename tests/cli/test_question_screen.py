@@ -69,3 +69,7 @@ def test_a_dry_run_points_to_the_plan(requorum, one):
     (command,) = suggested.commands(requorum("recover", "--dry-run", "-i", one.inventory, *one.yes, code=2).hint)
     assert shlex.split(command) == ["requorum", "plan", "-i", str(one.inventory)]
     requorum(*shlex.split(command)[1:], code=0)
+
+
+def test_a_quick_survey_offers_a_full_one(requorum, one):
+    assert "add --verify" in requorum("survey", one.data, code=0).out

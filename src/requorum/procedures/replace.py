@@ -370,7 +370,7 @@ def _check_identity(listed: Sequence[Peer], old: Peer | None, target: MemberEvid
 
 
 def down_reason(survey: Survey, name: str) -> str:
-    """Return why the member is not serving, based on its disk and its process."""
+    """Return why the member is not serving, in a few words. The verdict's findings locate any damage."""
     member = next((member for member in survey.members if member.name == name), None)
     if member is None:
         return "the member was not surveyed"
@@ -381,9 +381,9 @@ def down_reason(survey: Survey, name: str) -> str:
     if isinstance(member.db, Unknown):
         return f"the db cannot be read: {member.db.unknown}"
     if member.log.refusals:
-        return member.log.refusals[0]
+        return "the WAL is damaged" if "wal-damaged" in member.log.refusal_codes else member.log.refusals[0]
     if member.db.faults:
-        return f"the db is damaged: {member.db.faults[0].detail}"
+        return "the db is damaged"
     return member.live.unknown if isinstance(member.live, Unknown) else "the member is serving"
 
 

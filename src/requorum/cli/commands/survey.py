@@ -138,6 +138,7 @@ def survey(
             needs=obstacle,
             unfinished=unfinished,
             one_screen=True,
+            offer_verify=True,
         )
     named = [*snapshots, *map(str, (*dirs, *wal_dirs))]
     source = unused_snapshots.recommended_source(report.verdict)

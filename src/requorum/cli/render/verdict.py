@@ -4,7 +4,7 @@ import contextlib
 import enum
 from collections.abc import Hashable, Iterator, Sequence
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from rich.table import Table
 
@@ -57,6 +57,7 @@ def print_verdict(
     one_screen: bool = False,
     question_rows: int = 0,
     explain_option: str = "--explain",
+    offer_verify: bool = False,
 ) -> None:
     """Print a verdict, followed by the members, the findings and the recovery sources.
 
@@ -70,15 +71,19 @@ def print_verdict(
     - ``question_rows``: the rows between the verdict and the line of a question, if one follows. No finding is then
       left out to save space.
     - ``explain_option``: the current command's option that prints every detail.
+    - ``offer_verify``: suggest ``--verify`` after a quick survey. The current command must have that option.
     """
     screen = console.console()
     brief = one_screen and screen.is_terminal and not explain
     source = named or verdict.source
+    headline = summarize(survey, verdict, named)
+    if offer_verify and headline.confidence == "probable":
+        headline = replace(headline, reason=f"{headline.reason}; add --verify to read every file in full")
     page = _VerdictPage(
         screen=screen,
         survey=survey,
         verdict=verdict,
-        headline=summarize(survey, verdict, named),
+        headline=headline,
         tie="" if named or brief else describe_tie(survey, verdict),
         from_backup=source is not None and source.from_snapshot,
         command=following,

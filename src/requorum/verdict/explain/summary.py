@@ -14,7 +14,7 @@ from requorum.verdict.model import Loss, Source, Verdict
 from requorum.verdict.rules import rule_reason
 
 Confidence = Literal["proven", "probable", "unproven", "undecided", "seen"]
-_QUICK_SURVEY = "based on a quick survey; add --verify to read every file in full"
+_QUICK_SURVEY = "based on a quick survey"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
