@@ -17,6 +17,7 @@ def test_cluster_name_confirms_the_recovery_after_a_typo(one: Cluster, on_termin
     code, shown = on_terminal(b"mistyped\n" + one.confirm.encode() + b"\n", "recover", "-i", one.inventory)
     assert code == 0
     assert shown.index("verdict:") < shown.index("Begin the recovery?") < shown.index("All checks are complete")
+    assert "The data of m1 will now be set aside" in " ".join(shown.split())
     assert one.revision() > 100
 
 

@@ -82,6 +82,8 @@ def test_asks_for_a_backup_if_no_disk_has_data(requorum: Requorum, one: Cluster)
     code, shown = dialogue(requorum, ["on-call", "-i", one.inventory], *script, *consent("solo-00000000"))
     assert code == 3, shown
     assert f'rebuilt from the source "snapshot {one.saved}"' in " ".join(shown.split())
+    assert "m1 has no data to set aside" in " ".join(shown.split())
+    assert lacks(shown, "will now be set aside")
     assert "had no data to set aside" in shown
     assert lacks(shown, "is still on disk:")
     assert one.revision() > 100

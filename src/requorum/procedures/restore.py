@@ -303,7 +303,7 @@ def statement(plan: Plan) -> str:
         "revision numbers reused. Restart every client that watches or caches keys."
     )
     places = abridged([*dict.fromkeys(member.place.snap_work or member.place.work for member in plan.started)])
-    lines.append(f"The current data will be set aside in {places}, and a rollback puts it back.")
+    lines.append(f"Any current data will be set aside in {places}, and a rollback puts it back.")
     lines += key_files.statement(plan)
     return "\n".join(lines)
 

@@ -1,19 +1,21 @@
 """Ask the operator to confirm, after all checks and before any data is moved."""
 
 from dataclasses import dataclass
+from pathlib import Path
 
-from requorum.errors import StoppedMidway
+from requorum.errors import RequorumError, StoppedMidway
 from requorum.evidence.revision_bumps import format_max_writes
+from requorum.hosts.system import commands, member_files
 from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
 from requorum.procedures import discarded, leased_keys, restore
-from requorum.procedures.model import Plan
+from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.recover import QUOTA_NOTE
 from requorum.run.steps.common import pin_images
 from requorum.run.steps.restore.build_snapshot import built_snapshot as built_in
 from requorum.run.steps.restore.stage import audit_of
 from requorum.run.support import mirrors
-from requorum.run.support.context import Context
+from requorum.run.support.context import Context, parts
 from requorum.run.support.step_type import StepType
 from requorum.shell.shellwords import Line, comment
 from requorum.verdict.explain import rolled_back
@@ -82,7 +84,7 @@ def prompt_text(context: Context) -> str:
         return (
             f"All checks are complete, and a snapshot has been saved. {plan.replaced.name} "
             f"({plan.replaced.why}) will be removed from the cluster and will rejoin with an empty data dir. "
-            "Its old data will be set aside and kept until cleanup. No write will be lost, and the cluster "
+            "Any old data will be set aside and kept until cleanup. No write will be lost, and the cluster "
             "will keep quorum throughout."
         )
     names = ", ".join(member.name for member in plan.started)
@@ -139,10 +141,36 @@ def prompt_text(context: Context) -> str:
     )
     return (
         f"{preamble}All checks are complete. The recovery source ({describe_source(context.source)}) reached "
-        f"revision {built.revision} in a temporary etcd.{agreement}{modified}{mismatches}\nThe data of {names} "
-        "will now be set aside (kept until cleanup) and replaced. Expected result: "
-        f"{loss_text(context.source.loss)}{exception}.{bump_note}"
+        f"revision {built.revision} in a temporary etcd.{agreement}{modified}{mismatches}\n"
+        f"{_describe_swap(context)} Expected result: {loss_text(context.source.loss)}{exception}.{bump_note}"
     )
+
+
+def _describe_swap(context: Context) -> str:
+    """Say which members of a rebuild have data to set aside, and which have none."""
+    empty = [member.name for member in context.plan.started if _is_empty(context, member)]
+    others = [member.name for member in context.plan.started if member.name not in empty]
+    sentences: list[str] = []
+    if others:
+        sentences.append(f"The data of {', '.join(others)} will now be set aside (kept until cleanup) and replaced.")
+    if empty:
+        verb = "has" if len(empty) == 1 else "have"
+        sentences.append(f"{', '.join(empty)} {verb} no data to set aside, and will get the recovered data.")
+    return " ".join(sentences)
+
+
+def _is_empty(context: Context, member: PlanMember) -> bool:
+    """Return whether the member is known to have none of etcd's files."""
+    if member.place.used:
+        return False
+    # The plan predates the fence, so etcd may have created files since.
+    try:
+        return not any(
+            context.host(member).call(member_files.list_sizes, Path(part.directory), wal=part.is_wal)
+            for part in parts(context, member, "old")
+        )
+    except (RequorumError, commands.ProgramError, OSError):
+        return False  # the step that moves the files reports the failure
 
 
 def _local_copies_note(plan: Plan) -> str:
