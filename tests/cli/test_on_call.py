@@ -84,7 +84,7 @@ def test_asks_for_a_backup_if_no_disk_has_data(requorum: Requorum, one: Cluster)
     assert f'rebuilt from the source "snapshot {one.saved}"' in " ".join(shown.split())
     assert "m1 has no data to set aside" in " ".join(shown.split())
     assert lacks(shown, "will now be set aside")
-    assert "had no data to set aside" in shown
+    assert "the rebuilt members had no data to set aside" in " ".join(shown.split())
     assert lacks(shown, "is still on disk:")
     assert one.revision() > 100
 

@@ -40,7 +40,7 @@ from requorum.run.state import journal as journals
 from requorum.run.state import lock, takeover
 from requorum.run.state.journal import Journal
 from requorum.run.steps import hand_back
-from requorum.run.steps.common import finish_snapshot, pin_images, put_back_keys, resurvey, start_services
+from requorum.run.steps.common import finish_snapshot, pin_images, put_back_keys, resurvey, set_aside, start_services
 from requorum.run.steps.repair import update_cluster
 from requorum.run.steps.replace import rejoin
 from requorum.run.steps.restore import drop_leased_keys as drop_step
@@ -478,6 +478,7 @@ def build_report(journal: Journal, verification: Proof) -> Recovery:
         lost_writes=plan.lost_writes,
         leased_keys=replace(plan.leased_keys, holders=()) if plan.leased_keys else None,
         leased_keys_dropped=drop_step.dropped_in(journal).keys,
+        no_old_data=set_aside.found_no_data(journal),
         since=plan.since,
         bump=plan.bump,
         removed=plan.lost,

@@ -88,6 +88,7 @@ class Recovery:
     - ``keys_put_back``: the certificates and keys that came from a stored backup
     - ``leased_keys``: the leased keys that could go back to a former holder, if the run may have lost writes
     - ``leased_keys_dropped``: the number of those keys that the run deleted
+    - ``no_old_data``: whether every data dir that the run planned to replace was empty
     - ``next``: the commands that complete the run. The command line fills it in.
     """
 
@@ -115,6 +116,7 @@ class Recovery:
     keys_put_back: tuple[Location, ...] = ()
     leased_keys: LeasedKeys | None = None
     leased_keys_dropped: int = 0
+    no_old_data: bool = False
     next: tuple[Suggestion, ...] = ()
 
     @property

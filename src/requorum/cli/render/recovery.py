@@ -13,7 +13,6 @@ from requorum.history.losses.model import suffix
 from requorum.messages.long_lists import grouped_warnings
 from requorum.messages.phrases import format_count, join_names
 from requorum.messages.reasons import reasons_of
-from requorum.operations.support import old_data
 from requorum.procedures import discarded, key_files, leased_keys, outage, repairs, restore
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import QUOTA_NOTE
@@ -240,10 +239,11 @@ def _print_recovery(report: Recovery, *, wide: bool) -> None:
 def _closing_lines(report: Recovery) -> list[str]:
     """Return what the run has left on disk, with the commands that restore or delete it."""
     restored, replaced = report.restore, report.verdict == "replace member"
-    nothing_kept = not restored.set_aside if restored else old_data.found_none(report.run)
-    if nothing_kept:
+    if report.no_old_data:
+        # A powered-off member, or one that was replaced on another host, may still have data.
+        subject = "the new member" if replaced else "the rebuilt members"
         return [
-            f"run {report.run} is done; the {'member' if replaced else 'members'} had no data to set aside",
+            f"run {report.run} is done; {subject} had no data to set aside",
             f"  run `requorum cleanup {report.run}` to delete the run's files",
         ]
     retained = "snapshot" if report.removed else "old data"

@@ -8,6 +8,7 @@ from requorum.hosts.system import files, member_files
 from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan, PlanMember, dir_pairs
+from requorum.run.state.journal import Journal
 from requorum.run.support.context import Context, move_in, move_out, parts, require_fenced
 from requorum.run.support.manual_commands import move_commands
 from requorum.run.support.step_type import StepType
@@ -68,6 +69,18 @@ def undo(context: Context, member: PlanMember) -> None:
     if host.call(files.check_exists, marker):
         host.call(files.remove_if_empty, Path(member.place.data_dir))
         host.call(files.remove_created, marker)
+
+
+def found_no_data(journal: Journal) -> bool:
+    """Return whether a finished run replaced only empty data dirs, and left out no member that had data."""
+    members = [member for member in journal.plan.members if member.role != "keep"]
+    return bool(members) and all(_was_empty(journal, member) for member in members)
+
+
+def _was_empty(journal: Journal, member: PlanMember) -> bool:
+    if result := STEP.result_in(journal, member.name):
+        return not (result.moved or result.files)
+    return member.role == "left out" and not member.place.used
 
 
 STEP = StepType(
