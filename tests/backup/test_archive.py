@@ -31,6 +31,7 @@ from tests.backup import archiving
 from tests.backup import proxy as faults
 from tests.backup.archiving import Archived
 from tests.cli.process import Requorum, finding_codes, wait_until
+from tests.cli.wording import lacks
 from tests.damage import archives
 from tests.limits import scaled_timeout
 
@@ -137,6 +138,8 @@ def test_a_time_is_restored_and_queried(start):
 
     result = site("restore", "--at", moment, *site.yes(), code=(0, 3))
     assert "has no later write" in result.err
+    assert "after that revision is discarded. Writes acknowledged before " in " ".join(result.err.split())
+    assert lacks(result.err + result.out, "may be lost")
     assert "SERVING" in result.err
     assert site.served() == keys
     assert site.call("auth/user/list")["users"] == ["late"]

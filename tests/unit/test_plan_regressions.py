@@ -6,10 +6,11 @@ from dataclasses import fields, replace
 import msgspec
 import pytest
 
+from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import MergedWal, Survey, WalSlice
 from requorum.messages.reasons import Reason, add_warnings
 from requorum.procedures import effective_plan
-from requorum.procedures.model import Plan, Step
+from requorum.procedures.model import Plan, Restore, Step
 from requorum.procedures.recover import make_plan
 from requorum.procedures.regressions import find_regressions
 from requorum.run.engine import runbook
@@ -66,6 +67,12 @@ def with_last_member_fenced(plan: Plan) -> Plan:
     return replace(plan, members=(*others, replace(last, role="leave fenced", why="its db is damaged")))
 
 
+def restore_discarding(writes: int) -> Plan:
+    """Return the plan to restore a stopped cluster."""
+    restore = Restore(snapshot="/s.db", hash="", lineage=Lineage(), discarded=replace(NONE_LOST, at_most=writes))
+    return replace(REBUILD, restore=restore, loss_at_most=writes)
+
+
 REGRESSIONS: dict[str, tuple[Plan, Callable[[Plan], Plan], str]] = {
     "kind": (START, lambda _: REBUILD, "'start as is'"),
     "source": (REBUILD, lambda plan: with_source(plan, id="m2: bare db"), "m2: bare db"),
@@ -83,6 +90,7 @@ REGRESSIONS: dict[str, tuple[Plan, Callable[[Plan], Plan], str]] = {
         lambda plan: replace(with_source(plan, loss=replace(NONE_LOST, at_most=-1)), loss_at_most=-1),
         "now: unknown number of writes lost",
     ),
+    "discarded": (restore_discarding(2), lambda _: restore_discarding(3), "discards 3 writes, but you approved 2"),
     "rollback": (
         START,
         lambda plan: replace(plan, rolled_back_writes=(RolledBackWrites(run="r0", writes=3),)),

@@ -10,7 +10,7 @@ from requorum.evidence.lineage import Lineage
 from requorum.messages.phrases import format_count
 from requorum.messages.reasons import reasons_of, with_warnings
 from requorum.messages.warning_codes import WarningCode
-from requorum.procedures import leased_keys
+from requorum.procedures import discarded, leased_keys
 from requorum.procedures.model import Plan, stages_early
 from requorum.verdict.explain.rolled_back import format_writes
 from requorum.verdict.explain.text import format_since, loss_text
@@ -133,6 +133,9 @@ def _compare_loss(approved: Plan, current: Plan) -> tuple[str, ...]:
     known = current.loss_at_most >= 0
     if approved.loss_at_most < 0 or (known and current.loss_at_most <= approved.loss_at_most):
         return ()
+    if approved.restore and current.restore:
+        now, agreed = discarded.describe(current.restore.discarded), discarded.describe(approved.restore.discarded)
+        return (f"the restore now discards {now}, but you approved {agreed}",)
     bound = f"at most {format_count(current.loss_at_most, 'write')} lost" if known else "the loss is unknown"
     loss = loss_text(current.source.loss) if current.source else bound
     before = loss_text(approved.source.loss) if approved.source else f"no write lost{format_since(approved.since)}"

@@ -19,7 +19,7 @@ from requorum.procedures import discarded, gates, key_files, outlines, recover
 from requorum.procedures.model import Plan, Restore
 from requorum.verdict.checks import leftovers, packing
 from requorum.verdict.explain import rolled_back
-from requorum.verdict.explain.text import describe_kept_until, describe_source
+from requorum.verdict.explain.text import describe_source, format_utc
 from requorum.verdict.model import Loss, Source, Verdict
 from requorum.verdict.recovery import loss_rules
 from requorum.verdict.recovery.candidates import Candidate, to_source
@@ -267,9 +267,11 @@ def statement(plan: Plan) -> str:
         origin = describe_source(source) if source.slices else f"the history in {holder}"
         if restore.at.index:
             origin = f"{restore.snapshot} and the WAL archive up to entry {restore.at.index}"
+        until = restore.at.kept_until
+        kept = f" Writes acknowledged before {format_utc(until)} are kept." if until else ""
         lines = [
             f"{plan.cluster} will go back to revision {_format_revision(source)}, using {origin}.",
-            *([f"Only {describe_kept_until(restore.at.kept_until)}."] if restore.at.kept_until else []),
+            f"Every write after that revision is discarded.{kept}",
             f"etcd's users and roles, and whether authentication is enabled, {_USERS[restore.at.users]}.",
         ]
         if not plan.drop_leased_keys:

@@ -50,9 +50,14 @@ def format_since(origin: Origin | None, *, with_time: bool = True) -> str:
     return text + (f" (first started about {origin.started_about})" if with_time and origin.started_about else "")
 
 
+def format_utc(time: str) -> str:
+    """Format a time that is in RFC 3339 and UTC like "2026-01-31 03:14:07 UTC"."""
+    return f"{time.replace('T', ' ').removesuffix('Z')} UTC"
+
+
 def describe_kept_until(time: str) -> str:
     """State a loss as a time, which is in RFC 3339 and UTC."""
-    return f"writes after {time.replace('T', ' ').removesuffix('Z')} UTC may be lost"
+    return f"writes after {format_utc(time)} may be lost"
 
 
 def loss_text(loss: Loss, *, with_time: bool = True) -> str:
