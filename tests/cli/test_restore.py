@@ -71,7 +71,9 @@ def test_writes_after_the_question_are_counted_and_come_back_with_a_rollback(ser
     plan = requorum.json(*words(live), "--dry-run")
     assert count(plan) == (5, True)
     assert plan["loss_at_most"] == -1
-    assert "5 writes" in requorum(*words(live), code=4).err
+    statement = " ".join(requorum(*words(live), code=4).err.split())
+    assert "5 writes" in statement
+    assert "a running member can miss differences" in statement
 
     child = requorum.stopped_at("done", "ship", 1, *words(live), *live.yes, "-o", "json")
     late, seen = history.write(live, "late", 3), live.revision()

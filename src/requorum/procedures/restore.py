@@ -296,7 +296,7 @@ def statement(plan: Plan) -> str:
         lines.append(
             "The data has diverged, so the bound after the fence may cover every write since revision 1."
             if restore.lineage.diverged
-            else "A large db is compared only in part. The number may rise when the disks are read in full."
+            else "A comparison with a running member can miss differences, so the number may rise after the fence."
         )
     lines.append(
         f"The revision will be bumped to {'' if source.revision_exact else 'at least '}{plan.least_revision}."
