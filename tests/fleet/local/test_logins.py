@@ -8,7 +8,7 @@ import pytest
 from lab import rootfs
 from requorum.fleet.engine import Task
 from requorum.fleet.local.engine import LocalEngine
-from requorum.hosts.ssh import client, config
+from requorum.hosts.ssh import client, config, known_hosts
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.ssh.logins import SharedSlots
 from requorum.operations.hosts import HostSelection
@@ -105,3 +105,16 @@ def test_limit_keeps_a_real_bastion_below_max_startups(tmp_path, ssh_config, log
 
         assert ("MaxStartups" in (bastion.root / "log").read_text()) == overloaded
         assert overloaded or (bastion.root / "log").read_text().count("Accepted publickey") == len(tasks), found
+
+
+def test_a_key_is_fetched_after_a_drop_behind_a_slow_bastion(tmp_path, ssh_config):
+    """The host ``dead`` is dropped every time, which must not keep the fetches going."""
+    proxy, known = tmp_path / "proxy", tmp_path / "known"
+    with sshd.running() as server:
+        proxy.write_text(
+            f'if [ "$1" = dead ] || mkdir {tmp_path}/dropped; then exec sleep {client.DROP_SECONDS}; fi\n'
+            f"exec {server.root}/debian/bin/busybox nc 127.0.0.1 {server.port}\n"
+        )
+        ssh_config.write_text(f"ProxyCommand sh {proxy} %h\nUserKnownHostsFile {known}\n")
+        known_hosts.confirm_new_keys({name: Address(host=name) for name in ("busy", "dead")}, lambda _: True)
+    assert [line.split()[0] for line in known.read_text().splitlines()] == ["busy"]

@@ -282,9 +282,16 @@ def login_error(name: str, address: Address, errors: str, seconds: float) -> Unr
     kind = Unreachable
     if _NO_RESPONSE.search(lowered) and not _PERMANENT.search(lowered):
         kind = CannotConnect if "connect to host " in lowered else NoResponse
-    elif _CLOSED.search(errors) and not (_PERMANENT.search(lowered) or _known_hint(errors)):
+    elif closed_without_reason(errors):
         kind = LoginDropped if seconds < DROP_SECONDS else NoResponse
     return kind(_message(name, errors), hint=error_hint(address, errors), hosts=(name,))
+
+
+def closed_without_reason(errors: str) -> bool:
+    """Return whether ssh's stderr shows only that the connection was closed before the login."""
+    lowered = errors.lower()
+    has_reason = _NO_RESPONSE.search(lowered) or _PERMANENT.search(lowered) or _known_hint(errors)
+    return bool(_CLOSED.search(errors)) and not has_reason
 
 
 def _message(name: str, errors: str) -> str:

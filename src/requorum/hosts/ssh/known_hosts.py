@@ -4,7 +4,6 @@
 works. A key is never trusted unless the operator accepts it.
 """
 
-import contextlib
 import os
 import re
 import subprocess
@@ -33,6 +32,7 @@ class _UnknownHost:
     - ``file``: the known_hosts file to add the key to.
     - ``lines``: the entries to add.
     - ``fingerprint``: the fingerprint for the operator to verify.
+    - ``dropped``: whether the connection was closed before the key arrived, possibly by a busy server.
     """
 
     name: str
@@ -40,6 +40,7 @@ class _UnknownHost:
     file: Path
     lines: str = ""
     fingerprint: str = ""
+    dropped: bool = False
 
 
 def confirm_new_keys(addresses: Mapping[str, Address], accept: Callable[[str], bool]) -> None:
@@ -55,7 +56,7 @@ def confirm_new_keys(addresses: Mapping[str, Address], accept: Callable[[str], b
             for host in parallel_map(_find_unknown, group.items(), limit=process_limit(MAX_LOOKUPS))
             if host is not None
         ]
-        fetched = [host for host in parallel_map(_with_key, unknown, limit=process_limit()) if host.lines]
+        fetched = _fetch_keys(unknown)
         if fetched and accept(_prompt_text(fetched)):
             for host in fetched:
                 _append_key(host)
@@ -87,6 +88,21 @@ def _find_unknown(named_address: tuple[str, Address]) -> _UnknownHost | None:
     return _UnknownHost(name=name, address=address, file=files[0])
 
 
+def _fetch_keys(unknown: Sequence[_UnknownHost]) -> list[_UnknownHost]:
+    """Return the hosts whose keys could be fetched, with those keys.
+
+    The other fetches can keep a slow server busy for longer than the retries of one fetch last. A drop behind a slow
+    bastion also comes too late to count as LoginDropped. So dropped fetches are repeated until a round gains no key.
+    """
+    hosts = {host.name: host for host in parallel_map(_with_key, unknown, limit=process_limit())}
+    while dropped := [host for host in hosts.values() if host.dropped]:
+        repeated = parallel_map(_with_key, dropped, limit=process_limit())
+        hosts.update((host.name, host) for host in repeated)
+        if not any(host.lines for host in repeated):
+            break
+    return [host for host in hosts.values() if host.lines]
+
+
 def _with_key(host: _UnknownHost) -> _UnknownHost:
     """Return a copy of ``host`` with the key that the server presents. This does not log in."""
     with tempfile.TemporaryDirectory(prefix="rq-") as directory, activity.waiting(host.name, lambda: "ssh host key"):
@@ -95,8 +111,12 @@ def _with_key(host: _UnknownHost) -> _UnknownHost:
         options = [f"UserKnownHostsFile={path}", "GlobalKnownHostsFile=/dev/null", "StrictHostKeyChecking=accept-new"]
         options += ["UpdateHostKeys=no", "PreferredAuthentications=none"]
         argv = [*client.client_args(host.address, Path("none"), master=False, overrides=options), "true"]
-        with contextlib.suppress(client.LoginDropped, OSError, subprocess.SubprocessError):  # the login will report it
-            logins.retry_dropped(lambda: _fetch_key(host, argv, path))
+        try:
+            dropped = client.closed_without_reason(logins.retry_dropped(lambda: _fetch_key(host, argv, path)))
+        except client.LoginDropped:
+            dropped = True
+        except (OSError, subprocess.SubprocessError):  # the login will report it
+            dropped = False
         lines = path.read_text() if path.is_file() else ""
         fingerprints = _ENTRY.findall(_run(["ssh-keygen", "-l", "-f", str(path)])) if lines else []
     return _UnknownHost(
@@ -105,22 +125,25 @@ def _with_key(host: _UnknownHost) -> _UnknownHost:
         file=host.file,
         lines=lines,
         fingerprint=", ".join(f"{kind} {fingerprint}" for fingerprint, kind in fingerprints),
+        dropped=dropped and not lines,
     )
 
 
-def _fetch_key(host: _UnknownHost, argv: Sequence[str], path: Path) -> None:
-    """Run ssh to save a host's key in ``path``. Raises LoginDropped if the server drops the connection."""
+def _fetch_key(host: _UnknownHost, argv: Sequence[str], path: Path) -> str:
+    """Run ssh to save a host's key in ``path``, and return its stderr. Raises LoginDropped on an immediate drop."""
     with logins.LIMITER.slot():
         began = time.monotonic()
         result = subprocess.run(
             argv, capture_output=True, timeout=COMMAND_SECONDS, check=False, stdin=subprocess.DEVNULL
         )
     seconds = time.monotonic() - began
-    error = client.login_error(host.name, host.address, result.stderr.decode(errors="replace"), seconds)
+    errors = result.stderr.decode(errors="replace")
+    error = client.login_error(host.name, host.address, errors, seconds)
     if path.is_file():
         logins.LIMITER.record_success(seconds)
     elif isinstance(error, client.LoginDropped):
         raise error
+    return errors
 
 
 def _append_key(host: _UnknownHost) -> None:
