@@ -25,6 +25,9 @@ def observe(store: Store, cluster: str, ids: Collection[str]) -> list[Reason]:
     """Remember the ``ids`` of a cluster's complete backups in a store. Return a warning if earlier ones are gone.
 
     The warning lasts until one of those is back. Otherwise the next backup to an empty mount point would end it.
+
+    The callers are ``check``, ``shutdown``, and ``backup create``, ``copy``, ``list``, ``show``, ``get``, ``probe``,
+    ``pin``, ``unpin`` and ``delete``, as well as the archiver.
     """
     if not cluster or Path(store.url) == default_store_directory():  # the default store has no mount
         return []

@@ -151,7 +151,11 @@ def _is_misdated(earlier: Backup, later: Backup) -> bool:
 
 
 def _kept_by_policy(backups: Sequence[Backup], keep: Retention) -> list[_Mark]:
-    """Mark the backups that the policy keeps under any plausible reading of their dates."""
+    """Mark the backups that the policy keeps under any plausible reading of their dates.
+
+    The rules run on the verified backups, on the undamaged ones, and on all. If a clock has jumped, they also run on
+    the backups whose dates the store confirms.
+    """
     dates = [backup.taken for backup in backups]
     marks = _mark_by_times(backups, dates, keep)
     # If a writer's clock jumped, its dates alone would expire backups that are in fact recent.

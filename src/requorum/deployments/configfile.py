@@ -3,6 +3,8 @@
 etcd converts the YAML to JSON with sorted keys, and Go's JSON decoder matches keys case-insensitively. If keys differ
 only in case, the last in sorted order therefore wins, regardless of its position in the file. A null value leaves the
 setting unchanged. Types are never coerced, so ``name: 1`` is an error.
+
+The file is YAML or JSON, in UTF-8 or UTF-16. TLS keys count only in their sections.
 """
 
 from collections.abc import Iterator, Mapping

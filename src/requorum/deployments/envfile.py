@@ -2,6 +2,9 @@
 
 A value consists of any number of quoted parts followed by an unquoted part, in which quotes and ``#`` are ordinary
 characters. Both CR and LF end a line. Variables are not expanded. Comments do not have to be valid UTF-8.
+
+Lines that start with ``export`` or a byte order mark are ignored. A NUL, or an assignment that is not UTF-8,
+invalidates the file. The file must exist unless its name is prefixed with ``-``.
 """
 
 import re

@@ -367,6 +367,9 @@ def read_config(host: Connection, path: str, drop_in_dir: str) -> dict[str, Any]
 
     ``path`` is the main config file. Either ``path`` or ``drop_in_dir`` may be empty. As in kubelet, relative paths are
     resolved and default eviction thresholds are added before the drop-ins are applied.
+
+    The drop-ins are the ``*.conf`` files under ``--config-dir``, in name order, and none may repeat a key. Flags
+    override the result.
     """
     config: dict[str, Any] = {}
     if path:

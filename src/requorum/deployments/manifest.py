@@ -2,6 +2,8 @@
 
 Paths in the manifest are container paths, so they are translated to host paths through the pod's volumes. Edits
 preserve comments, order and quoting where possible.
+
+Keys are case-sensitive. Arguments and ``env`` values must be strings.
 """
 
 import os

@@ -1,6 +1,9 @@
 """The type of each etcd setting, Go's syntax for those types, and the values that etcd refuses to start with.
 
 The names are the keys of the config file in etcd 3.4 to 3.7 (``embed.Config``). A flag of the same name has the same type.
+
+In flags and variables, ``1``, ``t`` and ``true`` are true, ``yes`` is invalid, and a leading ``0`` means octal. An
+empty variable is ignored.
 """
 
 import re

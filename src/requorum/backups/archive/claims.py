@@ -36,7 +36,10 @@ def seconds_held(store: Store, cluster: str) -> float:
 
 
 def acquire(store: Store, cluster: str) -> bool:
-    """Claim the next base, and return whether this archiver is to take it. Raises StoreError."""
+    """Claim the next base, and return whether this archiver is to take it. Raises StoreError.
+
+    If a store needs over 2 s to record a claim, two archivers may both take the base.
+    """
     if seconds_held(store, cluster):
         return False
     token = hold(store, cluster, HOLD_SECONDS)

@@ -16,7 +16,10 @@ _MAX_READS = 3
 
 
 class NeedsBase(Exception):
-    """No series can be continued."""
+    """No series can be continued.
+
+    After a run, ``--follow`` waits up to a minute for that run's own backup before it takes a base.
+    """
 
 
 def why_no_span(spans: Sequence[Span], cluster_id: str) -> NeedsBase:

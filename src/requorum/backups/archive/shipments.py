@@ -3,6 +3,9 @@
 A shipment is a header line in JSON, the entries (compressed and encrypted), and a line with the SHA-256 of both. The
 header is not encrypted, so it may not contain a secret. It is untrusted, because anyone who can write to a store can
 edit it.
+
+An entry is shipped only if a later record in the same WAL commits it, or if the member reported it as committed after a
+linearizable read. The member is asked because etcd does not flush the commit of an idle cluster's last write.
 """
 
 import hashlib
@@ -53,6 +56,17 @@ class Header:
     - ``size``, ``plain_size``: the bytes of the entries as they are stored, and when unpacked.
     - ``recipients``: :func:`recipient_names` of the keys that the archiver encrypts to. Earlier releases left it empty.
     - ``reached``: the lowest and the highest revision that entry ``last`` can have led to, or zeros if unknown.
+
+    ``etcd_minor`` is the cluster's version.
+
+    A plan takes its revision from ``reached``. It simulates the replay instead in these cases:
+
+    - An earlier release wrote the shipment, or the replay ends inside one.
+    - The entries raise or disarm an alarm, or change users or roles.
+    - The replay also uses a member's files, or a member has later writes whose loss needs an exact revision.
+    - A client other than Kubernetes holds leased keys.
+    - There are at most 20,000 entries, and some of them may have failed.
+    - The operator passes ``--ignore-check recorded-revision``.
     """
 
     schema: str = SCHEMA
@@ -120,7 +134,10 @@ def pack(header: Header, entries: Sequence[bytes], recipients: Sequence[str]) ->
 
 
 def recipient_names(recipients: Iterable[str]) -> tuple[str, ...]:
-    """Return public keys in order, without comments, and shortened so that they fit in a header."""
+    """Return public keys in order, without comments, and shortened so that they fit in a header.
+
+    A key over 80 characters is shortened, and at most 40 are named.
+    """
     keys = sorted({" ".join(recipient.split()[:2]) for recipient in recipients})
     return tuple(key if len(key) <= _MAX_NAME else f"{key[:16]}...{key[-32:]}" for key in keys[:_MAX_NAMES])
 

@@ -143,7 +143,10 @@ def interval(every: float) -> int:
 
 
 def calendar(every: float, phase: float) -> str:
-    """Return an ``OnCalendar=`` value. It is in UTC, so that time zones and daylight saving time shift no turn."""
+    """Return an ``OnCalendar=`` value. It is in UTC, so that time zones and daylight saving time shift no turn.
+
+    Nodes take evenly spaced turns. A bastion's turn depends on its host name.
+    """
     step = interval(every)
     offset = int(step * phase)
     hour, minute, second = offset // 3600, offset // 60 % 60, offset % 60

@@ -57,6 +57,9 @@ class Record:
     - ``earlier``: the IDs of the backups, and of the archive's bases, that the store had then.
     - ``last_backup``: the store's latest backup then.
     - ``after_loss``: whether the disks may have lost the run's data before it, as in a wipe that no writer saw.
+
+    ``kubernetes_uid`` is the UID of kube-system. ``follows`` is empty in a late record of a cluster that no longer
+    serves.
     """
 
     schema: str = SCHEMA

@@ -33,7 +33,11 @@ def ready_url(launch: Launch) -> str:
 
 
 def diagnose(host: Connection, server: Component) -> str:
-    """Check an API server once. Return why it is not ready, or an empty string."""
+    """Check an API server once. Return why it is not ready, or an empty string.
+
+    Without anonymous access, the request is repeated with its kubelet client certificate, then its serving certificate.
+    Another program under an API server's name, without its flags, only has to keep running.
+    """
     if not components.read_state(host, server).running:
         return f"{components.name_of(server)} is not running"
     return _ask(host, components.read_launch(host, server))

@@ -113,6 +113,9 @@ def choose(candidates: Sequence[Candidate]) -> Candidate:
 
     Running is not enough to win against other data: during an outage, the member may be the one that is stopped.
     Containers that share a data dir are the same member, and an upgrade creates the current one last.
+
+    kubelet's containers, proxies and sidecars are never candidates. A stopped container without a restart policy or
+    unit, and not named ``etcd``, counts only if there is no other.
     """
     in_use = [candidate for candidate in candidates if not candidate.abandoned] or candidates
     if len({candidate.data for candidate in in_use}) > 1:

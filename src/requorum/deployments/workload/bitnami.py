@@ -1,6 +1,10 @@
 """What the start script and stop hook of Bitnami's images do, and the files that make them erase a data dir.
 
 Many other charts have copied these scripts, and keep the same files.
+
+A run rewrites ``member_id``, which must be current. It reads ``new_member_envs``, which overrides the variables, and
+sets it aside. An empty member would start a new cluster, so a member is handed back only once it has data. With
+automatic disaster recovery, that also waits 32 s for DNS caches.
 """
 
 import contextlib

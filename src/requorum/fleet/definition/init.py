@@ -51,7 +51,11 @@ class _Found:
 
 
 def _search(directory: Path, fleet_path: Path) -> tuple[list[_Found], list[str]]:
-    """Return the inventories under ``directory``, and notes on the files that are invalid or were skipped."""
+    """Return the inventories under ``directory``, and notes on the files that are invalid or were skipped.
+
+    Neither Ansible nor an inventory script is run. An invalid native inventory is listed, but an invalid Ansible one is
+    skipped. So is one that fails the ownership check, has ``backups_only``, or links to a listed one.
+    """
     notes: list[str] = []
     found: dict[tuple[str, str], _Found] = {}
     with input_files.parsing(directory):

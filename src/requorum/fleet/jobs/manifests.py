@@ -42,7 +42,10 @@ _QUEUE_SECONDS = 3600
 
 
 def base(fleet: Fleet) -> list[Manifest]:
-    """Return the Namespace, ServiceAccount, Role and RoleBinding. Fleets in one namespace share them."""
+    """Return the Namespace, ServiceAccount, Role and RoleBinding. Fleets in one namespace share them.
+
+    Pods need the right to delete ConfigMaps for obsolete plans and their locks.
+    """
     namespace = fleet.kubernetes.namespace
 
     def named(version: str, kind: str, **fields: object) -> Manifest:
@@ -65,7 +68,11 @@ def base(fleet: Fleet) -> list[Manifest]:
 
 
 def for_task(fleet: Fleet, task: Task) -> list[Manifest]:
-    """Return the objects that run a task, with the Job last. Raises RequorumError if a pod cannot run the task."""
+    """Return the objects that run a task, with the Job last. Raises RequorumError if a pod cannot run the task.
+
+    The Job's deadline allows for the task's timeout, its retries and an hour of waiting for a node. A cluster's
+    recoveries share one Job name. The plan's digest and the inventory are in the pod template, which is immutable.
+    """
     if task.operation == "recover":
         management.require_unmarked(task)
     return [_workload("Job", protocol.job_name(fleet.name, task), fleet, task, _job_spec(fleet, task))]

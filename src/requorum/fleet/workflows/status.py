@@ -121,7 +121,11 @@ def _unreadable(result: ClusterResult) -> ClusterResult:
 
 
 def _update(known: ClusterResult, newer: ClusterResult) -> ClusterResult:
-    """Return the newer result, unless it only says less than what is known."""
+    """Return the newer result, unless it only says less than what is known.
+
+    A saved plan or unfinished run stays visible if a check within a day finds the cluster still down. So does a plan
+    whose approval lacked a key, a store or the inventory.
+    """
     if _time(newer) - _time(known) < DAY_SECONDS:  # otherwise, this may be another outage
         still_down = newer.state == "down" and newer.operation in ("check", "survey")
         if known.state == "unfinished" and (still_down or newer.state in _NO_EVIDENCE):
@@ -138,7 +142,10 @@ def _update(known: ClusterResult, newer: ClusterResult) -> ClusterResult:
 
 
 def _with_backup(health: ClusterResult, backup: ClusterResult, last_backup: str) -> ClusterResult:
-    """Choose between what is known about a cluster's health and its latest backup attempt."""
+    """Choose between what is known about a cluster's health and its latest backup attempt.
+
+    A failed backup gives the state only if the cluster is neither down nor critical.
+    """
     stored = backup.state in ("ok", "warning")
     if stored and _time(backup) > _time(health) and health.state in ("down", "unreachable", *_PLANNED):
         return replace(

@@ -48,7 +48,10 @@ class Limiter:
 
     @property
     def overdue_seconds(self) -> float:
-        """The time after which an unfinished login no longer counts toward the concurrency limit."""
+        """The time after which an unfinished login no longer counts toward the concurrency limit.
+
+        It is twice the usual duration of a login, within fixed bounds.
+        """
         return min(max(2 * self._usual_seconds, MIN_OVERDUE_SECONDS), client.CONNECT_SECONDS)
 
     @contextlib.contextmanager

@@ -1,4 +1,7 @@
-"""Work out how etcd last ended in a container, from the state that Docker, Podman or the Kubernetes API reports."""
+"""Work out how etcd last ended in a container, from the state that Docker, Podman or the Kubernetes API reports.
+
+They keep no dates of restarts, so a count of two and a last start shorter than 30 minutes make a loop.
+"""
 
 from __future__ import annotations
 

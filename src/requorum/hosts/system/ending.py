@@ -1,4 +1,7 @@
-"""The record of how a program last ended, which is the same for every supervisor, and the rules that they all share."""
+"""The record of how a program last ended, which is the same for every supervisor, and the rules that they all share.
+
+If the previous start failed within a second, a restart loop is over as soon as etcd responds.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Read how etcd last ended in a static pod. The API server is down with etcd, so everything comes from the node.
 
 kubelet keeps one log for each container, named after its restart count, and deletes all but the last two.
+
+Restarts from before kubelet started, or before the manifest was edited, do not count toward a loop.
 """
 
 from __future__ import annotations
@@ -35,7 +37,10 @@ class Pod:
 
 @composite
 def read(pod: Pod, kubelet: str, running: bool, now: float) -> Ending:
-    """Return how the pod's etcd last ended, without ``looping``. ``kubelet`` is the unit, and ``now`` the host's clock."""
+    """Return how the pod's etcd last ended, without ``looping``. ``kubelet`` is the unit, and ``now`` the host's clock.
+
+    The sources are kubelet's container logs, and containerd's status file or ``crictl inspect``.
+    """
     prefix = f"{pod.logs or pod_logs.LOGS}/{pod.namespace}_{pod.name}_"
     changed = _list_times(prefix, f"/{pod.container}/")
     logs = [path for path in changed if path.suffix == ".log" and path.stem.isdecimal() and len(path.stem) < 10]

@@ -52,7 +52,10 @@ class Layer:
 
 @dataclass(frozen=True, slots=True)
 class Search:
-    """The data dir inside each volume or host path in which one was ``found``, and why others are ``unsearched``."""
+    """The data dir inside each volume or host path in which one was ``found``, and why others are ``unsearched``.
+
+    The data dirs of one cluster are offered together. While a place is unsearched, the data is not called gone.
+    """
 
     found: Mapping[str, str] = field(default_factory=dict)
     unsearched: Mapping[str, str] = field(default_factory=dict)
@@ -164,7 +167,10 @@ def _project_paths(client: Engine, container: Inspected) -> list[str]:
 
 
 def mount_options(places: Mapping[str, str] | list[str]) -> list[str]:
-    """Return the options that mount volumes and host paths read-only, numbered in order."""
+    """Return the options that mount volumes and host paths read-only, numbered in order.
+
+    The helper is started again with them if its member's data is found elsewhere.
+    """
     return [f"--volume={place}:{helper.FOUND}/{number}:ro" for number, place in enumerate(places)]
 
 

@@ -148,7 +148,10 @@ class PodWorkload:
         self._use(self._start_with_any_image(member, replace(options, user=user)))
 
     def _probe_user(self, member: Member, options: pod_specs.HelperOptions) -> pod_specs.User:
-        """Return the user of the member's image, from a pod without its claims. Only a container can tell."""
+        """Return the user of the member's image, from a pod without its claims. Only a container can tell.
+
+        It is needed if the pod names no user and may not have root's rights.
+        """
         unused = pod_specs.claims_by_mount(member.pod, member.container).values()
         probe = self._start_with_any_image(member, replace(options, missing=unused))
         self._delete(probe["metadata"]["name"])

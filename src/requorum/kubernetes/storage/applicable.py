@@ -1,4 +1,8 @@
-"""Turn stored objects into a list that ``kubectl apply`` accepts."""
+"""Turn stored objects into a list that ``kubectl apply`` accepts.
+
+CRDs are converted from their stored v1beta1 form to v1. Another built-in object in an alpha or beta version gets the
+version that its clients used, or else v1, if its fields fit. Every alpha or beta result gets a note.
+"""
 
 import copy
 import json

@@ -1,6 +1,9 @@
 """Convert Kubernetes' protobuf encoding to its JSON form. Import this module lazily.
 
 The descriptors come from release/kubernetes_schemas.py. Each field's ``json_name`` is its JSON name followed by rules.
+
+To add a Kubernetes release, list it in ``release/kubernetes_schemas.py`` and run that module with ``./dev run python
+-m``, which needs Go. The schemas' license is in NOTICE, next to this file.
 """
 
 import base64
