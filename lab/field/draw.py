@@ -1,4 +1,8 @@
-"""Draw a random layout. No trait depends on another, and the costly ones are rare."""
+"""Draw a random layout. No trait depends on another, and the costly ones are rare.
+
+To add a trait of containers or StatefulSets, give it weights here, and an effect in :mod:`.project` or
+:mod:`.statefulset`.
+"""
 
 from collections.abc import Mapping, Sequence
 from random import Random

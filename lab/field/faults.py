@@ -1,4 +1,8 @@
-"""Faults of a host that keep etcd from working, whatever its files hold. Each is made in the host's own namespaces."""
+"""Faults of a host that keep etcd from working, whatever its files hold. Each is made in the host's own namespaces.
+
+Swap and the clock are left out, because lab hosts share them with this machine. So are kubelet's faults, because no
+layout runs etcd as a pod. ``tests/field/causes.py`` has the cause that each fault must get.
+"""
 
 import json
 import os

@@ -1,4 +1,8 @@
-"""The layouts of known installers, packages and guides. The installers themselves are not run."""
+"""The layouts of known installers, packages and guides. The installers themselves are not run.
+
+``hard-way`` is Kubernetes The Hard Way, ``kolla`` is kolla-ansible, and ``debian`` is Debian 12's package. ``opsnull``
+follows opsnull's guide. ``opt-etcd`` and ``config-yml`` follow the guides that use /opt/etcd and etcd.config.yml.
+"""
 
 from dataclasses import replace
 

@@ -1,6 +1,9 @@
 """Recover from WAL archives with holes and abandoned timelines, and check the claims against acknowledged writes.
 
 Each cluster has one real history. A case then damages a copy of its store, and chooses which disks survive.
+
+The archive is shipped through leader changes, and half of the clusters first abandon a timeline by a manual restore
+with the same token. The best source is built in a temporary etcd.
 """
 
 import json

@@ -1,4 +1,8 @@
-"""Choose a case's backups, and put them where an operator would keep them."""
+"""Choose a case's backups, and put them where an operator would keep them.
+
+About half of the cases use backups, which may be gzipped, damaged, undated, without a manifest or in an unreachable
+store. Most of those cases also damage the disks or set data aside.
+"""
 
 import gzip
 import os

@@ -13,7 +13,12 @@ WAL_HOLES = ("last WAL flipped", "4 KiB of the log zeroed", "length zeroed", "la
 
 
 def random_cluster(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Killed:
-    """Create and kill a cluster whose size, version and workload are determined by ``seed``."""
+    """Create and kill a cluster whose size, version and workload are determined by ``seed``.
+
+    It is backed up three times during its load, and one in ten again after many entries without a write. Half begin
+    with a restore that reuses the token. They also have backups from before that restore and from the abandoned
+    timeline, one of them ahead of every disk.
+    """
     rng = Random(seed)
     members = rng.choice([1] + [3] * 8 + [5])
     learner = members == 3 and rng.random() < 0.25

@@ -2,6 +2,8 @@
 
 The operator supplies a key or a store only when a suggestion needs one. In the end, the cluster must serve every write
 that is on a surviving disk or in any backup.
+
+A cluster has up to three backups, in directories or MinIO, and is recovered alone or in a fleet.
 """
 
 import contextlib

@@ -49,7 +49,11 @@ def dropped_writes(writes: frozenset[Operation], result: GroundTruth) -> frozens
 
 
 def count_dropped(stage: Stage, outcome: Outcome, held: Recoverable) -> None:
-    """Record the recoverable writes that requorum's worst choice dropped or, if it made none, its first offer."""
+    """Record the recoverable writes that requorum's worst choice dropped or, if it made none, its first offer.
+
+    A refusal's hint about a setting or a shared data dir is followed first. If no source works, every write is lost.
+    Nothing is counted for a live cluster or a rollback.
+    """
     nothing = f"no recovery ({outcome.refused})", GroundTruth(lost=(), wrong=(), revisions={}, down="no recovery")
     source, result = max(
         outcome.results or outcome.offers[:1] or [nothing], key=lambda pair: len(dropped_writes(held.writes, pair[1]))

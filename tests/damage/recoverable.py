@@ -1,7 +1,18 @@
 """Find the acknowledged writes that a usable base and an unbroken run of WAL entries still hold.
 
 This uses only the clients' records, the undamaged disks and :mod:`tests.damage.rawdisk`. It must not use requorum's
-survey, evidence or verdict. docs/development/campaigns.md defines the terms.
+survey, evidence or verdict.
+
+- A usable base is an empty store, or a db or backup without injected damage that holds exactly the cluster's writes up
+  to its revision. It is given, or is in or next to a data dir. Abandoned writes are not the cluster's.
+- An unbroken run starts right after the base. Each entry equals the original, and has a valid checksum in some WAL,
+  ``.wal.broken`` file or set-aside directory. Entries after a hole count.
+
+Three kinds of dropped write are excused, although the claims about their loss are still checked:
+
+- ``overwritten``: the run needs an entry that a later record replaced in every WAL, as after --force-new-cluster.
+- ``forked``: clients wrote to a fork after the crash, and the write is on the side that was not kept.
+- ``diverged``: etcd itself let the members diverge before any damage.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

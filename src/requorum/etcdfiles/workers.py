@@ -3,6 +3,8 @@
 A child inherits the caller's memory and returns one value through a pipe. It closes the inherited files that it does
 not need, so that it cannot hold a file lock after the parent exits. Only the parent handles Ctrl-C. A child exits when
 it times out or finds that its parent has died.
+
+The children are forks because requorum's code is not on a host's disk.
 """
 
 import contextlib

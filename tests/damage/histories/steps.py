@@ -1,6 +1,16 @@
 """The steps of a history, and the rules that each one checks.
 
 Every write has its own key, so a set of keys describes a state of the cluster.
+
+A case ends at the first of these rules that it breaks:
+
+- After a disaster, each member has every acknowledged write that was shipped on the live timeline, and no write of an
+  abandoned one.
+- ``backup list``, ``survey`` and ``restore`` name the same latest state, and the verdict is not undecided.
+- On a wiped cluster, ``backup archive`` and ``backup create`` fail with ``store-other-cluster``. ``check`` is critical
+  until the operator decides, and no longer.
+- No prune deletes the last backup from before a wipe.
+- Every other command succeeds, except that a prune may refuse, and a shipment to an absent store may fail.
 """
 
 import base64

@@ -120,6 +120,9 @@ def _has_all_writes(facts: DbFacts, wal: _Entries, last: int) -> bool:
     """Return whether a db ends with the WAL's writes up to entry ``last``, and has older data before them.
 
     This tells a later backup from the original db, of whose last writes clients may have repeated some.
+
+    At least ``MIN_MATCHES`` of the writes must be distinct. If clients have repeated exactly the original's last
+    writes, the two dbs look the same.
     """
     first = max(wal.begin, last - MAX_REVISIONS) + 1
     entries = {entry.index: entry for entry in wal.read_all() if first <= entry.index <= last}

@@ -50,6 +50,8 @@ def compare_with_wal(facts: DbFacts, read_entries: Callable[[], Iterable[Entry]]
     """Describe a record that differs from the entry that wrote it, or return an empty string.
 
     ``read_entries`` yields entries of the db's timeline, in any order and with any gaps. It is called up to twice.
+
+    The put must have the record's key or value. Next to a gap, it must also be unconditional or differ in one byte.
     """
     writes = WalWrites(read_entries())
     if not writes.puts:

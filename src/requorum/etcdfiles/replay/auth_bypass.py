@@ -15,7 +15,10 @@ from requorum.etcdfiles.replay import permissions, requests, simulate
 
 
 def first_deletion(entries: Iterable[Entry], facts: Optional[DbFacts] = None) -> int:
-    """Return the index of the first such deletion in the entries that follow a db or an empty store, or 0."""
+    """Return the index of the first such deletion in the entries that follow a db or an empty store, or 0.
+
+    Only a db from etcd 3.6 or later is exempt.
+    """
     if facts and facts.storage_version:  # only etcd 3.6 and later store one
         return 0
     enabled = bool(facts and facts.auth_enabled)

@@ -177,7 +177,11 @@ class _Job:
             self.backups[path] = backup
 
     def replay(self, wal: waldir.Log) -> Optional[Sweep]:
-        """Solve the WAL, giving up the least reliable evidence for as long as there is a contradiction."""
+        """Solve the WAL, giving up the least reliable evidence for as long as there is a contradiction.
+
+        The order is: clues, freed pages, backups, a few damaged db records, the WAL before the db's index, and the
+        whole WAL.
+        """
         sweep = self._solve_from_origin() or self._solve(self.db, self.backups.values())
         if not sweep and self.db.freed:
             sweep = self._solve(replace(self.db, freed=[]), self.backups.values())

@@ -27,7 +27,10 @@ _CHECKED_AT_ONCE = 2000
 
 
 class _Undecided(Exception):
-    """An entry's outcome is uncertain."""
+    """An entry's outcome is uncertain.
+
+    For example, authentication was turned on or off, or a user other than root wrote after a role changed.
+    """
 
 
 def replay(settled: Settled, entries: Entries) -> Spool | None:

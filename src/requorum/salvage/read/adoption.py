@@ -2,6 +2,11 @@
 
 A revision's record never changes, so any copy will do. Two things need proof: that compaction had not removed the
 record, and that it was committed.
+
+An orphan at or below the compact revision may be a freed page. Its put is withheld if another leaf shows that
+compaction removed it, and otherwise kept and reported. Records that may belong to an unfinished commit are withheld.
+
+Consecutive revisions alone close no gap, because one transaction can span several leaves.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,13 @@
-"""Choose the transaction that a salvage rebuilds."""
+"""Choose the transaction that a salvage rebuilds.
+
+- Without a meta page, it is the root with the highest consistent index, if its tree has the file's newest record.
+- Without the newest root, it is the older meta page's transaction, which is reported as rolled back.
+- Without any root that a meta page names, records come from all pages, and other buckets from a freed root. The
+  consistent index is then unknown, so no WAL is replayed.
+
+A root that may be stale also gives records from all pages, and no index unless a WAL establishes one. A lost freelist
+loses nothing, because the result gets a new one.
+"""
 
 from dataclasses import dataclass, replace
 

@@ -1,4 +1,9 @@
-"""Walk one transaction's ``key`` bucket, and find the ranges that its damaged pages held."""
+"""Walk one transaction's ``key`` bucket, and find the ranges that its damaged pages held.
+
+A page must have its own id and start with its parent's key, which exposes destroyed, misdirected and stale pages. Above
+the compact revision, revisions and sub-revisions must be consecutive. If that revision is unknown, the check of
+sub-revisions starts at the first deletion or repeated key. :mod:`.leaves` and :mod:`.values` check each record.
+"""
 
 import contextlib
 import errno

@@ -44,7 +44,10 @@ def matches(file: PageFile, roots: Sequence[int], rebuilt: Mapping[int, bytes]) 
 
 
 def _guesses(file: PageFile, roots: Sequence[int]) -> Iterator[bytes]:
-    """Yield pairs of meta pages without end, the likeliest first. No other page stores the transaction id."""
+    """Yield pairs of meta pages without end, the likeliest first. No other page stores the transaction id.
+
+    That id is taken from the remains of the meta pages, and then found by counting up.
+    """
 
     def fields(root: int, freelist: int) -> bytes:
         return _FIELDS.pack(bbolt.MAGIC, bbolt.VERSION, file.page_size, 0, root, 0, freelist, file.pages)

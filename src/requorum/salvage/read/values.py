@@ -26,7 +26,10 @@ _EDGE = 32
 
 
 def assess(raw: bytes, start: int, end: int, page_size: int) -> int:
-    """Return SOUND, UNVERIFIED or DAMAGED for the value ``raw[start:end]``. ``raw`` begins on a page boundary."""
+    """Return SOUND, UNVERIFIED or DAMAGED for the value ``raw[start:end]``. ``raw`` begins on a page boundary.
+
+    Text inside noise counts like noise inside text. A page header at a page boundary shows a reused overflow page.
+    """
     for offset in range(start + -start % page_size, end, page_size):
         if offset + 16 <= end and _PAGE_HEADER.match(raw, offset) and _is_header(raw, offset):
             return DAMAGED

@@ -2,6 +2,9 @@
 
 A stale root, last leaf or lease page can leave a db that looks sound. A replay from such a db would repeat or skip
 entries, and give every later write the wrong revision.
+
+The checks need the WAL to reach the db's consistent index. Finding lacking records also needs the outcome of the
+entries to be certain.
 """
 
 from collections.abc import Iterator, Mapping
@@ -27,7 +30,10 @@ _MAX_MINIMUM_TTL = 75
 
 
 def has_stale_root(db: DbRemains, path: Path, wals: Mapping[Path, waldir.Log]) -> bool:
-    """Return whether the db at ``path`` has records that only entries after its consistent index can have written."""
+    """Return whether the db at ``path`` has records that only entries after its consistent index can have written.
+
+    A WAL outside the db's data dir, as with ``--wal-dir``, is ignored if the db may have been restored.
+    """
     if db.file.is_snapshot or not db.consistent_index:
         return False
     # A restored db has a low index too, and its newest surviving records may be those of the WAL before the restore.

@@ -44,7 +44,10 @@ def at(db: Remains, name: str, index: int, wal: RaftLog) -> Mapping[bytes, bytes
 
 
 def disputed(db: Remains, other: Remains) -> Iterator[str]:
-    """Yield the buckets that contradict those of a db of the same timeline. Either may be altered or stale."""
+    """Yield the buckets that contradict those of a db of the same timeline. Either may be altered or stale.
+
+    They differ in one bit of a lease, user or role, or have other leases at the same entry.
+    """
     same_entry = tracks_raft(db) and (db.consistent_index, db.term) == (other.consistent_index, other.term)
     known = db.states["lease"].exact and other.states["lease"].exact
     if (

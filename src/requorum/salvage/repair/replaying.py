@@ -1,6 +1,7 @@
 """Compute the records that WAL entries wrote on top of a db that may have gaps.
 
 The replay stops at the first entry whose records depend on something that may be lost.
+It can therefore close the db's last gap only if the outcome of every entry up to the consistent index is certain.
 """
 
 from bisect import bisect_left

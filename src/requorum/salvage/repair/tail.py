@@ -3,6 +3,9 @@
 An entry that reads lost data may or may not have added a revision, so it starts a stretch of entries whose revisions
 are unknown. The stretch ends at the next entry whose revision a later entry or another db shows. It is applied if only
 one outcome gives that revision, and skipped otherwise.
+
+Here the revision is known and no entry is missing, so one later condition of an API server identifies a write. In the
+past, a condition may refer to a write that is not in the WAL, so :mod:`.past` needs four in a row.
 """
 
 import enum
@@ -155,6 +158,7 @@ def _permitted(db: DbRemains, wal: RaftLog, last: int) -> tuple[list[Entry], int
 
 
 def _load(db: DbRemains, wal: RaftLog, entries: Sequence[Entry], named: Mapping[bytes, bytes]) -> PartialStore:
+    """Return the db's state. A gap whose keys are all named by damaged records, another db or the WAL hides no other key."""
     anchors, blind, lost = wal.anchors(db), [], dict[bytes, int]()
     for gap in db.gaps:
         if (names := keys_in_gap(db, gap, wal, anchors, named)) is None:
@@ -209,7 +213,12 @@ def apply(
 def _bridge(
     store: PartialStore, stretch: Sequence[Entry], target: int | None, tail: Tail, *, guess: bool
 ) -> PartialStore:
-    """Return the store after a stretch of entries that ends at revision ``target``, and add its effect to ``tail``."""
+    """Return the store after a stretch of entries that ends at revision ``target``, and add its effect to ``tail``.
+
+    If the stretch added the most revisions that it can, every open write succeeded. If it added the fewest, every one
+    failed. Otherwise it is skipped: its keys become unknown, its revisions count as lost, and the history is marked as
+    compacted up to its end.
+    """
     writes = simulate.possible_writes(stretch)
     if target is not None:
         if not 0 <= target - store.revision <= len(writes):

@@ -34,7 +34,10 @@ _BATCHES_IN_FLIGHT = 8
 
 
 class _Ledger:
-    """The state of every key after the records that :meth:`add` was given, in order."""
+    """The state of every key after the records that :meth:`add` was given, in order.
+
+    A key is unverified if its versions skip without a gap, or its ``create_revision`` changes.
+    """
 
     def __init__(self, tree: KeyTree, gaps: Sequence[Gap]) -> None:
         self.tree, self.gaps = tree, gaps
@@ -93,7 +96,11 @@ class _Ledger:
         return frozenset(self._lost_puts)
 
     def doubts(self) -> tuple[tuple[bytes, ...], tuple[bytes, ...], tuple[bytes, ...]]:
-        """Return the keys that are missing, that may be stale, and that may be resurrected."""
+        """Return the keys that are missing, that may be stale, and that may be resurrected.
+
+        A key is in doubt if a gap follows its last record, or if that record may have been compacted. A gap does not
+        count if its number of records is known, and their names or other keys' skipped versions account for them all.
+        """
         horizon = 0
         for gap in self.gaps:
             last, hole = _MASK if gap.last is None else gap.last, self.tree.holes.get(gap)

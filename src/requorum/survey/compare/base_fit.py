@@ -48,6 +48,9 @@ def check(
     """Compare a db's members, term, revision and records with a timeline's WAL.
 
     ``restores`` are the records of the snapshots that clusters were restored from.
+
+    A run's record outlives ``cleanup``. It makes the fit likely if the WAL began during that run, and supplies the
+    bump.
     """
     index = base.db.applied_index
     fit = BaseFit(
@@ -79,6 +82,15 @@ def assume_restored(base: Base, timeline: Timeline, open_path: OpenPath) -> Base
 
     The result is never confirmed. Plain puts fit any snapshot, and an inferred bump can hide the difference between
     two snapshots.
+
+    The bump is inferred from the WAL's conditions on revisions. Those conditions rule the db out in these cases:
+
+    - The failing ones outnumber twice the holding ones by at least three.
+    - With a bump, one expects a later version of a key than the replay has.
+    - After a gap in the WAL, at least three expect revisions that the db has used for other writes.
+
+    The fit is contested, and so not preferred, if at least three conditions fail and they are a third of all. So is one
+    whose bump falls just short of a round number, which suggests that the restore used an earlier snapshot.
     """
     assert timeline.restored_at
     index, bump, far_bump, reused = timeline.restored_at, 0, 0, 0
@@ -179,6 +191,10 @@ def _compare_data(
 
     ``find_origin`` returns other evidence for a shared timeline. It is called only if the records are inconclusive.
     Omit it if ``fit.index`` is a guess, which is rejected unless the data supports it.
+
+    The fit is likely if the later transactions expect exactly the revisions that a replay produces. Every Kubernetes
+    update has such a condition, so this also identifies the snapshot of a restore without a bump. If only most
+    conditions agree, or a db without a checksum has an altered record, the fit is unconfirmed.
     """
     inconclusive = replace(fit, kind="unconfirmed" if find_origin else "mismatch")
     try:
@@ -298,7 +314,13 @@ def _describe_origin(
     compared: Sequence[Comparison],
     open_path: OpenPath,
 ) -> str:
-    """Return evidence from outside the WAL that a db belongs to a timeline, or an empty string."""
+    """Return evidence from outside the WAL that a db belongs to a timeline, or an empty string.
+
+    The db may be from the WAL's data dir, its leader or the run that created the cluster, or may continue a member's
+    db. A manifest needs the WAL's cluster ID and, because a restore can reuse that, the ID of the request at the db's
+    index. A health probe will do, so this works for an idle cluster whose earlier WAL files were purged. Without a
+    request ID, the manifest's time decides, which needs the first WAL file and Python on the host.
+    """
     for disk in timeline.disks:
         if disk.name == base.name or (
             isinstance(disk, WalCopy) and (disk.host, disk.path) == (base.host, base.wal_dir)

@@ -28,6 +28,8 @@ def find_forks(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -
     For each index range that several WALs share, each host returns the sum of its entries' keyed hashes, so no entries
     are transferred. (For a host without Python, the sum is computed locally.) A range whose sums differ is split
     repeatedly until the first differing entry is found.
+
+    Fixed blocks would not work, because members retain different ranges.
     """
     clusters = sorted({member.wal.cluster_id for member in members if member.wal})
     fork_points: list[Fork] = []

@@ -93,6 +93,10 @@ def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = Tr
 
     If ``estimate`` is true, also report a disk with writes after the revision at which the live cluster was restored.
     After ``requorum cleanup``, only a lower bound on that revision is known, so false alarms are possible.
+
+    A db that failed a check is ignored if only its revision is ahead. So is a db without a WAL that is ahead only in
+    its index, and whose records match the live cluster's. Any other doubtful db shows only that the disk may be ahead,
+    even one that passed its checks but reached a higher revision from the same entries.
     """
     running = _live_cluster(survey, member)
     if running is None:

@@ -483,7 +483,11 @@ def _check_member_list(member: MemberEvidence, db: DbEvidence) -> str:
 
 
 def _check_unconfirmed_index(wal: LogEvidence | None, db: DbEvidence) -> str:
-    """Return a message if a replay would start at an index that no record confirms and the WAL contradicts."""
+    """Return a message if a replay would start at an index that no record confirms and the WAL contradicts.
+
+    Conditional writes may all have failed, so they can leave an index neither confirmed nor refuted. The db's term or a
+    later .snap file then decides.
+    """
     index = db.consistent_index
     if wal is None or db.alignment or not db.sound or db.last_revision < 2:
         return ""

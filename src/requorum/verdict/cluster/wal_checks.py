@@ -61,6 +61,7 @@ def was_read_to_end(member: MemberEvidence) -> bool:
     """Return whether the member's WAL was read up to the last entry that the member wrote.
 
     A WAL that ends before its own commit index or the db's applied index is incomplete, even if it looks undamaged.
+    So is one that etcd cut off and has not written to since, or whose last file lacks its preallocated space.
     """
     wal = member.wal
     return wal is not None and wal.end_is_read and max(wal.commit, _db_index(member)) <= wal.end_index
@@ -84,6 +85,9 @@ def check_wals(
 
     The check covers the members on the same timeline as ``head``. ``in_other_cluster`` has the names, keyed by member
     ID, of the members whose disks now contain another cluster's WAL.
+
+    A running member's WAL grows during the survey, so it is not checked for a longer copy, a lost commit or an
+    impossible vote.
     """
     findings: list[Finding] = []
     excluded: dict[str, Exclusion] = {}

@@ -94,6 +94,8 @@ def outranks(salvage: Candidate, best: Candidate) -> bool:
     """Return whether a salvage is expected to keep more than the best intact candidate.
 
     A member's db is of the WAL's timeline. If ``best`` may be of another one, its higher revision does not count.
+
+    A salvage that has a lower revision at the same entry then refutes the replay of ``best``.
     """
     if salvage.count.unknown_code == "snapshot-superseded" or not _may_add_writes(to_source(salvage), to_source(best)):
         return False

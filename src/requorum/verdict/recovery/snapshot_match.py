@@ -158,6 +158,9 @@ def snapshot_loss(db: DbEvidence, fit: BaseFit | None, baseline: LossBaseline, s
     """Return the loss of restoring a snapshot that matches the disks up to ``shared_revision``.
 
     The snapshot's index may be from another incarnation of the cluster, so it is used only if ``fit`` confirms it.
+
+    A snapshot that is ahead of the disks loses at most their writes after the last revision known to be shared. If
+    nothing could be compared, all of them count.
     """
     newest, state = baseline.state, StoreState(index=0, revision=db.revision, doubts=())
     if not (newest.revision or baseline.last_index):

@@ -39,7 +39,11 @@ class SnapshotResults:
 
 
 def evaluate_snapshots(survey: Survey, baseline: LossBaseline, cluster: ClusterView) -> SnapshotResults:
-    """Evaluate the survey's snapshots against the disks."""
+    """Evaluate the survey's snapshots against the disks.
+
+    A snapshot of other members is rejected. One whose records, index or term contradict the disks is a last resort with
+    an unknown loss.
+    """
     ahead, lacking, unconfirmed, distrusted, offered = 0, 0, 0, 0, []
     findings: list[Finding] = []
     for snapshot in survey.snapshots:

@@ -14,7 +14,10 @@ _BUMP_UNIT = 1000
 
 
 def objection(backup: Stored, db: Stored, *, in_wal: bool) -> str:
-    """Return why a backup cannot be used as part of the db's past, or an empty string."""
+    """Return why a backup cannot be used as part of the db's past, or an empty string.
+
+    It must share a record with the db or the WAL, and contradict neither.
+    """
     if not backup.intact:
         return "it is damaged"
     theirs = {(record.revision, record.sub): record for record in backup.records}
