@@ -111,7 +111,8 @@ class _Masks:
                 found += self._by_key.get(write.key, ()) if write.ignore_value else ()
             elif write.end:
                 found += [group for key, groups in self._by_key.items() if write.covers(key) for group in groups]
-        return {group: self._groups[group] for group in found if writes.could_write(group)}
+        # A range delete finds its own revision once for each key, and each check reads all of that revision's keys.
+        return {group: self._groups[group] for group in dict.fromkeys(found) if writes.could_write(group)}
 
 
 class Path(NamedTuple):
