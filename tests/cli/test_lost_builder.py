@@ -51,7 +51,8 @@ def test_every_host_that_died_is_named(rebuild):
 
 def test_staged_revision_outlives_the_member_that_supplied_it(rebuild):
     requorum, hosts = rebuild.requorum, ("-i", rebuild.made.inventory)
-    revision = requorum.json("recover", *hosts, *rebuild.made.yes)["revision"]
+    requorum("recover", *hosts, *rebuild.made.yes, code=0)
+    revision = rebuild.made.revision()
     plan = requorum.json("restore", "--at", revision, *hosts, "--dry-run")
     yes, supplier = ("--yes", "--confirm", plan["cluster"]), plan["source"]["member"]
     child = requorum.stopped_at("done", "ship", 1, "restore", "--at", revision, *hosts, *yes)
