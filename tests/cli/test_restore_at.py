@@ -242,8 +242,9 @@ def test_refusal_after_a_restore_leads_to_the_earlier_db(shop, requorum):
     requorum(*at(live, 13), *live.yes, code=0)
     for key in ("/plain/10", "/plain/11"):  # nothing that was written at revisions 12 and 13 is left to compare
         live.call("/v3/kv/deleterange", key=b64(key))
+    compact(live)
     text = refusal(requorum, live, 12)
-    assert "the members' dbs were compacted at revision 1000000023" in text
+    assert "the members' dbs were compacted at revision 1000000025" in text
     assert "has revision 12, but is not proven to match" in text
     assert "are 11 and 1000000023" in text
     anyway, nearest = (shlex.split(command) for command in text.split("`")[1::2])
