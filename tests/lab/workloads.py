@@ -117,7 +117,7 @@ class Site(World):
         yes = self.yes
         child = self.start("restore", "--at", revision, *yes)
         self.end(child, codes=(0, 3), seconds=600)
-        done = [line for line in child.journal() if line["event"] == "done"]
+        done = [line for line in child.journal()[child.known :] if line["event"] == "done"]
         kinds = [line["step"].partition("/")[0][3:] for line in done]
         assert kinds.index("ship") < kinds.index("fence")
         assert done[kinds.index("ship")]["result"]["relayed"] == 0
