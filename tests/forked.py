@@ -15,6 +15,7 @@ import os
 import runpy
 import secrets
 import select
+import signal
 import socket
 import subprocess
 import sys
@@ -119,34 +120,37 @@ def load_modules():
 
 
 def _serve():
-    """Fork for each request, and report the child's ID and then its status. Return the request, in the child only."""
-    requests, running = socket.socket(fileno=os.dup(0)), {}
-    while True:
-        for ready in select.select([requests, *running], [], [])[0]:
-            if ready is not requests:
-                _report_exit(ready, *running.pop(ready))
-                continue
+    """Fork for each request. Return the request, in the command's process only."""
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    with socket.socket(fileno=os.dup(0)) as requests:
+        while True:
             request, fds, _, _ = socket.recv_fds(requests, 1 << 20, 4)
             if not request:
                 sys.exit()
-            *streams, status = fds
-            if not (pid := os.fork()):
-                for number, fd in enumerate(streams):
-                    os.dup2(fd, number)
-                for fd in (requests.detach(), *fds, *running, *(other for _, other in running.values())):
-                    os.close(fd)
-                return json.loads(request)
-            for fd in streams:
+            if not os.fork():
+                break
+            for fd in fds:
                 os.close(fd)
-            running[os.pidfd_open(pid)] = pid, status
-            os.write(status, b"%d" % pid)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    *streams, status = fds
+    if pid := os.fork():
+        _report(pid, streams, status)
+    for number, fd in enumerate(streams):
+        os.dup2(fd, number)
+    for fd in fds:
+        os.close(fd)
+    return json.loads(request)
 
 
-def _report_exit(pidfd, pid, status):
-    with contextlib.suppress(ConnectionError):
+def _report(pid, streams, status):
+    """Send the test its command's ID and then its exit status, and exit."""
+    try:
+        for fd in streams:
+            os.close(fd)
+        os.write(status, b"%d" % pid)
         os.write(status, b"%d" % os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
-    os.close(status)
-    os.close(pidfd)
+    finally:
+        os.kill(os.getpid(), signal.SIGKILL)  # any other exit would save a copy of the server's coverage data
 
 
 def _run_command(argv, env, cwd):
