@@ -10,7 +10,7 @@ from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.system import files, member_files
 from requorum.messages.reasons import reasons_of
 from requorum.procedures.model import Plan, PlanMember, images_of, suppliers_of
-from requorum.run.support import mirrors
+from requorum.run.support import mirrors, staged_early
 from requorum.run.support.context import Context, parts
 from requorum.shell.shellwords import quote
 
@@ -125,7 +125,7 @@ def obstacle_to_early_staging(plan: Plan, survey: Survey, connections: Connectio
     db_size, source = _source_size(plan, survey), plan.source
     if source and suppliers_of(source) and plan.without_python:
         return f"{plan.without_python[0]} has no usable Python"
-    if source and source.member and source.db and not _can_save_snapshot(plan, survey, source.member):
+    if source and staged_early.reads_serving_db(plan) and not _can_save_snapshot(plan, survey, source.member):
         return f"requorum may lack the access to take a snapshot of {source.member}"
     for member in plan.started:
         builds = member.name == plan.source_on
