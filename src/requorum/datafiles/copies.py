@@ -290,6 +290,17 @@ def private_file(directory: Path) -> IO[bytes]:
     return tempfile.NamedTemporaryFile(dir=directory)
 
 
+def memory_file() -> IO[bytes]:
+    """Create a file that is on no disk. Raises OSError if this system has no such files."""
+    import ctypes  # the Python in requorum's packages is built against an old C library, and lacks os.memfd_create
+
+    create = getattr(ctypes.CDLL(None), "memfd_create", None) if capabilities.has_proc() else None
+    close_on_exec = 1
+    if create is None or (fd := create(b"requorum", close_on_exec)) < 0:
+        raise OSError("cannot create a file in memory")
+    return open(fd, "wb")
+
+
 def path_of(file: IO[bytes]) -> str:
     """Return a path to the open file that also works in a forked child that has closed its inherited descriptors."""
     return f"/proc/{os.readlink('/proc/self')}/fd/{file.fileno()}" if capabilities.has_proc() else file.name

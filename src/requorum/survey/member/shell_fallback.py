@@ -291,12 +291,12 @@ def _verified_in_memory(host: Shell, db: DbEvidence) -> DbEvidence:
 
     The file contains every Secret, and no plan names a directory for it, so it is not written to this machine's disk.
     """
-    if db.file_size > MAX_MEMORY_BYTES or not hasattr(os, "memfd_create"):
+    if db.file_size > MAX_MEMORY_BYTES:
         return db
     with (
         _MEMORY_LOCK,
         contextlib.suppress(RequorumError, EtcdFileError, OSError),
-        open(os.memfd_create("db"), "wb") as file,
+        copies.memory_file() as file,
     ):
         with host.read_from(db.path, 0) as stream:
             while file.tell() <= db.file_size and (block := stream.read(1 << 20)):
