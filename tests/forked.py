@@ -101,6 +101,7 @@ def _server(_state):
     ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
     with theirs:
         server = subprocess.Popen([sys.executable, "-P", __file__], stdin=theirs, stdout=subprocess.DEVNULL, cwd="/")
+    atexit.register(ours.close)
     atexit.register(server.wait)
     atexit.register(ours.shutdown, socket.SHUT_WR)
     return ours
