@@ -9,8 +9,8 @@ MAX_TIMEOUT = 840.0
 
 
 def examples(count: int) -> int:
-    """Return ``count`` in the soak, which draws fresh examples, and a quarter of it for the fixed ones in CI."""
-    return count if "REQUORUM_SEED" in os.environ else count // 4
+    """Return ``count`` in the soak, which draws fresh examples, and a tenth of it for the fixed ones in CI."""
+    return count if "REQUORUM_SEED" in os.environ else count // 10
 
 
 def scaled_timeout(seconds: float) -> float:

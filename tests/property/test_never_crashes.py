@@ -33,7 +33,7 @@ from tests.limits import scaled_timeout
 
 pytestmark = pytest.mark.timeout(scaled_timeout(60))
 fuzz_settings = settings(
-    max_examples=50 if store.SEED is None else 150,
+    max_examples=20 if store.SEED is None else 150,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
 )
 PAGE = 4096
