@@ -114,6 +114,7 @@ def test_every_disk_is_lost_and_the_archive_brings_back_the_last_write(start):
     assert len(site.json("backup", "list")["archive"]["periods"]) == 2
 
 
+@slow
 def test_a_time_is_restored_and_queried(start):
     site = start()
     site.rounds(2)
@@ -145,6 +146,7 @@ def test_a_time_is_restored_and_queried(start):
     assert site.call("auth/user/list")["users"] == ["late"]
 
 
+@slow
 def test_a_damaged_object_ends_the_replay_and_is_reported(start):
     site = start()
     site.rounds(4)
@@ -170,6 +172,7 @@ def test_a_damaged_object_ends_the_replay_and_is_reported(start):
     assert site.restorable("", at=site.writes[-3].revision)[0] == site.keys(-2)
 
 
+@slow
 def test_a_replaced_entry_is_never_archived(start):
     site = start(3)
     site.rounds(1)
@@ -181,6 +184,7 @@ def test_a_replaced_entry_is_never_archived(start):
     assert site.restorable()[0] == site.keys()
 
 
+@slow
 def test_a_stalled_archive_fails_the_check(start):
     site = start()
     site.configure("archive: {every: 1s}")
@@ -206,6 +210,7 @@ def interim_bases(store):
     return [manifest["id"] for manifest in manifests if manifest["interim"]]
 
 
+@slow
 def test_two_archivers_take_one_interim_base_and_the_estimate_counts_from_it(start):
     site = start()
     site.back_up()
@@ -277,6 +282,7 @@ def test_the_archive_needs_a_recipient(start):
     assert not site.store.exists()
 
 
+@slow
 def test_merging_and_pruning_keep_the_window_restorable(start, monkeypatch):
     site = start()
     site.rounds(2)
@@ -429,6 +435,7 @@ def test_the_campaign_finds_nothing(monkeypatch, tmp_path):
     assert any(report.stated_as_time for report in reports)
 
 
+@slow
 def test_a_store_that_stalls_does_not_hide_the_archive_in_another(start):
     site = start()
     site.rounds(2)
@@ -446,6 +453,7 @@ def test_a_store_that_stalls_does_not_hide_the_archive_in_another(start):
     assert site.restorable()[0] == site.keys()
 
 
+@slow
 def test_a_hole_right_after_the_backup_is_reported(start):
     site = start()
     site.rounds(1)
@@ -471,6 +479,7 @@ def test_an_unreadable_wal_causes_no_backup(start):
     assert not site.store.exists()
 
 
+@slow
 def test_a_wrong_clock_is_reported_and_claims_less(start, monkeypatch):
     site = start()
     site.rounds(1)
@@ -480,6 +489,7 @@ def test_a_wrong_clock_is_reported_and_claims_less(start, monkeypatch):
     assert report.stores[0].complete_at < iso(time.time() - 590)
 
 
+@slow
 def test_a_cluster_that_came_back_empty_is_pointed_to_the_archive(start):
     site = start()
     site.rounds(3)
@@ -502,6 +512,7 @@ def test_a_cluster_that_came_back_empty_is_pointed_to_the_archive(start):
     assert archived == site.restorable()[0]
 
 
+@slow
 def test_two_stores_share_a_base_and_supply_each_other(start):
     site = start()
     second = site.root / "second"
@@ -517,6 +528,7 @@ def test_two_stores_share_a_base_and_supply_each_other(start):
     assert "they are gone" in site("backup", "archive", code=3).err
 
 
+@slow
 @pytest.mark.parametrize("fault", [archiving.flip, Path.unlink])
 def test_the_archive_continues_a_reverted_disk_past_a_damaged_object(start, fault):
     """The disk has the object's entries, but shares none with the objects after it. The db has not saved them yet."""

@@ -14,6 +14,7 @@ def report(live, *command, code):
     return json.loads(finish(live.start(command=command), code)[0])
 
 
+@pytest.mark.slow
 def test_the_other_members_are_backed_up(tmp_path, etcd_dir):
     with running(tmp_path, etcd_dir, 3) as live:
         live.spoil(0)
@@ -33,6 +34,7 @@ def test_the_other_members_are_backed_up(tmp_path, etcd_dir):
         assert live.processes[0].wait() != 0
 
 
+@pytest.mark.slow
 def test_a_sole_member_with_a_bad_element_keeps_serving(tmp_path, etcd_dir):
     with running(tmp_path, etcd_dir, 1) as live:
         live.spoil(0, 20, b"\xff\xff\xff\x3f")
@@ -50,6 +52,7 @@ def test_a_forced_shutdown_does_not_hash_a_bad_page(tmp_path, etcd_dir):
         assert any("would crash m1" in warning for warning in stopped["warnings"])
 
 
+@pytest.mark.slow
 def test_pages_that_a_busy_member_reuses_are_not_bad(tmp_path, etcd_dir):
     with running(tmp_path, etcd_dir, 1, "backend-batch-limit: 1\n") as live:
 

@@ -39,6 +39,7 @@ def test_a_clusters_directory_points_to_its_store(requorum, store):
         assert requorum.json("backup", "list", "--store", inner, code=3)["stores"][0]["parent"] == store.url
 
 
+@pytest.mark.slow
 def test_backups_left_in_the_default_directory_are_mentioned(requorum, store, tmp_path):
     inventory = tmp_path / "inventory.yaml"
     inventory.write_text(f"{INVENTORY}backups: {{stores: [{store.url}]}}\n")
@@ -89,6 +90,7 @@ def test_an_invalid_manifest_is_neither_used_nor_pruned(store, old, new):
     assert (result.removed, result.backups[1].reasons) == ((), ("unreadable",))
 
 
+@pytest.mark.slow
 def test_fuzzed_records_never_crash_a_reader(store, capsys):
     rng, target = random.Random(os.environ.get("REQUORUM_SEED", "0")), Target(cluster="demo", stores=(store,))
     write(store, 2)

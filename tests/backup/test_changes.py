@@ -111,6 +111,7 @@ def test_copy_passes_on_no_damage_and_mixes_no_clusters(store, backup, tmp_path)
     assert ids(foreign) == [theirs.name]
 
 
+@pytest.mark.slow
 def test_a_copy_that_is_killed_at_any_request_can_be_finished(store, minio, proxy, tmp_path):
     upload(store, manifest(0))
     before, requorum = contents(store), Requorum(tmp_path, more={"AWS_ENDPOINT_URL": proxy.endpoint})

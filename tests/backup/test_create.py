@@ -45,6 +45,7 @@ def assert_intact(backups):
             assert hashlib.sha256(stored).hexdigest() == file.sha256
 
 
+@pytest.mark.slow
 def test_without_configuration_a_follower_is_backed_up_and_verified(live):
     revision = json.loads(live.ctl("put", "/key", "acknowledged"))["header"]["revision"]
     screen, _ = finish(live.start("-otable"), 0)
@@ -72,6 +73,7 @@ def test_bad_options_write_nothing(live, flag):
     assert not live.store.exists()
 
 
+@pytest.mark.slow
 def test_a_failed_store_stops_pruning_and_the_heartbeat_but_not_the_other_store(live):
     live.configure(stores=[str(live.store), "second"], keep={"last": 1}, heartbeat=["touch", "beat"])
     (live.work / "second").touch()
@@ -112,6 +114,7 @@ def test_a_copy_that_a_power_cut_left_beside_another_member_is_removed(live):
         assert list(parent.glob(".requorum-trial-*")) == [in_use]
 
 
+@pytest.mark.slow
 def test_a_stalled_store_does_not_delay_another(live, minio, proxy, monkeypatch):
     monkeypatch.setenv("AWS_ENDPOINT_URL", proxy.endpoint)
     waited = []
@@ -145,6 +148,7 @@ def test_a_writer_needs_only_permission_to_write(live, minio, monkeypatch):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.root
 def test_a_full_spool_disk_is_reported(live):
     (live.work / "small").mkdir()
@@ -153,6 +157,7 @@ def test_a_full_spool_disk_is_reported(live):
     assert not live.backups()
 
 
+@pytest.mark.slow
 def test_two_creates_at_once_both_succeed(live):
     for child in [live.start("--no-verify"), live.start("--no-verify")]:
         finish(child, 0)
@@ -160,6 +165,7 @@ def test_two_creates_at_once_both_succeed(live):
     assert_intact(live.backups())
 
 
+@pytest.mark.slow
 def test_only_a_verified_backup_from_this_period_makes_the_next_one_unnecessary(live):
     live.configure(stores=[str(live.store)], every="1d")
     wait_until(lambda: time.time() % 86400 < 86400 - 120, 130)
@@ -185,6 +191,7 @@ def test_a_backup_that_cannot_be_tested_is_stored_unverified(live):
     assert [(backup.problem, backup.verified) for backup in live.backups()] == [("", None)]
 
 
+@pytest.mark.slow
 def test_a_backup_that_differs_from_the_live_cluster_fails_and_prunes_nothing(live):
     live.configure(keep={"last": 1})
     live.create("--no-verify")
@@ -193,6 +200,7 @@ def test_a_backup_that_differs_from_the_live_cluster_fails_and_prunes_nothing(li
     assert sorted(bool(backup.problem) for backup in live.backups()) == [False, True]
 
 
+@pytest.mark.slow
 def test_a_failing_cluster_does_not_stop_the_next(live):
     others = {
         name: {"deployment": "process", "config": str(live.root / name / live.members[0].config.name)}
@@ -204,6 +212,7 @@ def test_a_failing_cluster_does_not_stop_the_next(live):
     assert screen.replace("\n", "") == "created m1 m2 m3;failed ;created m1 m2 m3;"
 
 
+@pytest.mark.slow
 def test_the_next_create_clears_the_spool_of_a_killed_one(live):
     finish(live.start(live.wrap('case "$*" in *"snapshot save"*) $real "$@"; kill -9 $PPID;; esac')), KILLED)
     assert [path.stat().st_mode & 0o777 for path in live.spools()] == [0o700]

@@ -39,6 +39,7 @@ def test_a_diverged_member_is_never_the_source_unless_chosen_in_a_tie(three):
     assert "members-not-compared" in warning_codes(three.create("--no-verify", "--member=m2", code=3))
 
 
+@pytest.mark.slow
 def test_another_member_takes_over_when_etcd_dies_during_the_snapshot(three):
     for number in range(20):
         three.ctl("put", f"/large/{number}", input="x" * 1_000_000)
@@ -70,6 +71,7 @@ def check_writes_and_compactions(live):
     assert live.create(after_snapshot("$real $1 compact --physical 5"))["verification"]["passed"]
 
 
+@pytest.mark.slow
 def test_writes_and_compactions_after_the_snapshot_cause_no_false_alarm(three):
     check_writes_and_compactions(three)
 
@@ -94,7 +96,8 @@ def test_authentication_and_nospace(tmp_path, etcd_dir):
         assert len(report["verification"]["compared"]) == 3
 
 
-@pytest.mark.parametrize("kubernetes", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("kubernetes", [False, True])
 def test_a_wiped_cluster_needs_new_cluster_once(one, kubernetes):
     def bootstrap(uid):
         if kubernetes:

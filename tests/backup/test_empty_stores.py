@@ -36,6 +36,7 @@ def test_an_unmounted_store_is_reported_until_it_is_back(sites, tmp_path):
     assert create() == (True, False)
 
 
+@pytest.mark.slow
 def test_the_real_store_next_to_a_mistyped_one_is_named(sites, tmp_path):
     site, real = sites(), tmp_path / "srv/etcd"
     site.back_up("--store", real)

@@ -102,6 +102,7 @@ def test_an_archive_cannot_write_outside_the_directory(requorum, tmp_path, name,
     assert not list(tmp_path.glob("out*"))
 
 
+@pytest.mark.slow
 def test_a_kill_at_any_call_leaves_the_whole_directory_or_none(taken, requorum, tmp_path):
     def get(name, number, when):
         words = "backup", "get", "latest", tmp_path / name, "--store", taken.store, "--identity", taken.key

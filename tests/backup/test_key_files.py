@@ -87,6 +87,7 @@ def secured(sites, tmp_path):
     return create
 
 
+@pytest.mark.slow
 def test_restore_puts_back_missing_files_and_a_rollback_removes_them(secured):
     site, identity = secured(2)
     before = state(site)
@@ -108,6 +109,7 @@ def test_restore_puts_back_missing_files_and_a_rollback_removes_them(secured):
     assert state(site) == {}
 
 
+@pytest.mark.slow
 def test_recover_keeps_later_writes_and_replaces_only_what_does_not_match(secured):
     site, identity = secured()
     before, member = state(site), site.cluster.first
@@ -141,6 +143,7 @@ def test_an_unsigned_backup_supplies_no_keys(secured, tmp_path):
     assert "gets 4 files" in site.requorum(*preview, code=0).out
 
 
+@pytest.mark.slow
 def test_two_cas_are_never_mixed(secured):
     site, identity = secured(2)
     before = state(site)
@@ -175,6 +178,7 @@ def test_a_new_address_names_the_certificate_to_reissue(secured):
     assert state(site) == {}
 
 
+@pytest.mark.slow
 def test_each_members_files_come_from_the_last_backup_that_has_them(secured):
     site, identity = secured(2)
     before, first = state(site), site.json("backup", "show", "latest")["backup"]["id"]
@@ -192,6 +196,7 @@ def test_each_members_files_come_from_the_last_backup_that_has_them(secured):
     assert "key-file-unusable" not in warning_codes(report)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("with_owners", [True, False], ids=["forged", "earlier-release"])
 def test_only_the_hosts_own_paths_are_written(secured, tmp_path, with_owners):
     site, identity = secured()
@@ -238,8 +243,9 @@ def killed(site, number, when, *words):
     return child.returncode == -signal.SIGKILL, log.read_text().splitlines()
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("stride", [13, pytest.param(1, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("stride", [13, 1])
 def test_a_kill_at_any_call_loses_no_file(secured, stride):
     """The host lacks one file and has a wrong one. Each run is killed, and then resumed or rolled back."""
     site, identity = secured()
@@ -275,6 +281,7 @@ def test_a_kill_at_any_call_loses_no_file(secured, stride):
         assert state(site) == damaged
 
 
+@pytest.mark.slow
 def test_an_older_copy_of_a_hosts_files_does_not_bring_back_an_older_ca(secured):
     site, identity = secured(2)
     first, second = site.cluster.members
@@ -328,6 +335,7 @@ def test_a_member_without_certificates_is_not_replaced(secured):
     assert "backup get" in site.fails("certificate-invalid", "member", "replace", member.name, *identity, *site.yes)
 
 
+@pytest.mark.slow
 def test_the_key_of_a_replaced_ca_is_reported(secured):
     site, identity = secured()
     directory = pki(site.cluster.first)
@@ -340,6 +348,7 @@ def test_the_key_of_a_replaced_ca_is_reported(secured):
     assert any("ca-key.pem is the key of a CA that is replaced" in text for text in plan["warnings"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["file", "revision"])
 def test_a_restore_that_names_no_stored_backup_gets_the_keys_too(secured, tmp_path, source):
     site, identity = secured()
@@ -352,6 +361,7 @@ def test_a_restore_that_names_no_stored_backup_gets_the_keys_too(secured, tmp_pa
     assert (state(site), site.served(), len(report["keys_put_back"])) == (before, site.keys, 4)
 
 
+@pytest.mark.slow
 def test_expired_certificates_come_from_a_newer_backup(secured):
     site, identity = secured()
     directory, valid = pki(site.cluster.first), state(site)
@@ -370,6 +380,7 @@ def test_expired_certificates_come_from_a_newer_backup(secured):
     assert (state(site), site.served()) == (valid, keys)
 
 
+@pytest.mark.slow
 def test_a_backup_that_is_not_encrypted_as_the_inventory_asks_is_reported(sites, tmp_path):
     site, store, code = sites(), tmp_path / "store", "backup-encryption-differs"
     (old, identity), (new, _) = (recovery_site.new_key(tmp_path / name) for name in ("old", "new"))

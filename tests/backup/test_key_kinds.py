@@ -52,6 +52,7 @@ def check_passphrase(directory):
     get(directory, REQUORUM_IDENTITY_PASSPHRASE_FILE=str(file))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_ssh_keys(tmp_path, kind):
     packers.prepare(tmp_path)
@@ -69,6 +70,7 @@ def test_ssh_keys(tmp_path, kind):
         assert not list((tmp_path / "out").rglob("store/*/*/manifest.json"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("armored", [False, True])
 def test_an_age_key_with_a_passphrase(tmp_path, armored):
     key = pyrage.x25519.Identity.generate()

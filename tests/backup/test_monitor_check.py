@@ -54,6 +54,7 @@ def check(requorum, one, tmp_path):
     return run_check
 
 
+@pytest.mark.slow
 def test_only_a_recent_verified_backup_of_this_cluster_counts(one, store, ours, check):
     configure(one, stores=[store.url], every="1d")
     assert backup_warnings(check()[0]) == [
@@ -104,6 +105,7 @@ def test_few_manifests_are_read(store, is_ours, expected):
     assert len(seen) == expected
 
 
+@pytest.mark.slow
 def test_silent_store_does_not_hide_the_others(requorum, one, store, ours, check, minio, proxy):
     requorum.in_process, proxy.rule = False, lambda _: STALL
     stored.write(store, 0, **ours)

@@ -46,6 +46,7 @@ def test_heartbeat_needs_full_success_and_is_never_logged(requorum, live, store,
         assert not heartbeat.send(inventory, manifest, stored.check(manifest, passed=False), stored_everywhere=True)
 
 
+@pytest.mark.slow
 def test_backup_of_a_reinstalled_kubernetes_does_not_count(requorum, live, minio):
     configure(live, stores=[{"url": minio.store().url, "endpoint": minio.endpoint}], every="1h")
     options = ("-i", live.inventory)

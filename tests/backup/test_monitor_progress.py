@@ -30,6 +30,7 @@ main.main()
 COMMAND = (sys.executable, "-c", PROGRAM)
 
 
+@pytest.mark.slow
 def test_simultaneous_transfers_are_drawn_on_terminals_only():
     """The commands that must stay silent start first, so they have waited longest when the others show bars."""
     pipe = subprocess.PIPE

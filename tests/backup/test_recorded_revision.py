@@ -51,6 +51,7 @@ def record(site, reached):
     path.write_bytes(replace(shipment, header=replace(shipment.header, reached=reached)).encode())
 
 
+@pytest.mark.slow
 def test_the_bounds_hold_while_clients_write(start):
     site = start()
     site.rounds(1)
@@ -67,6 +68,7 @@ def test_the_bounds_hold_while_clients_write(start):
     assert (site.writes[-1].revision,) * 2 in [header.reached for header in headers]
 
 
+@pytest.mark.slow
 def test_a_long_replay_is_simulated_only_if_the_record_is_not_enough(start, monkeypatch):
     monkeypatch.setattr(recorded, "QUICK_ENTRIES", 0)
     site = start()

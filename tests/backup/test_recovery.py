@@ -25,6 +25,7 @@ def downloads(proxy):
     return [request.path for request in proxy.requests if request.method == "GET" and "/snapshot" in request.path]
 
 
+@slow
 def test_a_backup_is_downloaded_only_when_needed_and_rolled_forward(sites, minio, proxy, tmp_path):
     site, (encrypt, decrypt) = sites(), new_key(tmp_path / "key")
     site.configure(stores=[through(proxy, minio)])
@@ -126,7 +127,8 @@ def test_a_backup_ahead_of_reverted_disks_is_noticed_without_its_key(sites, tmp_
     assert site.served() == keys
 
 
-@pytest.mark.parametrize("writes", [pytest.param(0, marks=slow), 2, pytest.param(30, marks=slow)])
+@slow
+@pytest.mark.parametrize("writes", [0, 2, 30])
 def test_a_wiped_cluster_never_reads_as_no_write_lost(sites, writes):
     site = sites()
     path, keys = site.back_up()

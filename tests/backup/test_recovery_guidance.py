@@ -50,7 +50,8 @@ def test_wiped_disks_lead_to_the_stores(sites, tmp_path):
     assert re.findall(r"--identity (\S+)", re.search("next: (.*?)#", shown)[1]) == ["FILE", str(tmp_path / "wrong")]
 
 
-@pytest.mark.parametrize("size", [1, pytest.param(3, marks=slow)])
+@slow
+@pytest.mark.parametrize("size", [1, 3])
 def test_a_backup_taken_right_after_a_restore_is_rolled_forward(sites, size):
     site = sites(size=size)
     path = restore_and_back_up(site)

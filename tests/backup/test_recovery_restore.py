@@ -14,6 +14,7 @@ pytestmark = pytest.mark.etcd
 slow, sites = pytest.mark.slow, recovery_site.sites
 
 
+@slow
 @pytest.mark.parametrize(("name", "running"), [("renamed", True), pytest.param("prod", False, marks=slow)])
 def test_latest_is_restored_at_new_addresses(sites, name, running):
     old = sites()
@@ -77,7 +78,8 @@ def test_any_of_many_backups_can_be_named_and_a_file_comes_first(sites):
     assert site.json("restore", "latest", "--dry-run")["source"]["db"] == str(site.requorum.state / "latest")
 
 
-@pytest.mark.parametrize("has_data", [False, pytest.param(True, marks=pytest.mark.slow)])
+@slow
+@pytest.mark.parametrize("has_data", [False, True])
 def test_snapshot_file_is_restored_on_hosts_with_other_addresses(sites, tmp_path, has_data):
     old, new, file = sites(), sites(start=has_data), tmp_path / "snapshot.db"
     keys = old.write()
@@ -116,6 +118,7 @@ def stored(site):
     return [(backup["id"], backup.get("relation")) for backup in site.json("backup", "list")["backups"]]
 
 
+@slow
 @pytest.mark.parametrize("command", ["restore", "recover"])
 def test_replaced_data_is_backed_up_so_that_its_wal_can_be_replayed_anywhere(sites, tmp_path, command):
     site, (encrypt, key) = sites(), new_key(tmp_path / "key")
@@ -134,6 +137,7 @@ def test_replaced_data_is_backed_up_so_that_its_wal_can_be_replayed_anywhere(sit
     assert site.served() == keys
 
 
+@slow
 def test_failed_backup_after_a_restore_is_reported_and_changes_no_exit_code(sites, tmp_path):
     site = sites()
     site.write()
@@ -145,6 +149,7 @@ def test_failed_backup_after_a_restore_is_reported_and_changes_no_exit_code(site
     assert "requorum backup create" in " ".join(result.err.split())
 
 
+@slow
 def test_backup_after_a_restore_creates_no_store_that_may_be_unmounted(sites, tmp_path):
     site, near, away = sites(), tmp_path / "near", tmp_path / "mnt/etcd"
     site.write()
@@ -156,6 +161,7 @@ def test_backup_after_a_restore_creates_no_store_that_may_be_unmounted(sites, tm
     assert "backup-not-stored" in warning_codes(backup)
 
 
+@slow
 def test_latest_names_the_backup_that_a_restore_went_back_past(sites, tmp_path):
     site = sites()
     site.configure(stores=[tmp_path / "store"])
@@ -167,6 +173,7 @@ def test_latest_names_the_backup_that_a_restore_went_back_past(sites, tmp_path):
     assert "latest-uncertain" not in warning_codes(site.json("restore", "latest", "--dry-run"))
 
 
+@slow
 @pytest.mark.parametrize("has_inventory", [True, False])
 def test_rollback_abandons_the_backup_that_followed_the_restore(sites, tmp_path, has_inventory):
     site = sites()
@@ -187,6 +194,7 @@ def test_rollback_abandons_the_backup_that_followed_the_restore(sites, tmp_path,
     site.back_up()
 
 
+@slow
 def test_backup_ahead_of_a_wiped_cluster_is_not_called_abandoned(sites):
     site = sites()
     site.back_up()
@@ -196,6 +204,7 @@ def test_backup_ahead_of_a_wiped_cluster_is_not_called_abandoned(sites):
     assert [relation for _, relation in stored(site)] == [""]
 
 
+@slow
 @pytest.mark.parametrize("left", ["the run's files", "its stored backup"])
 def test_rolled_back_data_does_not_replace_the_wal_that_followed_the_rollback(sites, tmp_path, left):
     site = sites()
@@ -218,6 +227,7 @@ def test_rolled_back_data_does_not_replace_the_wal_that_followed_the_rollback(si
     assert site.served() == keys
 
 
+@slow
 def test_after_a_rollback_and_a_wipe_a_recovery_agrees_with_latest(sites, tmp_path):
     site = sites()
     site.configure(stores=[tmp_path / "store"])

@@ -23,6 +23,7 @@ def wait_for_a_later_id():
     time.sleep(1 - time.time() % 1)
 
 
+@pytest.mark.slow
 def test_recovery_does_not_settle_for_an_old_backup_while_a_store_is_away(sites, tmp_path):
     site = sites()
     old, _ = site.back_up()
@@ -61,7 +62,8 @@ def test_snapshot_is_used_despite_the_loss_of_another_file(sites, tmp_path, lost
     assert site.served() == keys
 
 
-@pytest.mark.parametrize("code", ["InvalidObjectState", pytest.param("AccessDenied", marks=slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("code", ["InvalidObjectState", "AccessDenied"])
 def test_one_unreadable_backup_does_not_fail_its_store(sites, minio, proxy, code):
     site = sites()
     site.configure(stores=[{"url": minio.store().url, "endpoint": proxy.endpoint}])
@@ -91,6 +93,7 @@ def test_deltas_that_cannot_be_applied_stop_an_unattended_recovery(sites, tmp_pa
     assert all(text in error for text in ("Incr-00000007", "etcdbrctl restore"))
 
 
+@pytest.mark.slow
 def test_unattended_restore_of_latest_stops_while_a_store_is_away(sites, tmp_path):
     site, near, far = sites(), tmp_path / "near", tmp_path / "far"
     site.configure(stores=[near])
@@ -108,6 +111,7 @@ def test_unattended_restore_of_latest_stops_while_a_store_is_away(sites, tmp_pat
     assert site.served() == keys
 
 
+@pytest.mark.slow
 def test_backup_without_a_manifest_is_read_if_only_a_stale_minority_of_the_disks_is_left(sites, tmp_path):
     site = sites(size=3)
     site.configure(stores=[tmp_path / "store"])
@@ -122,6 +126,7 @@ def test_backup_without_a_manifest_is_read_if_only_a_stale_minority_of_the_disks
     assert (survey["sources"][0]["db"], survey["sources"][0]["revision"]) == (path, len(keys) + 1)
 
 
+@pytest.mark.slow
 def test_the_suggested_key_works_next_to_an_unusable_one(sites, tmp_path):
     site, (encrypt, key) = sites(), new_key(tmp_path / "key")
     site.configure(stores=[tmp_path / "store"])

@@ -63,6 +63,7 @@ def test_node_uses_the_same_name_and_stores(tmp_path, monkeypatch):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("output", ["table", "json"])
 def test_dry_run_prints_the_units_but_no_secret(tmp_path, output):
     secrets = {"AWS_SECRET_ACCESS_KEY": "HUSH", "ETCDCTL_PASSWORD": "HUSH"}

@@ -116,6 +116,7 @@ SCALARS = st.sampled_from([None, True, 3, "1h", "s3://b", "h:/p", RECIPIENT]) | 
 VALUES = st.recursive(SCALARS, lambda inner: st.lists(inner) | st.dictionaries(KEYS, inner), max_leaves=6)
 
 
+@pytest.mark.slow
 @given(st.dictionaries(KEYS, VALUES, max_size=3))
 def test_whatever_is_read_can_be_written_and_read_again(section):
     settings, _ = backup_section.parse(Field(section, ("backups",)), Path("/base"))

@@ -144,6 +144,7 @@ def test_no_changed_object_is_used_or_gets_a_backup_pruned(start):
                 assert not pruned.removed, case
 
 
+@pytest.mark.slow
 def test_an_unsigned_backup_is_used_only_by_name(start):
     site = start()
     signer = new_signer(site.root / "signing")
@@ -217,6 +218,7 @@ def test_an_old_store_is_signed_and_its_signer_replaced(start):
         site.restorable()
 
 
+@pytest.mark.slow
 def test_a_recovery_asks_before_it_drops_unsigned_shipments(start):
     site = start()
     configure(site, **new_signer(site.root / "signing"))

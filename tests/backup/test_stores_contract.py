@@ -39,6 +39,7 @@ def keys(store, directory=""):
     return [stored.key for stored in store.objects(directory)]
 
 
+@pytest.mark.slow
 def test_objects_of_any_size_are_replaced_and_read_in_bounded_chunks(store):
     for size in (1, BLOCK_BYTES, BLOCK_BYTES + 1, 2 * PART_BYTES + 1, 0):
         data = random.Random(size).randbytes(size)

@@ -99,6 +99,7 @@ def test_a_web_page_is_not_an_empty_store(minio, proxy, page):
             call()
 
 
+@pytest.mark.slow
 def test_503_is_retried_a_limited_number_of_times(minio, proxy):
     def fail_once(request):
         same = [other for other in proxy.requests if (other.method, other.path) == (request.method, request.path)]
@@ -182,6 +183,7 @@ def test_a_slow_download_continues_and_is_resumed_after_a_cut(minio, proxy):
     assert int(proxy.requests[-1].headers["range"].removeprefix("bytes=").partition("-")[0]) >= 4 << 20
 
 
+@pytest.mark.slow
 def test_more_than_one_page_is_listed_or_none(minio, proxy):
     settings, names = minio.store(), [f"{number:04}" for number in range(1005)]
     store = S3Store(settings, 30)

@@ -62,6 +62,7 @@ def test_timestamps_date_the_disks_the_archive_and_a_later_backup_alike(start):
     assert plan_at(site, moment).source.revision == stored_at(site, moment) == revision
 
 
+@pytest.mark.slow
 def test_a_time_after_the_archive_or_a_hole_keeps_what_survives(start):
     site = start()
     site.rounds(4)
@@ -83,6 +84,7 @@ def test_a_time_after_the_archive_or_a_hole_keeps_what_survives(start):
     assert (source.db_origin, source.revision, stored_at(site, moment)) == ("stored-backup", before_hole, before_hole)
 
 
+@pytest.mark.slow
 def test_a_time_before_authentication_was_enabled(start):
     site = start(**{"bcrypt-cost": 4})
     site.rounds(2)

@@ -37,6 +37,7 @@ def come_back_empty(site):
     return old
 
 
+@pytest.mark.slow
 def test_a_wiped_cluster_is_refused_until_it_is_accepted(start):
     site = start()
     site.rounds(2)
@@ -58,6 +59,7 @@ def test_a_wiped_cluster_is_refused_until_it_is_accepted(start):
     assert site.restorable(base, at=last.revision)[0] == real
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wiped", [True, False])
 def test_a_restore_protects_the_last_backup_only_after_a_wipe(start, wiped):
     site = start()
@@ -72,6 +74,7 @@ def test_a_restore_protects_the_last_backup_only_after_a_wipe(start, wiped):
     assert [(site.store / "prod" / name).exists() for name in (first, last)] == [False, wiped]
 
 
+@pytest.mark.slow
 def test_accepting_a_cluster_also_settles_the_default_store(start):
     site = start()
     site.write(40)
@@ -128,6 +131,7 @@ def test_archiving_goes_on_when_the_data_is_back(start):
     assert causes(site) == {("start", "current"), ("wipe", "rolled-back")}
 
 
+@pytest.mark.slow
 def test_a_rollback_is_recorded_when_the_store_is_back(start):
     site = start()
     site.rounds(2)
@@ -146,6 +150,7 @@ def test_a_rollback_is_recorded_when_the_store_is_back(start):
     assert site.restorable()[0] == site.keys()
 
 
+@pytest.mark.slow
 def test_a_slow_clock_after_a_restore_hides_no_write_from_a_survey(start):
     site = start()
     site.rounds(1)
@@ -159,6 +164,7 @@ def test_a_slow_clock_after_a_restore_hides_no_write_from_a_survey(start):
     assert site.json("survey")["verdict"]["sources"][0]["revision"] == site.writes[-1].revision
 
 
+@pytest.mark.slow
 def test_a_shipment_without_its_base_and_record_is_no_wipe(start):
     site = start()
     site.rounds(1)
@@ -182,6 +188,7 @@ def test_check_names_the_latest_backup_after_a_wipe(start):
     assert site.json("check", code=1, answers=True)["backups"]["stores"][0]["latest"] == latest
 
 
+@pytest.mark.slow
 def test_a_copy_has_the_archive_and_passes_on_no_damage(start):
     site, copy = start(), ("backup", "copy", "--to")
     offsite = site.root / "offsite"
@@ -242,6 +249,7 @@ def test_a_running_archiver_notices_a_deleted_base_a_hole_and_a_new_key(start):
     assert site.restorable()[0] == site.keys()
 
 
+@pytest.mark.slow
 def test_an_archive_with_another_key_is_reported(start):
     site = start()
     site.configure("archive: {every: 1h}")

@@ -78,6 +78,7 @@ def mounted(command):
     return ["unshare", "-m", "sh", "-ec", f'mount {command}; exec "$@"', "sh"]
 
 
+@pytest.mark.slow
 def test_each_copy_gets_its_own_record(verify, backup, tmp_path):
     other = next(shutil.copytree(tmp_path / "store", tmp_path / "other").glob("one/*"))
     (other / SNAPSHOT).write_bytes((other / SNAPSHOT).read_bytes()[::-1])
@@ -96,6 +97,7 @@ def test_without_the_key_only_digests_are_claimed(verify, backup):
     assert loaded(backup).verified.subject == "spool"
 
 
+@pytest.mark.slow
 def test_matching_digests_do_not_clear_a_failed_restore(verify, backup):
     manifest = json.loads((backup / "manifest.json").read_text())
     (backup / "manifest.json").write_text(json.dumps({**manifest, "revision": 2}))
@@ -162,6 +164,7 @@ def assert_harmless(backup, tmp_path):
     assert loaded(backup).verified
 
 
+@pytest.mark.slow
 def test_temporary_etcd_dies_with_requorum(verify, backup, etcd_dir, tmp_path):
     tools = wrapped_tools(tmp_path / "tools", etcd_dir, "etcdctl", f"kill -9 $(cat {tmp_path}/pid); exec sleep 600")
     verify(tools=tools, code=-9, wrapper=["sh", "-c", 'echo $$ > pid; exec "$@"', "sh"])

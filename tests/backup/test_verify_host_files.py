@@ -86,6 +86,7 @@ def test_keys_are_collected_only_on_request(tmp_path, binaries_dir):
     assert [warning.key for warning in plain.problems] == [("host-files-missing", "m2")]
 
 
+@pytest.mark.slow
 @settings(max_examples=20)
 @given(
     st.lists(

@@ -42,6 +42,7 @@ def saved(etcd_dir, tmp_path_factory):
         return etcd.snapshot()
 
 
+@pytest.mark.slow
 @VERSIONS
 def test_authentication_alarms_and_an_expired_lease(tmp_path, etcd_dir, version):
     tools = etcds.directory_for(version) if version else etcd_dir

@@ -172,6 +172,7 @@ def test_check_suggests_commands_that_clear_nospace(requorum: Requorum, made: Ma
     assert "alarm-active" not in finding_codes(requorum.json("check", "-i", full.inventory, code=3))
 
 
+@pytest.mark.slow
 def test_recovery_reports_but_never_disarms_a_corrupt_alarm(requorum: Requorum, made: Make) -> None:
     """This also applies to an alarm that a former member raised."""
     full = made(0, 0, 0)

@@ -66,6 +66,7 @@ def test_bad_db_or_wal_is_reported_and_plan_uses_the_other(
     assert before == (one.disks(), one.configs())
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 @pytest.mark.parametrize("kind", ["truncated", "pipe"])
 @pytest.mark.parametrize("place", ["db", "wal"])

@@ -94,6 +94,7 @@ def middle(record: Record) -> BadSector:
     return Path(record.path), (record.offset + record.end) // 2
 
 
+@pytest.mark.slow
 @pytest.mark.root
 def test_wal_is_read_past_a_bad_sector(on_bad_disk: Callable[..., Path], crashed: Path) -> None:
     """Entries inside the bad block are lost, entries that overlap it may be lost, and all others are intact."""
@@ -116,6 +117,7 @@ def test_wal_is_read_past_a_bad_sector(on_bad_disk: Callable[..., Path], crashed
     assert reported == [(block, "4096 bytes cannot be read from the disk")]
 
 
+@pytest.mark.slow
 @pytest.mark.root
 def test_bad_sector_at_the_wal_end_is_not_a_clean_end(on_bad_disk: Callable[..., Path]) -> None:
     """The unreadable block may contain an acknowledged entry, so it must not count as preallocated space."""
@@ -130,6 +132,7 @@ def test_bad_sector_at_the_wal_end_is_not_a_clean_end(on_bad_disk: Callable[...,
     assert "unreadable" in {damage.kind for damage in wal.damage}
 
 
+@pytest.mark.slow
 @pytest.mark.root
 def test_db_is_read_past_bad_leaf_and_meta_pages(on_bad_disk: Callable[..., Path], crashed: Path) -> None:
     """The db is large enough to be verified by several processes."""
@@ -189,6 +192,7 @@ def test_bad_sector_in_an_overflow_page_is_not_mistaken_for_truncation(
     assert bad.value.kind == "unreadable"
 
 
+@pytest.mark.slow
 @pytest.mark.root
 def test_wals_with_different_bad_sectors_merge_without_loss(
     requorum: Requorum, on_bad_disk: Callable[..., Path], etcd_dir: Path, tmp_path: Path
@@ -216,6 +220,7 @@ def test_wals_with_different_bad_sectors_merge_without_loss(
     assert (source["loss"]["at_most"], source["loss"]["unproven"]) == (0, "")
 
 
+@pytest.mark.slow
 @pytest.mark.root
 def test_bad_sector_in_a_free_page_is_harmless(
     requorum: Requorum, on_bad_disk: Callable[..., Path], etcd_dir: Path, tmp_path: Path

@@ -49,6 +49,7 @@ def test_missing_binary_is_named(requorum: Requorum, one: Cluster, tmp_path: Pat
         assert ended.hint
 
 
+@pytest.mark.slow
 def test_only_the_same_or_next_minor_version_is_accepted(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
     """Starting 3.6 on data from 3.5 is etcd's normal upgrade path."""
     before = one.disks()

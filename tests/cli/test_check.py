@@ -51,6 +51,7 @@ def test_warning_can_be_accepted_or_fixed_by_harden(requorum: Requorum, three: C
     assert "if all disks fail: all data" in requorum("check", "--ready", *options, code=0).out
 
 
+@pytest.mark.slow
 def test_readiness_check_works_while_etcd_is_down(requorum: Requorum, three: Cluster) -> None:
     """A voter missing from the inventory is a danger that cannot be accepted. Text from hosts is escaped in HTML."""
     options, before = ("-i", three.inventory), three.disks()

@@ -34,6 +34,7 @@ def run_dir(three):
     return directory
 
 
+@pytest.mark.slow
 def test_data_needs_the_flag_and_foreign_files_stay(requorum, three, run_dir):
     (run_dir / "old/notes.txt").write_text("the operator's")
     words, before = ("cleanup", RUN, "-i", three.inventory, *three.yes), three.first.data_dir.stat().st_mtime_ns

@@ -52,6 +52,7 @@ def test_declined_confirmation_leaves_the_run_fenced_and_resumable(
     assert (one.disks(), one.configs()) == (before, configs)
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_cleanup_requires_the_cluster_name(requorum: Requorum, one: Cluster, on_terminal: Ask) -> None:
     clusters.corrupt_wal(one.first)
@@ -66,6 +67,7 @@ def test_cleanup_requires_the_cluster_name(requorum: Requorum, one: Cluster, on_
     assert one.revision() > 100
 
 
+@pytest.mark.slow
 def test_recover_asks_before_stopping_services(requorum: Requorum, one: Cluster) -> None:
     """The prompt lists the services, hosts and duration. It repeats after a typo, and defaults to no."""
     before = one.configs()
@@ -78,6 +80,7 @@ def test_recover_asks_before_stopping_services(requorum: Requorum, one: Cluster)
     assert not (requorum.state / "runs").exists()
 
 
+@pytest.mark.slow
 def test_headline_shows_the_loss_of_the_chosen_source(requorum: Requorum, one: Cluster) -> None:
     """The disks would lose nothing, but the chosen snapshot is older."""
     words = ["recover", "-i", one.inventory, "--snapshot", one.saved, "--source", f"snapshot {one.saved}"]

@@ -55,6 +55,7 @@ def _use_wal_dir(one: Cluster, wal_dir: Path) -> None:
     one.set(one.first, wal_dir=str(wal_dir))
 
 
+@pytest.mark.slow
 def test_default_layout_can_be_recovered_again_after_rollback(requorum: Requorum, one: Cluster) -> None:
     clusters.corrupt_wal(one.first)
     _recover_and_roll_back(requorum, one, [one.data], [one.root / "m1" / "data.requorum" / "RUN" / "old"])
@@ -64,6 +65,7 @@ def test_default_layout_can_be_recovered_again_after_rollback(requorum: Requorum
     assert not list(one.root.glob("**/*.requorum*"))
 
 
+@pytest.mark.slow
 def test_symlinked_data_dir_stays_a_symlink(requorum: Requorum, one: Cluster) -> None:
     clusters.corrupt_wal(one.first)
     real = one.root / "disk" / "etcd"
@@ -74,6 +76,7 @@ def test_symlinked_data_dir_stays_a_symlink(requorum: Requorum, one: Cluster) ->
     assert one.data.is_symlink()
 
 
+@pytest.mark.slow
 @pytest.mark.root
 def test_data_dir_at_a_mount_point_is_set_aside_inside_itself(requorum: Requorum, one: Cluster) -> None:
     """``lost+found`` stays in place."""
@@ -89,6 +92,7 @@ def test_data_dir_at_a_mount_point_is_set_aside_inside_itself(requorum: Requorum
     assert one.data.is_mount()
 
 
+@pytest.mark.slow
 def test_separate_wal_dir_is_set_aside_separately(requorum: Requorum, one: Cluster) -> None:
     clusters.corrupt_wal(one.first)
     wal_dir = one.root / "fast" / "wal"
@@ -110,6 +114,7 @@ def test_wal_dir_at_a_mount_point_stays_on_its_disk(requorum: Requorum, one: Clu
     assert list(wal_dir.glob("*.wal"))
 
 
+@pytest.mark.slow
 def test_wal_dir_inside_the_data_dir_shares_its_work_directory(requorum: Requorum, one: Cluster) -> None:
     clusters.corrupt_wal(one.first)
     _use_wal_dir(one, one.data / "wal")
@@ -280,6 +285,7 @@ def test_operator_files_in_the_data_dir_stay_in_place(requorum: Requorum, one: C
     assert not list(one.root.glob("**/*.requorum*"))
 
 
+@pytest.mark.slow
 def test_replacement_sets_the_whole_wal_dir_aside_and_refuses_a_symlink(requorum: Requorum, three: Cluster) -> None:
     """When etcd starts without data, it deletes the WAL dir and everything in it."""
     member = three.members[2]

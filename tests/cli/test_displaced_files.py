@@ -12,6 +12,7 @@ from .clusters import Cluster
 from .process import Requorum
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_fence_and_shutdown_keep_deleted_files_open(requorum: Requorum, one: Cluster) -> None:
     """Both commands leave etcd running, and fence works once the operator has stopped etcd."""

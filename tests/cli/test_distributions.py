@@ -120,9 +120,8 @@ def assert_restored(run_alone, cluster: Cluster, data: Path, revision: int) -> N
             gateway.call("/v3/kv/range", {"key": b64("/"), "revision": seen})
 
 
-@pytest.mark.parametrize(
-    "name", ["k3s", "k0s", "openshift", *(pytest.param(name, marks=pytest.mark.slow) for name in ("rke2", "talos"))]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["k3s", "k0s", "openshift", *(name for name in ("rke2", "talos"))])
 def test_printed_commands_restore_every_write(requorum: Requorum, three: Cluster, run_alone, name: str) -> None:
     first, other, _ = servers = lay_out(three, name)
     before = [wreck.fingerprint(server.data) for server in servers]
@@ -182,6 +181,7 @@ def test_set_aside_data_is_used_without_claiming_no_loss(requorum: Requorum, one
     assert_restored(run_alone, one, server.data, report["snapshot"]["revision"])
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_data_from_before_a_reset_is_not_dropped_silently(requorum: Requorum, one: Cluster) -> None:
     (server,) = lay_out(one, "k3s")

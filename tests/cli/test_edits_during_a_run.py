@@ -64,6 +64,7 @@ def test_a_second_failure_names_the_new_cause(one, requorum):
     assert "already in use" not in failed.err
 
 
+@pytest.mark.slow
 def test_a_member_that_runs_with_the_old_configuration_is_restarted(one, requorum):
     run = interrupt(requorum, one, "start")
     _, client = move(one, 0, "client_url")
@@ -112,6 +113,7 @@ def test_another_data_dir_is_refused_and_is_not_left_in_place(one, requorum):
     assert (edit["in_place"], Path(edit["copy"]).read_text(), one.configs()) == (False, edited, before)
 
 
+@pytest.mark.slow
 def test_rollback_names_an_edit_and_leaves_it_in_place(one, requorum):
     before = one.first.config.read_text()
     run = interrupt(requorum, one, "configure")

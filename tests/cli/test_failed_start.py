@@ -92,6 +92,7 @@ def test_member_that_serves_over_a_recreated_wal_is_not_healthy(sites):
     assert site.json("survey")["verdict"]["rule_code"] == "live-db-contradicts-wal"
 
 
+@pytest.mark.slow
 def test_rebuild_names_the_alarm_that_its_snapshot_keeps(sites, tmp_path):
     site = sites()
     site.write()

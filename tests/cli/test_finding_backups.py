@@ -79,6 +79,7 @@ def test_found_backup_is_offered_only_when_needed(requorum, one, name):
     assert survey(requorum, one)["verdict"]["sources"][0]["id"] == f"snapshot m1:{path}"
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_named_source_is_used_although_it_was_passed_over(requorum, one, tmp_path):
     oldest = fill(one, tmp_path / "shelf")[0]

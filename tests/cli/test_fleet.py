@@ -136,6 +136,7 @@ def test_default_engine_is_pointed_out_if_the_fleet_uses_jobs(requorum, fleet):
     assert not requorum("fleet", "status", "--engine", "local", code=3).err
 
 
+@pytest.mark.slow
 def test_cluster_that_is_down_exits_1_with_events_on_stderr(requorum, fleet, one):
     fleet(a=one.inventory)
     ended = requorum("fleet", "survey", "--log-json", "-o", "json", code=1, answers=True)
@@ -188,6 +189,7 @@ def test_locked_cluster_exits_8(requorum, fleet, one):
     assert states(requorum.json("fleet", "recover", *YES, code=8, answers=True)) == {"a": "locked"}
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_typing_the_fleet_name_starts_a_cluster_that_loses_nothing(requorum, fleet, one):
     words = ("fleet", "recover", "-f", fleet(a=one.inventory))

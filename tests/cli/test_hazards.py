@@ -58,6 +58,7 @@ HAZARDS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("cause", "words", "recovery", "backup", "rebuild"), HAZARDS)
 def test_each_command_reports_the_hazard(tmp_path, etcd_dir, cause, words, recovery, backup, rebuild):
     commands = COMMANDS | {("fleet", "recover", FLEET, "--dry-run"): recovery}

@@ -145,6 +145,7 @@ def test_unused_input_is_reported_with_the_reason(scene, run, tmp_path, command,
     assert note in " ".join(run(*words).err.split())
 
 
+@pytest.mark.slow
 def test_recovery_replays_a_named_wal_onto_a_named_backup(sites, tmp_path):
     site = sites()
     site.back_up()

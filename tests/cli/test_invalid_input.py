@@ -185,6 +185,7 @@ def test_invalid_journal_line_is_reported_by_number(
     assert configs == cluster.configs()
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_partial_last_journal_line_is_ignored(requorum: Requorum, one: Cluster) -> None:
     """Listing the runs must not repair the journal."""

@@ -7,6 +7,7 @@ def test_inventory_passed_as_a_data_dir_suggests_the_option(requorum, one):
     assert f"requorum survey -i {one.inventory}" in requorum.fails("usage", "survey", one.inventory, code=2).hint
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_two_hosts_with_the_same_member_are_undecided(requorum, three):
     three.start()
@@ -18,6 +19,7 @@ def test_two_hosts_with_the_same_member_are_undecided(requorum, three):
     assert {"m2", "m3"} <= set(text.split())
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_serving_member_missing_from_the_inventory_is_not_reported_as_down(requorum, three):
     three.start()

@@ -213,6 +213,7 @@ def test_neighbor_cluster_is_no_danger_and_does_not_block_resume(
     requorum("resume", requorum.run_name(), *one.yes, code=0)
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_newer_copy_of_the_member_at_another_path_is_a_danger(requorum: Requorum, one: Cluster) -> None:
     kept = one.data.with_name(f"{one.data.name}-old")
@@ -230,6 +231,7 @@ def test_newer_copy_of_the_member_at_another_path_is_a_danger(requorum: Requorum
     assert "this member" in danger
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_server_log_reveals_that_all_disks_were_reverted(requorum: Requorum, three: Cluster) -> None:
     """The disks agree with each other. Once etcd has started on them, the older log lines no longer apply."""
@@ -261,6 +263,7 @@ def test_server_log_reveals_that_all_disks_were_reverted(requorum: Requorum, thr
     assert not finding_texts(survey(requorum, "-i", three.inventory), "revision-ahead")
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_survey_reports_the_unfinished_run_that_set_the_data_aside(requorum: Requorum, one: Cluster) -> None:
     clusters.corrupt_wal(one.first)
@@ -297,6 +300,7 @@ def test_rerunning_a_killed_recovery_suggests_resume(requorum: Requorum, one: Cl
     assert ended.hint.startswith(f"hint: run `requorum resume {requorum.run_name()}` to continue")
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_cleanup_keeps_operator_files_in_the_data_dir(requorum: Requorum, one: Cluster) -> None:
     clusters.corrupt_wal(one.first)
@@ -390,6 +394,7 @@ def _is_serving(cluster: Cluster) -> bool:
         return False
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_recover_does_not_stop_etcd_that_has_the_only_copy_open(requorum: Requorum, three: Cluster) -> None:
     for member in three.members[1:]:

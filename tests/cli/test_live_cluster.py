@@ -114,6 +114,7 @@ def test_rebuild_refuses_a_live_data_dir(requorum: Requorum, live: Cluster) -> N
     _assert_serving(live)
 
 
+@pytest.mark.slow
 def test_recover_refuses_a_live_quorum(requorum: Requorum, live: Cluster) -> None:
     configs = live.configs()
     for command in (("plan",), ("recover", *live.yes), ("recover", *live.yes, "--source", "m1: bare db")):
@@ -122,6 +123,7 @@ def test_recover_refuses_a_live_quorum(requorum: Requorum, live: Cluster) -> Non
     _assert_serving(live)
 
 
+@pytest.mark.slow
 def test_recover_suggests_replacement_if_a_majority_is_serving(requorum: Requorum, three: Cluster) -> None:
     wreck.lose_disk(three.members[2])
     three.running += cluster.start(three.members[:2], three.etcd_dir)
@@ -210,6 +212,7 @@ def test_live_member_with_a_changed_port_is_not_stopped(requorum: Requorum, live
     _assert_serving(live)
 
 
+@pytest.mark.slow
 def test_authenticated_cluster_is_seen_serving_without_credentials(requorum: Requorum, live: Cluster) -> None:
     live.call("/v3/auth/user/add", name="root", password="secret")
     live.call("/v3/auth/role/add", name="root")

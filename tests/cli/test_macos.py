@@ -24,6 +24,7 @@ def test_a_db_verifies_as_on_linux(mac, requorum, disks):
     assert mac.json(*words) == requorum.json(*words)
 
 
+@pytest.mark.slow
 def test_linux_only_commands_are_refused(mac, three):
     assert "needs Linux" in mac.fails("usage", "rehearse", code=2).err
     assert "needs Linux" in mac.fails("usage", "recover", "-i", three.inventory, code=2).err

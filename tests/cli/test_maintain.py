@@ -189,6 +189,7 @@ def test_stall_is_detected_from_the_server_log(version: str, requorum: Requorum,
     wait_until(lambda: "etcd logged a stall" in findings(requorum, live).get("suspended", ""), "it is recognised")
 
 
+@pytest.mark.slow
 def test_old_backup_in_the_inventory_is_a_warning(requorum: Requorum, made: Make) -> None:
     live = with_writes(made(0))
     live.save_snapshot()

@@ -5,6 +5,8 @@ import re
 from pathlib import Path
 from random import Random
 
+import pytest
+
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import waldir
@@ -93,6 +95,7 @@ def test_wal_decides_between_two_conflicting_dbs(
     assert out.exists()
 
 
+@pytest.mark.slow
 def test_db_that_differs_from_the_majority_is_reported(requorum: Requorum, disks: Path) -> None:
     other, *_ = sorted_by_db(disks)
     damage.value_flipped(other, Random(2))

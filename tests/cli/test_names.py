@@ -14,6 +14,7 @@ def id_of(requorum, three, number):
     return f"{members[number]['log']['member_id']:x}"
 
 
+@pytest.mark.slow
 def test_an_id_names_a_host_that_is_off(requorum, three):
     third = id_of(requorum, three, 2)
     three.inventory.write_text(three.inventory.read_text() + UNREACHABLE)
@@ -23,6 +24,7 @@ def test_an_id_names_a_host_that_is_off(requorum, three):
     assert plans[0]["warning_reasons"] == plans[1]["warning_reasons"]
 
 
+@pytest.mark.slow
 def test_without_takes_every_name(requorum, three):
     three.inventory.write_text(three.inventory.read_text().replace("  m3:", "  node3:"))
     for name in ("node3", "m3", id_of(requorum, three, 2)):

@@ -60,6 +60,7 @@ def test_a_failed_tls_check_is_not_a_lost_quorum(requorum, lay_out):
         live.kill()
 
 
+@pytest.mark.slow
 def test_a_member_that_waits_for_its_first_quorum_is_down(requorum, lay_out):
     live = lay_out(3)
     live.launch(live.members[:1])

@@ -126,6 +126,7 @@ def test_custom_prefix_names_unreadable_objects_and_routine_deletions(live, requ
     assert not requorum("extract", live.data, "/a/b/secrets/shop/tls", "--deleted", code=3).out
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_copy_of_a_busy_db_is_one_commit(live, requorum, monkeypatch):
     monkeypatch.setenv("REQUORUM_STATE_DIR", str(requorum.state))
@@ -157,6 +158,7 @@ def test_copy_of_a_busy_db_is_one_commit(live, requorum, monkeypatch):
     assert live_db.generation(str(live.db)) != before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damaged", [False, True])
 def test_survey_source_ends_where_the_survey_says(one, requorum, damaged):
     if damaged:

@@ -37,6 +37,7 @@ def _run(requorum: Requorum, cwd: Path, text: str) -> str:
     return result.stdout
 
 
+@pytest.mark.slow
 def test_reference_example_plans_without_changing_anything(requorum: Requorum, three: Cluster) -> None:
     (example,) = re.findall(r"```python\n(.*?)```", REFERENCE.read_text(), re.DOTALL)
     configs = three.configs()
@@ -76,6 +77,7 @@ print(json.dumps([done.verdict, done.proof.revision, back.undone > 0, [row.state
     assert states == ["rolled back"]
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_suggested_rebuild_includes_the_surveyed_snapshot(requorum: Requorum, one: Cluster) -> None:
     """The snapshot is newer than the data dir, so the rebuild must use it."""

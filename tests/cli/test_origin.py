@@ -40,6 +40,7 @@ def test_purged_wals_show_no_origin():
     assert verdict.summary.endswith("no write lost")
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_wiped_cluster_is_qualified_everywhere(requorum, one, on_terminal):
     shutil.rmtree(one.data)
@@ -57,8 +58,9 @@ def test_wiped_cluster_is_qualified_everywhere(requorum, one, on_terminal):
     assert CREATED in requorum("runs", "-o", "json", code=0).out
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
-@pytest.mark.parametrize("bump", [0, pytest.param(5000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("bump", [0, 5000])
 def test_restore_revision_is_exact_only_if_it_is_certain(requorum, one, bump):
     _restore_by_hand(one, one.members, *([f"--bump-revision={bump}", "--mark-compacted"] if bump else []))
     claim = f"since this cluster was restored at revision {dbfile.read_facts(str(one.saved)).revision + bump}"

@@ -328,6 +328,7 @@ def test_mutated_backup_is_never_mistaken_for_a_verified_one(pack, one, tmp_path
             mutated.unlink()
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_killed_recovery_leaves_no_data_and_resumes_with_the_identity(pack, one, requorum, tmp_path):
     path, key = pack(f"zstd < s | {AGE}"), ("--identity", tmp_path / "key")

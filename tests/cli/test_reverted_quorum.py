@@ -43,6 +43,7 @@ def _verdict(requorum: Requorum, three: Cluster, *words: str) -> dict[str, Any]:
     return verdict
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forgotten", [True, False])
 def test_stopped_db_shows_whether_it_lags_or_the_quorum_was_reverted(
     requorum: Requorum, three: Cluster, forgotten: bool
@@ -128,6 +129,7 @@ def test_old_disk_with_writes_lost_in_a_restore_is_reported(requorum: Requorum, 
     assert "m3" in json.dumps([dead["summary"], dead["findings"]]), dead["summary"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("others_wiped", [True, False])
 def test_member_restored_with_the_same_token_is_compared_by_db(
     requorum: Requorum, three: Cluster, others_wiped: bool
@@ -144,6 +146,7 @@ def test_member_restored_with_the_same_token_is_compared_by_db(
     assert verdict["rule_code"] == ("disk-ahead-of-live" if others_wiped else "quorum-running"), verdict["summary"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("more", [(), ("--bump-revision=1000000", "--mark-compacted")], ids=["plain", "bumped"])
 def test_an_old_disk_is_not_ahead_of_a_restore_that_has_all_its_writes(requorum, three, more):
     """Clients' transactions have failed since, so counting WAL entries would put the restore too early."""

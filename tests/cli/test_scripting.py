@@ -49,6 +49,7 @@ def test_scripted_recovery_logs_json_and_keeps_its_record(requorum: Requorum, on
     assert "cleaned up" in json.loads(requorum("resume", run, "--log-json", code=2, answers=True).err)["message"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "code"), [("plan", 0), ("check", 1), pytest.param("recover", 0, marks=pytest.mark.etcd)]
 )

@@ -99,8 +99,9 @@ def is_busy(state):
     return False
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
-@pytest.mark.parametrize("count", [2, pytest.param(50, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [2, 50])
 @pytest.mark.parametrize("command", ["backup create", "salvage", "recover", "fleet recover"])
 def test_signals_at_random_moments(sites, tmp_path, command, count):
     site, (encrypt, key), rng = sites(), new_key(tmp_path / "key"), Random(os.environ.get("REQUORUM_SEED", command))

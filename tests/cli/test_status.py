@@ -49,6 +49,7 @@ def test_nothing_is_listed_where_no_run_has_been(requorum, three):
     assert not list(three.root.glob("**/*.requorum"))
 
 
+@pytest.mark.slow
 def test_a_manual_fence_is_listed_until_its_command_lifts_it(requorum, elsewhere, three):
     requorum("fence", "-i", three.inventory, code=0)
     listed = items(elsewhere, three)
@@ -78,6 +79,7 @@ def test_an_unreadable_lock_is_listed(requorum, one):
     assert (item["kind"], item["command"]) == ("lock", f"rm {path}")
 
 
+@pytest.mark.slow
 def test_a_lock_of_a_forgotten_run_is_lifted_by_name(requorum, three):
     data = three.data
     path = data.with_name(f"{data.name}.requorum") / "lock.json"

@@ -51,6 +51,7 @@ def _has_wal(data_dir: Path) -> bool:
     return bool(wal.cluster_id and wal.hard_state and (data_dir / "member" / "snap" / "db").exists())
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_member_that_formed_its_own_cluster_stays_fenced(requorum: Requorum, three: Cluster) -> None:
     member = clusters.most_lagging(three)
@@ -73,6 +74,7 @@ def test_member_that_formed_its_own_cluster_stays_fenced(requorum: Requorum, thr
         gateway.close()
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_disk_with_another_cluster_id_is_excluded(requorum: Requorum, three: Cluster) -> None:
     _bootstrap(three, initial_cluster_token="another")
@@ -82,6 +84,7 @@ def test_disk_with_another_cluster_id_is_excluded(requorum: Requorum, three: Clu
         assert "m3: disk excluded: its WAL belongs to another cluster" in output
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_disks_of_two_clusters_without_a_majority_are_undecided(
     requorum: Requorum, three: Cluster, tmp_path: Path
@@ -189,6 +192,7 @@ def test_db_without_a_wal_is_rebuilt(requorum: Requorum, one: Cluster) -> None:
     assert "rebuild from m1's db alone" in output
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_member_with_a_recreated_wal_is_rebuilt_with_unproven_loss(requorum: Requorum, one: Cluster) -> None:
     """etcd creates a new WAL next to the old db. No file shows how many unapplied entries the old WAL had."""

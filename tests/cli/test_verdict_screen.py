@@ -119,6 +119,7 @@ def test_ordinary_simulated_disasters_fit(size, fault):
         assert height(screen) <= ROWS, screen
 
 
+@pytest.mark.slow
 def test_random_disasters_keep_the_essentials_and_mostly_fit():
     fits = []
     for seed in range(80):

@@ -62,6 +62,7 @@ def test_a_slow_sudo_is_named_on_terminals_only(requorum, hosts, tmp_path):
     assert hosts.sudo_calls == 8, "one for each host and command"
 
 
+@pytest.mark.slow
 def test_nothing_is_drawn_over_a_prompt_and_the_wait_after_it_is_shown(requorum, hosts):
     with Terminal(argv("survey", *HOSTS, "-K"), requorum.env) as terminal:
         terminal.expect("sudo password for the hosts: $")

@@ -260,6 +260,7 @@ def scan_with(processes: int, db: Path) -> verify.DbScan:
         return verify.Walk(bolt, everything, trailer=True, processes=processes).run()
 
 
+@pytest.mark.slow
 def test_parallel_scan_matches_serial_scan(exercised: ExercisedMember, crashed: Path) -> None:
     """Only a db that is too small to split may refuse a parallel scan."""
     killed = {name: crashed / name / "data/member/snap/db" for name in MEMBERS}

@@ -136,6 +136,7 @@ def test_a_record_that_is_marked_as_a_bucket_is_damage(history: Path, tmp_path: 
     assert [found.offset for found in verify.verify_db(str(db)).damage] == [offset]
 
 
+@pytest.mark.slow
 def test_remnants_survive_random_damage(history: Path, tmp_path: Path) -> None:
     rng, original = Random(1), (history / "late" / DB).read_bytes()
     for _ in range(200):

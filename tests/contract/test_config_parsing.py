@@ -74,6 +74,7 @@ def parse_with_requorum(args, variables):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("version", "count"), SAMPLES)
 def test_config_files_are_parsed_and_edited_as_etcd_reads_them(
     tmp_path: Path, etcd_dir: Path, version: str, count: int

@@ -4,6 +4,8 @@ import random
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from requorum.etcdfiles.bolt.bbolt import Bolt
 from requorum.etcdfiles.messages import decode_key_value
 from requorum.etcdfiles.mvcc import dbfile
@@ -62,6 +64,7 @@ def test_expected_keys_are_read_in_the_first_scan(disks: Path) -> None:
     assert cache.read(db, KeyFilter({b"another"})) is not first
 
 
+@pytest.mark.slow
 def test_every_write_changes_the_fingerprint(etcd_dir: Path, tmp_path: Path) -> None:
     """This must hold even if one key is rewritten and bbolt alternates between the same pages."""
     (member,) = cluster.write_configs(tmp_path, 1, etcd_dir, "alone")

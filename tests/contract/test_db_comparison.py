@@ -99,6 +99,7 @@ def test_records_in_only_one_db_are_checked_against_the_wal(disks: Path, flipped
     assert verdict.sources[0].loss.proven_none
 
 
+@pytest.mark.slow
 def test_removed_members_db_can_be_the_base_for_a_replay(tmp_path: Path, etcd_dir: Path) -> None:
     """The last member's db is damaged, but the two removed members' dbs match the WALs."""
     members = cluster.write_configs(tmp_path, 3, etcd_dir, "removed")

@@ -160,6 +160,7 @@ def skipped_entries(data: Path, standalone: AbstractContextManager[Gateway]) -> 
 RunAlone = Callable[[Path, Path], AbstractContextManager[Gateway]]
 
 
+@pytest.mark.slow
 def test_real_etcd_skips_the_entries_reported_as_drift(disks: Path, run_alone: RunAlone, tmp_path: Path) -> None:
     """This covers the injected drift, and any that etcd caused itself, which is rare but also happens on 3.5.30."""
     injected = most_lagging_member(disks)

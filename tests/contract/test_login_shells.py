@@ -27,6 +27,7 @@ def installed() -> None:
     rootfs.install_programs(SHELLS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize("noise", ["", "echo hello; echo careful >&2;"])
 def test_special_characters_and_banners_do_not_corrupt_data(tmp_path: Path, shell: str, noise: str) -> None:

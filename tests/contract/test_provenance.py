@@ -114,6 +114,7 @@ def test_every_bit_flip_in_a_tombstone_is_detected(disks: Path) -> None:
     assert undetected_flips(data_dir, range(offset * 8, (offset + len(key + value)) * 8)) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ONE_QUICK)
 def test_wal_gap_causes_no_mismatch_and_hides_few_flipped_values(disks: Path, name: str) -> None:
     data_dir = disks / name / "data"
@@ -164,6 +165,7 @@ def test_newest_records_are_matched_using_only_recent_entries(crashed: Path, nam
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ONE_QUICK)
 def test_flipped_values_are_detected_without_the_initial_state(disks: Path, name: str) -> None:
     """The results of early conditional writes cannot be computed, but the records in the db show which succeeded."""

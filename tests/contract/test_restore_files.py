@@ -44,6 +44,7 @@ def tree(root):
     }
 
 
+@pytest.mark.slow
 def test_shell_and_python_write_the_same_bytes(snapshot, tmp_path):
     before = snapshot.read_bytes()
     for name, connect in HOSTS.items():
@@ -86,6 +87,7 @@ def test_damaged_snapshot_is_rejected(host, snapshot, tmp_path, damage, checksum
     assert message in caught.value.why
 
 
+@pytest.mark.slow
 def test_existing_files_are_not_overwritten(host, snapshot, tmp_path):
     restore_member(host, snapshot, tmp_path / "data", CLUSTER, "a")
     before = tree(tmp_path / "data")

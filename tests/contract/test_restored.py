@@ -209,6 +209,7 @@ def damaged(path: Path, pick: st.DataObject) -> bytearray:
     return raw
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(pick=st.data())
 def test_random_damage_is_detected_unless_all_items_are_intact(
@@ -276,6 +277,7 @@ def test_db_with_later_writes_extends_its_snapshot(restores: Restored, grown: Pa
         )
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(pick=st.data())
 def test_damaged_db_extends_its_snapshot_only_if_sound_and_complete(

@@ -44,6 +44,7 @@ def shell(host):
     return host._connect()
 
 
+@pytest.mark.slow
 def test_the_number_of_sudo_calls_does_not_grow_with_the_commands(hosts, host, notices, tmp_path):
     hosts.break_dns()
     for number in range(10):
@@ -142,6 +143,7 @@ def test_next_call_waits_for_a_timed_out_script(host, shell, notices, tmp_path):
         assert ended.result()
 
 
+@pytest.mark.slow
 def test_only_a_connection_that_holds_the_same_path_is_waited_for(hosts, host, notices, tmp_path):
     """The other process first simulates a command on another cluster, and then one on the same member."""
     script = (

@@ -67,6 +67,7 @@ def verdict_for(disk: Path, backup: Path) -> Verdict:
     return decide(gather.survey_dirs([disk], in_full=True, snapshots=[backup]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_unchanged_keys_match_an_earlier_db_unless_it_was_altered(
     disk_after: Callable[[Workload], Path], seed: int
@@ -127,6 +128,7 @@ def test_live_member_matches_an_earlier_db_before_and_after_compaction(tmp_path:
         assert matched.live > 2 * live_keys.PAGE_SIZE
 
 
+@pytest.mark.slow
 def test_altered_value_is_distinguished_from_an_extra_write(disk_after: Callable[[Workload], Path]) -> None:
     """A different value indicates damage. A key that the other db never had is a write that could be lost."""
     image = disk_after(lambda gateway: write_keys(gateway, Random(4), 0))
@@ -143,6 +145,7 @@ def test_altered_value_is_distinguished_from_an_extra_write(disk_after: Callable
     assert (matched.missing, matched.only_in_older, matched.same_timeline) == (1, 1, True)
 
 
+@pytest.mark.slow
 def test_newer_backup_ranks_above_a_rolled_back_disk(disk_after: Callable[[Workload], Path]) -> None:
     rng = Random(1)
     early = disk_after(lambda gateway: write_keys(gateway, rng, 400, kept=100))
@@ -159,6 +162,7 @@ def test_newer_backup_ranks_above_a_rolled_back_disk(disk_after: Callable[[Workl
     assert best.loss.at_most < ahead <= next(source for source in verdict.sources if source is not best).loss.at_most
 
 
+@pytest.mark.slow
 def test_backup_from_another_incarnation_makes_the_verdict_undecided(
     disk_after: Callable[[Workload], Path], tmp_path: Path
 ) -> None:
@@ -172,6 +176,7 @@ def test_backup_from_another_incarnation_makes_the_verdict_undecided(
     assert [source.loss.known for source in verdict.sources if source.kind == model.SNAPSHOT] == [False]
 
 
+@pytest.mark.slow
 def test_backup_without_comparable_records_has_an_unknown_loss(disk_after: Callable[[Workload], Path]) -> None:
 
     def busy(gateway: Gateway) -> None:

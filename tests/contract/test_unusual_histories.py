@@ -83,6 +83,7 @@ def alignment_kind(member: MemberEvidence) -> str:
     return member.db.footing.kind if isinstance(member.db.footing, WalAlignment) else ""
 
 
+@pytest.mark.slow
 def test_repeated_writes_do_not_hide_a_truncated_wal(standalone: Callable[[Workload], Member]) -> None:
     """The db's last writes look identical to earlier ones that are still in the WAL."""
     member = standalone(lambda gateway: write(gateway, *(f"host/{number % 250}" for number in range(700))))
@@ -114,6 +115,7 @@ def test_writes_rejected_during_an_alarm_do_not_discredit_the_db(standalone: Cal
     assert {source.revision == 41 or not source.revision_exact for source in verdict_on(member).sources} == {True}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forced", [True, False])
 def test_forced_start_of_an_only_member_leaves_the_loss_unproven(standalone, forced):
     """etcd acknowledges a write before it saves the commit index, and the flag discards the entries after that index."""
@@ -253,6 +255,7 @@ def test_slow_initial_member_is_distinguished_from_a_rejoined_one(
     assert log.born_term == first_term
 
 
+@pytest.mark.slow
 def test_identical_deletes_are_distinguished_by_earlier_revisions(standalone: Callable[[Workload], Member]) -> None:
     """The corrupt index points to an earlier delete of the key that was deleted last.
 

@@ -89,6 +89,7 @@ def test_flipped_index_bit_loses_no_writes(disks: Path) -> None:
     assert db_of(read_crashed_member(disks, "m1")).footing == db_of(before).footing
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bit", [20, 24, 47])
 def test_index_far_past_the_wal_is_corrected(disks: Path, monkeypatch: pytest.MonkeyPatch, bit: int) -> None:
     """The index suggests that every examined record is newer than the WAL, but they are still found in it."""
@@ -147,6 +148,7 @@ def test_restored_db_with_an_old_wal_is_not_started(
         assert not [source.id for source in verdict.sources if source.db == str(target) and not source.last_resort]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("index", [1 << 6, 100, 1 << 62])
 def test_index_of_a_db_without_a_wal_is_checked_against_another_wal(disks: Path, index: int) -> None:
     shutil.rmtree(disks / "m1" / "data" / "member" / "wal")
@@ -212,6 +214,7 @@ def test_index_past_a_conditional_write_is_corrected_only_if_it_succeeded(
     assert best.revision == mods[-1] + succeeds
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bit", [2, 5, 20, 50])
 def test_index_past_a_truncated_wal_is_checked_against_another_wal(disks: Path, bit: int) -> None:
     dirs = [disks / name / "data" for name in ("m1", "m2", "m3")]

@@ -47,6 +47,7 @@ def test_random_damage_on_three_members(killed: Callable[[str, str], cases.Kille
     check()
 
 
+@pytest.mark.slow
 def test_majority_identifies_member_with_flipped_value(
     killed: Callable[[str, str], cases.Killed], tmp_path: Path
 ) -> None:

@@ -70,6 +70,7 @@ def zero_entry(stage: Stage, member: str, index: int) -> None:
             damage.write_at(path, record.offset, bytes(record.end - record.offset))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["given", "in a data dir", "next to a data dir"])
 def test_bare_backup_drops_the_writes_in_the_wal(stage: Stage, place: backups.Place) -> None:
     outcome = counted(stage, held_with(stage, Backup(name="middle", place=place)), results=["middle"])

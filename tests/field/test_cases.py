@@ -17,6 +17,7 @@ from .operator import host_commands, printed_commands
 from .report import FieldReport
 
 
+@pytest.mark.slow
 def test_every_wrapper_is_drawn_with_every_kind_of_settings():
     drawn = {(layout.wrapper, layout.settings) for layout in map(draw.random_layout, range(1000))}
     assert drawn == set(itertools.product(draw.TRAITS["wrapper"], draw.TRAITS["settings"]))
@@ -30,6 +31,7 @@ def test_printed_options_replay_a_case(installers):
         assert [*select(int(given["seed"]), *options)] == [case]
 
 
+@pytest.mark.slow
 def test_half_of_the_cases_draw_a_host_fault_and_keep_their_other_traits():
     cases = [*select(0, 1000, (), (), "")]
     assert {case.fault for case in cases} == {"", *FAULTS} == {"", *causes.FAULT_CODES}

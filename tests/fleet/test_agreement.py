@@ -29,6 +29,7 @@ def fleet_of(site, tmp_path, **inventories):
     return run
 
 
+@pytest.mark.slow
 def test_no_command_passes_a_cluster_that_came_back_empty(sites, tmp_path):
     site = sites()
     site.configure(stores=[tmp_path / "store"])
@@ -43,6 +44,7 @@ def test_no_command_passes_a_cluster_that_came_back_empty(sites, tmp_path):
         assert "--source" not in row["next_command"]
 
 
+@pytest.mark.slow
 def test_next_commands_ask_for_the_key_instead_of_choosing_an_older_backup(sites, tmp_path):
     site, (encrypt, key) = sites(), new_key(tmp_path / "key")
     site.configure(stores=[tmp_path / "store"])
@@ -61,6 +63,7 @@ def test_next_commands_ask_for_the_key_instead_of_choosing_an_older_backup(sites
     assert site.served() == keys
 
 
+@pytest.mark.slow
 def test_two_rows_for_one_cluster_are_critical(sites, tmp_path):
     site, other = sites(), sites()
     copy = shutil.copy(site.cluster.inventory, tmp_path / "paris.yaml")
@@ -84,6 +87,7 @@ def test_a_fleet_backup_takes_the_options_that_its_hints_name(sites, tmp_path):
     assert row["exit_code"] == 0
 
 
+@pytest.mark.slow
 def test_a_fleet_ignores_a_named_start_check(sites, tmp_path):
     site = sites()
     fleet = fleet_of(site, tmp_path, prod=site.cluster.inventory)
@@ -111,6 +115,7 @@ def test_a_fleet_command_accepts_the_options_of_the_single_command(single):
     assert flags(*single.split()) - flags("fleet", single.split()[0]) <= SINGLE_ONLY
 
 
+@pytest.mark.slow
 def test_a_fleet_takes_a_store_a_key_and_a_snapshot_from_the_command_line(sites, tmp_path):
     site, (encrypt, key), store = sites(), new_key(tmp_path / "key"), ("--store", tmp_path / "store")
     fleet = fleet_of(site, tmp_path, prod=site.cluster.inventory)
@@ -130,6 +135,7 @@ def test_a_fleet_takes_a_store_a_key_and_a_snapshot_from_the_command_line(sites,
     assert site.served() == keys
 
 
+@pytest.mark.slow
 def test_a_serving_cluster_is_not_ok_while_its_store_is_away(sites, tmp_path):
     site = sites()
     site.configure(stores=[tmp_path / "store"])
@@ -141,6 +147,7 @@ def test_a_serving_cluster_is_not_ok_while_its_store_is_away(sites, tmp_path):
         assert (row["exit_code"] != 0, row["next"][0]["needs"]) == (True, "store"), row
 
 
+@pytest.mark.slow
 def test_no_command_starts_a_cluster_that_came_back_empty_and_stopped(sites, tmp_path):
     site, store = sites(), tmp_path / "store"
     site.configure(stores=[store])
@@ -160,6 +167,7 @@ def test_no_command_starts_a_cluster_that_came_back_empty_and_stopped(sites, tmp
         assert (row["down"], row["next"][0]["needs"]) == (True, "store"), row
 
 
+@pytest.mark.slow
 def test_an_unread_store_is_not_reported_as_having_no_backup(sites, tmp_path):
     site, store, away = sites(), tmp_path / "store", tmp_path / "unmounted"
     site.requorum.in_process = True
@@ -176,6 +184,7 @@ def test_an_unread_store_is_not_reported_as_having_no_backup(sites, tmp_path):
         assert fleet("check")[0]["overdue"] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("rebuilt", "names"), [(True, ["away"]), (True, ["away", "store"]), (False, ["away"])])
 def test_a_recovered_row_names_a_missing_store(sites, tmp_path, rebuilt, names):
     site = sites()

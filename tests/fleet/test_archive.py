@@ -26,6 +26,7 @@ def settings(tmp_path):
     return {"stores": [tmp_path / "store"], "recipients": [recipient], "archive": {"every": "1s"}}
 
 
+@pytest.mark.slow
 def test_followed_writes_survive_the_loss_of_every_disk(sites, settings, tmp_path):
     site, plain = sites(), sites("plain", start=False)
     site.configure(**settings)
@@ -65,6 +66,7 @@ def test_archivers_follow_the_inventories(sites, settings, tmp_path, request):
         assert archivers.update(()) == [idle]
 
 
+@pytest.mark.slow
 def test_two_clusters_cannot_begin_an_archive_under_one_name(sites, settings, tmp_path):
     first, second, plain = sites(), sites(), sites("plain", start=False)
     for site in (first, second):
@@ -82,6 +84,7 @@ def test_schedule_reports_an_archive_that_never_ran(sites, settings):
     assert warning_codes(site.json("backup", "schedule", "--show")) == ["not-scheduled"]
 
 
+@pytest.mark.slow
 def test_an_archive_that_never_ran_or_stalled_is_not_ok(sites, settings, tmp_path):
     site = sites()
     site.requorum.in_process = True

@@ -48,6 +48,7 @@ def test_native_inventory_keeps_its_meaning(tmp_path, enter):
     assert pod_setup.notes() == ()
 
 
+@pytest.mark.slow
 def test_ansible_inventory_keeps_its_names_and_bastion(tmp_path, enter):
     path = tmp_path / "hosts.ini"
     path.write_text(ANSIBLE)

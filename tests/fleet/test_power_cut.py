@@ -146,9 +146,10 @@ def requorum(tmp_path):
     runner.kill_all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "victims",
-    [pytest.param("", id="straight"), *(pytest.param(name, marks=pytest.mark.slow) for name in ("parent", "workers"))],
+    [pytest.param("", id="straight"), *(name for name in ("parent", "workers"))],
 )
 @pytest.mark.parametrize("count", [3, pytest.param(20, marks=[pytest.mark.slow, pytest.mark.timeout(1800)])])
 def test_fleet_loses_no_more_than_predicted(tmp_path, etcd_dir, requorum, count, victims):

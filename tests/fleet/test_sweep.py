@@ -30,6 +30,7 @@ def interrupted_check(root, age=60, **fields):
     return scope
 
 
+@pytest.mark.slow
 def test_interrupted_command_continues_once(tmp_path):
     scope = interrupted_check(tmp_path)
     report = sweep(scope, "check", timeout=0, wait=0, restart=False)
@@ -89,6 +90,7 @@ def rows(requorum, *words, code):
     return requorum.json("fleet", *words, code=code, answers=True)["clusters"]
 
 
+@pytest.mark.slow
 def test_dead_cluster_comes_first_and_other_backups_count(fleet, requorum):
     requorum("backup", "create", "-i", fleet.clusters["c1"].inventory, "--no-verify", code=0)
     fleet.clusters["c2"].kill()

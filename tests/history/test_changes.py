@@ -50,6 +50,7 @@ def purged(recording, target, last=60):
     return rewrite_wal(recording.root / "defragmented" / WAL, target / "wal", lambda index: index > last)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("db", ["middle", "defragmented"])
 def test_a_whole_wal_gives_etcds_own_records(shop, mixed, db):
     for recording in (shop, mixed):
@@ -60,6 +61,7 @@ def test_a_whole_wal_gives_etcds_own_records(shop, mixed, db):
         assert [change.record() for change in history.changes()] == stored
 
 
+@pytest.mark.slow
 def test_a_purged_wal_gives_deleted_values_and_names_the_rest(shop, tmp_path):
     history = read(shop, wal=purged(shop, tmp_path))
     (old,) = history.deletions_of(OLD)
@@ -199,6 +201,7 @@ def test_a_wal_that_begins_with_a_restore(etcd_dir, tmp_path, bump):
     assert (history.undecided, history.notes, len(history.changes())) == (0, (), len(recording.events))
 
 
+@pytest.mark.slow
 def test_denied_writes_are_found_after_authentication_is_disabled(etcd_dir, tmp_path):
     assert read(record(tmp_path, etcd_dir, 2, "kubernetes", guarded="for a while")).undecided < 10
 
@@ -254,6 +257,7 @@ def check_random_losses(recording, root, count):
         read(recording, root / "db", wal, backups=[recording.root / "early.db"] * (rng.random() < 0.3))
 
 
+@pytest.mark.slow
 def test_damage_invents_nothing(mixed, tmp_path):
     check_random_losses(mixed, tmp_path, 20)
 

@@ -57,6 +57,7 @@ def test_yaml_reads_back_exactly(version):
     assert YAML(typ="safe", pure=True).load("\n".join([f"%YAML {version}", "---", *lines, ""])) == value
 
 
+@pytest.mark.slow
 def test_diff_matches_what_etcd_served(stored, requorum, tmp_path):
     old, new = stored.values["created"], stored.values["encrypted"]
     report = requorum.json("diff", stored.snapshot, shutil.make_archive(tmp_path / "m1", "gztar", stored.compacted))

@@ -52,6 +52,7 @@ def test_values_that_are_older_than_the_wal_outlive_a_compaction(sites):
     assert site.json("status")["items"] == []
 
 
+@pytest.mark.slow
 def test_a_snapshot_of_another_timeline_does_not_count_as_kept(sites):
     site, kept = sites(start=False), []
     for timeline in ("first", "second"):

@@ -54,6 +54,7 @@ def test_every_period_is_true_despite_one_wrong_clock(sites, skews):
             assert asked - 25 <= written[clock.moment(asked).revision] <= asked
 
 
+@pytest.mark.slow
 def test_history_extract_and_restore_take_times(sites):
     site = sites()
     written, asked = run_cluster(site, (0, 0, 0), 120), times.format_time(START + 60)
@@ -69,6 +70,7 @@ def test_history_extract_and_restore_take_times(sites):
     assert plan["next"][0]["argv"][-2:] == ["--at", str(revision)]
 
 
+@pytest.mark.slow
 def test_a_time_that_a_restore_discarded_is_not_counted_in_bumped_revisions(sites):
     site = sites()
     created = {"name": "shop", "creationTimestamp": times.format_time(START - 1)}
@@ -100,6 +102,7 @@ def test_times_as_people_type_them(text, expected):
         times_and_names.parse_time("Tuesday")
 
 
+@pytest.mark.slow
 def test_backups_date_data_without_timestamps(sites, tmp_path):
     site, hour_ago = sites(), int(time.time()) - 3600
     site.configure(stores=[tmp_path / "store"])

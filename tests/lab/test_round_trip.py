@@ -40,11 +40,8 @@ def test_other_hosts(up, options):
     recover_and_roll_back(world)
 
 
-@pytest.mark.kubeadm
-def test_kubeadm(up):
-    """Objects written through the API servers survive, and Kubernetes still schedules pods at the end."""
-    world = start_kubeadm_lab(up, kubernetes.VERSION)
-    deploy(world)
+def recover_kubernetes_and_roll_back(world):
+    """Return the objects that were written through the API servers, and survived the recovery."""
     first = create_config_maps(world, "node1", "first")
     break_all_members(world)
     before, yes = world.host_states(), world.yes
@@ -57,7 +54,21 @@ def test_kubeadm(up):
     world.requorum("rollback", report["run"], "--discard-writes", 1_000_000, *yes)
     assert world.host_states() == before
     assert world.left_over() == []
+    return first
 
+
+@pytest.mark.kubeadm
+def test_kubeadm_until_the_rollback(up):
+    """This is the part of the next test that fits into CI."""
+    assert recover_kubernetes_and_roll_back(start_kubeadm_lab(up, kubernetes.VERSION))
+
+
+@pytest.mark.kubeadm
+def test_kubeadm(up):
+    """Kubernetes still schedules pods at the end."""
+    world = start_kubeadm_lab(up, kubernetes.VERSION)
+    deploy(world)
+    first = recover_kubernetes_and_roll_back(world)
     world.assert_recovered(world.recover())
     second = create_config_maps(world, "node2", "second")
     assert min(second.values()) > max(first.values())

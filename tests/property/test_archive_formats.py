@@ -56,6 +56,7 @@ def test_only_committed_entries_are_followed():
         assert [*read(raw, first, Report(reported))] == log[first - 1 : reported]
 
 
+@pytest.mark.slow
 def test_a_damaged_wal_never_yields_a_wrong_entry():
     for seed in range(2000):
         rng = Random(seed)
@@ -90,6 +91,7 @@ def test_any_change_to_an_object_is_detected():
             [*shipments.parse([raw[:at] + bytes([raw[at] ^ 1 << at % 8]) + raw[at + 1 :]])]
 
 
+@pytest.mark.slow
 def test_overlapping_shipments_merges_into_few_objects_without_a_gap(tmp_path):
     store, rng, ends = DirectoryStore("store", tmp_path), Random(0), [1, 1]
     for second in range(0, 3 * 3600, 120):

@@ -55,6 +55,7 @@ def edit_randomly(rng, path):
             assert all(meta.txid > txid for meta in bolt.metas)
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(seed=st.integers(0, 1 << 32))
 def test_edits_match_a_model(tmp_path_factory, seed):

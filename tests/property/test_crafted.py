@@ -256,6 +256,7 @@ LOOKALIKES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", LOOKALIKES)
 @pytest.mark.parametrize("last", [True, False])
 def test_value_that_imitates_wal_records_stays_within_limits(tmp_path: Path, kind: str, last: bool) -> None:

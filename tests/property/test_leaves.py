@@ -77,6 +77,7 @@ def db(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return tmp_path_factory.mktemp("leaves") / "db"
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(400))
 @given(leaves=shapes, data=st.data())
 def test_batched_read_matches_for_any_layout_and_damage(db: Path, leaves: list[Shape], data: st.DataObject) -> None:

@@ -4,6 +4,8 @@ import os
 from collections import Counter
 from random import Random
 
+import pytest
+
 from requorum.backups.archive import native
 from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.messages import Entry
@@ -61,6 +63,7 @@ def with_other_field(rng, data):
     return message(fields)
 
 
+@pytest.mark.slow
 def test_valid_and_damaged_entries_decode_alike():
     rng = Random(SEED)
     client = Client(rng)

@@ -109,6 +109,7 @@ def facts(tmp_path_factory):
     return dbfile.read_facts(str(path))
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(rng=RANDOMS)
 def test_true_history_is_accepted_despite_holes_and_compaction(facts, rng):
@@ -126,6 +127,7 @@ def create(key):
     return txn([condition("mod", EQUAL, 0, key)], [Op.put(put(key))])
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(rng=RANDOMS, conditional=st.booleans())
 def test_one_missing_write_is_noticed(facts, rng, conditional):
@@ -149,6 +151,7 @@ def test_old_deletion_does_not_hide_unmatched_transactions(facts):
     assert result.unmatched == CONCLUSIVE_MATCHES
 
 
+@pytest.mark.slow
 def test_a_true_history_is_aligned_even_if_compaction_split_its_transactions(facts):
     for seed in range(300):
         rng, history = Random(seed), History()

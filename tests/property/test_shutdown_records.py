@@ -4,6 +4,7 @@ import json
 from dataclasses import replace
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -40,6 +41,7 @@ DISKS = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(st.builds(ShutdownRecord, cluster_id=st.just(evidence.CLUSTER), disks=st.lists(DISKS, max_size=4).map(tuple)))
 def test_startup_refuses_a_disk_that_is_behind_its_shutdown_record(record: ShutdownRecord) -> None:
     """This holds even after an interrupted run."""

@@ -54,6 +54,7 @@ def judge_seed(seed, generate=generate_scenario):
         raise
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("share", range(min(SHARES, COUNT)))
 def test_no_claim_is_false(share):
     """This covers the start, every source that the operator may choose, and the claims about running members."""
@@ -61,6 +62,7 @@ def test_no_claim_is_false(share):
     assert not wrong, "\n".join([f"REQUORUM_SEED={FIRST}", *wrong[:5]])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("share", range(min(SHARES, COUNT)))
 def test_backups_are_used_and_no_claim_about_them_is_false(share):
     seeds = SEEDS[: COUNT // 4 + 1][share::SHARES]
@@ -90,6 +92,7 @@ def test_judge_detects_a_missing_or_wrong_replay(falsify, claim):
     assert any(claim in text for seed in FIXED_SEEDS for text in claims(generate_backed_up(seed)))
 
 
+@pytest.mark.slow
 def test_backups_do_not_disturb_a_plain_power_cut():
     """Only a backup with writes that a restore discarded may raise a question."""
     for seed in range(150):
@@ -99,6 +102,7 @@ def test_backups_do_not_disturb_a_plain_power_cut():
             assert (verdict.kind, verdict.basis.unproven) == (model.START_AS_IS, ""), f"seed {seed}"
 
 
+@pytest.mark.slow
 def test_every_rule_is_reached_and_the_loss_computations_agree():
     reached = Counter(judge_seed(seed)[0] for seed in (*FIXED_SEEDS, *RARE_RULE_SEEDS))
     reached.update(judge_seed(seed, generate_backed_up)[0] for seed in FIXED_SEEDS[:500])
@@ -153,6 +157,7 @@ def test_judge_detects_ignored_evidence(rule, hidden):
     assert any(caught(generate_scenario(seed)) for seed in FIXED_SEEDS if judge_seed(seed)[0] == rule)
 
 
+@pytest.mark.slow
 def test_plain_power_cut_always_starts_as_is():
     clusters = {seed: life for seed in range(300) if not (life := generate_cluster(seed, plain=True)).learner}
     assert len(clusters) > 100

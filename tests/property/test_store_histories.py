@@ -62,6 +62,7 @@ def failure_of(seed, read=latest_state):
     return ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("share", range(SHARES))
 def test_latest_has_every_shipped_write_of_the_live_timeline(share):
     assert [*filter(None, map(failure_of, SEEDS[share::SHARES]))] == []

@@ -67,6 +67,7 @@ def differences(before, after, path=""):
         yield f"{path}: {str(before)[:200]} became {str(after)[:200]}"
 
 
+@pytest.mark.slow
 def test_cases_cover_every_verdict_and_the_expected_exit_codes(original):
     cases = original["cases"].values()
     assert len({case["verdict"]["kind"] for case in cases if "verdict" in case}) == 6
@@ -77,6 +78,7 @@ def test_cases_cover_every_verdict_and_the_expected_exit_codes(original):
     assert {bool(case["weaker"]) for case in cases if "weaker" in case} == {True, False}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wording", rewrite.WORDINGS)
 def test_rewording_changes_no_decision(wording, original, clusters):
     reworded = observe_decisions(wording, clusters)

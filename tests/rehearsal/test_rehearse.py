@@ -139,6 +139,7 @@ def test_etcd_on_the_path_is_used_by_default(temp: Path) -> None:
     assert not left_running(temp)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=["ctrl-c", "sigterm"])
 @pytest.mark.parametrize("after", [0.5, 3.5], ids=["under-load", "while-recovering"])
 def test_interrupted_rehearsal_cleans_up_and_exits_with_130(

@@ -35,6 +35,7 @@ def kubernetes(tmp_path_factory, etcd_dir):
     return record_kubernetes(tmp_path_factory, etcd_dir)
 
 
+@pytest.mark.slow
 def test_plain_puts_are_replayed_onto_the_newest_backup(scene, plain):
     purge(scene.disk(plain["end"], db=False), 50)
     scene.backup(plain["early"], days_old=1)
@@ -44,6 +45,7 @@ def test_plain_puts_are_replayed_onto_the_newest_backup(scene, plain):
     assert (source.id, source.loss.at_most) == (f"{backup} + WAL", 0)
 
 
+@pytest.mark.slow
 def test_source_can_be_named_by_a_relative_path(scene, plain, monkeypatch):
     corrupt(scene.disk(plain["end"], db=False), 10)
     scene.backup(plain["late"])
@@ -96,6 +98,7 @@ def test_denied_writes_stay_denied(scene, tmp_path_factory, etcd_dir):
     assert scene.rebuilds(etcd.moments["end"]).loss.at_most == 0
 
 
+@pytest.mark.slow
 def test_members_fill_each_others_holes(scene, tmp_path_factory, etcd_dir):
     with record(tmp_path_factory, etcd_dir, members=3) as etcd:
         for name in ("backup", "end"):
@@ -110,6 +113,7 @@ def test_members_fill_each_others_holes(scene, tmp_path_factory, etcd_dir):
     assert source.loss.proven_none
 
 
+@pytest.mark.slow
 def test_gap_after_the_backup_leaves_the_bare_backup(scene, plain):
     purge(scene.disk(plain["end"], db=False), plain["early"].index + 2)
     backup = scene.backup(plain["early"])
@@ -142,6 +146,7 @@ def test_puts_without_an_overlap_are_replayed_only_on_request(scene, plain):
     assert not scene.rebuilds(plain["end"], source=f"{backup} + WAL").loss.known
 
 
+@pytest.mark.slow
 def test_transactions_without_an_overlap_confirm_the_backup(scene, kubernetes):
     purge(scene.disk(kubernetes["end"], db=False), kubernetes["after-compaction"].index + 1)
     scene.backup(kubernetes["after-compaction"])

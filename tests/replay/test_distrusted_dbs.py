@@ -56,6 +56,7 @@ def lagging_disk(scene, etcd, name):
     return data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("own_wal", [True, False])
 def test_restored_db_next_to_the_old_wal(scene, etcd, own_wal):
     first, *_ = [scene.disk(etcd.moments["end"], member.name, db=False) for member in etcd.members]
@@ -86,6 +87,7 @@ def test_backup_replaces_the_only_db_if_a_value_is_altered(scene, etcd, value, g
     assert scene.predicts(end).source.from_snapshot
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("token", [TOKEN, "other"])
 def test_member_restored_again(scene, etcd, token):
     scene.dirs.append(restore(etcd, "middle", etcd.members[0], scene.root / "m1/data", token))
@@ -191,6 +193,7 @@ def test_db_with_other_metadata_voids_the_proof_of_reverted_wals(scene, tmp_path
     assert not scene.rebuilds(etcd.moments["late"], source="m1: bare db").loss.proven_none
 
 
+@pytest.mark.slow
 def test_bootstrap_entries_of_a_wiped_member_do_not_discredit_another_db(scene, tmp_path_factory, etcd_dir):
     """The other member's WAL no longer shows the restore that explains its high revision."""
     with record(tmp_path_factory, etcd_dir, members=3) as old:

@@ -146,6 +146,7 @@ def test_set_aside_wal_that_replaced_the_members_last_entry_comes_first(scene, t
     scene.rebuilds(etcd.moments["end"], source=verdict.source.id)
 
 
+@pytest.mark.slow
 def test_removed_members_db_is_a_base_although_the_wal_has_lost_its_start(scene, tmp_path_factory, etcd_dir):
     with record(tmp_path_factory, etcd_dir, members=3) as etcd:
         etcd.stop()

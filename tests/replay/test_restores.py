@@ -37,6 +37,7 @@ def twins(request, tmp_path_factory, etcd_dir):
     return etcd.moments
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suffix", ["", "-alike"], ids=["different", "alike"])
 def test_wal_is_replayed_only_onto_the_backup_of_its_own_timeline(request, scene, twins, suffix):
     abandoned, current = twins[f"abandoned{suffix}"], twins[f"current{suffix}"]
@@ -92,6 +93,7 @@ def shelf(tmp_path_factory, etcd_dir):
     return etcd.moments
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["origin", "idle"])
 @pytest.mark.parametrize("end", ["current", "end"])
 def test_whole_wal_is_replayed_onto_the_restored_data(scene, shelf, name, end):
@@ -172,6 +174,7 @@ def test_abandoned_backup_does_not_disturb_a_plain_power_cut(scene, shelf, suffi
     assert (verdict.kind, verdict.sources[0].revision) == ("start as is", shelf["end"].revision), verdict.summary
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("write", "bump"), [("put", 0), ("update", 1_000_000_000), ("update", 7_654_321)])
 def test_wal_since_a_restore_is_the_first_source_of_a_question(scene, tmp_path_factory, etcd_dir, write, bump):
     """Nothing proves which snapshot was restored. The conditions of the updates show the bump."""
@@ -194,6 +197,7 @@ def test_wal_since_a_restore_is_the_first_source_of_a_question(scene, tmp_path_f
     assert source.revision + source.bump > etcd.moments["end"].revision + 1_000_000_000 - 1
 
 
+@pytest.mark.slow
 def test_replay_whose_bump_just_misses_a_round_number_is_offered_but_not_first(scene, tmp_path_factory, etcd_dir):
     """A later, abandoned backup would give such a bump, but so can an operator."""
     with record(tmp_path_factory, etcd_dir) as etcd:
@@ -228,6 +232,7 @@ def test_backup_from_right_after_a_restore_outranks_a_higher_revision(
     assert (verdict.source.base, verdict.kind) == (fresh, "rebuild" if days_old else "undecided")
 
 
+@pytest.mark.slow
 def test_entries_without_writes_do_not_hide_the_overlap(scene, tmp_path_factory, etcd_dir):
     """Each health probe of etcdctl adds such an entry."""
     with record(tmp_path_factory, etcd_dir) as etcd:
@@ -258,6 +263,7 @@ def test_set_aside_db_outranks_an_abandoned_backup(scene, shelf, wal, left, date
     assert verdict.sources[0].revision == shelf["end"].revision
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("bump", "gap"), [(0, True), (12345, False), (10**9, False), (10**9, True)])
 def test_wal_since_a_restore_is_not_recommended_on_a_later_backup(scene, tmp_path_factory, etcd_dir, bump, gap):
     """Another bump would fit the later backup, and a gap hides the conditions from a replay."""
@@ -298,6 +304,7 @@ def test_salvage_of_an_abandoned_backup_does_not_outrank_a_later_backup(scene, s
     assert (first.id, second.loss.unknown_code) == (current, "snapshot-superseded")
 
 
+@pytest.mark.slow
 def test_moved_wal_since_a_restore_is_the_first_source_of_a_question(scene, tmp_path_factory, etcd_dir):
     with record(tmp_path_factory, etcd_dir) as etcd:
         etcd.puts("before", 20)

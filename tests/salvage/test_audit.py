@@ -28,6 +28,7 @@ def codes(report):
     return [reason.code for reason in report.warning_reasons]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("minor", ["3.4", "3.7"])
 def test_entries_after_a_stale_index_are_not_applied_twice(tmp_path, minor):
     (db, wal), *_ = oldest_first(tmp_path, minor)
@@ -38,6 +39,7 @@ def test_entries_after_a_stale_index_are_not_applied_twice(tmp_path, minor):
     assert any("older than its tree" in damage for damage in report.damage)
 
 
+@pytest.mark.slow
 def test_member_with_a_stale_last_leaf_is_no_base_for_a_replay(tmp_path):
     (peer, _), _, (db, wal) = oldest_first(tmp_path, "3.6")
     original, out, stale = items(db), tmp_path / "out", ending_before(peer, peer, tmp_path / "peer")
@@ -84,6 +86,7 @@ def test_snapshot_that_lost_its_end_may_be_newer_than_the_base(tmp_path):
     assert str(snapshot) in report.warnings[0]
 
 
+@pytest.mark.slow
 def test_damaged_end_is_no_concern_if_it_is_older_or_its_wal_is_there(tmp_path):
     (older, wal), _, (newer, _) = oldest_first(tmp_path, "3.6")
     destroy(older, max(items(older)))

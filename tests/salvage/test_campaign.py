@@ -30,6 +30,7 @@ def salvage_without(store, role, work, original=None):
     return scene, work / "salvaged.db", combine([scene.db], [], work / "salvaged.db")
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_sample_of_api_server_dbs_passes(store, tmp_path):
     trial, report = Trial(store, comparisons=1), Salvages()
@@ -50,6 +51,7 @@ def test_surgery_repairs_a_zeroed_page(store, tmp_path, role):
     assert tools.surgery(scene, tmp_path / "surgery") > len(store.written) * 0.8
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_judge_notices_lost_authentication(tmp_path):
     store = stores.create(1, tmp_path / "store", etcds.STABLE, ["auth", "compacted", "overflow"])

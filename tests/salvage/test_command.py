@@ -40,6 +40,7 @@ def salvage(tmp_path):
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_packed_data_dir_gives_what_etcd_replays_from_the_intact_one(salvage, tmp_path, etcd_dir):
     data_dir = store.obtain("crashed", tmp_path / "cluster", etcd_dir).members[0].data_dir
@@ -65,6 +66,7 @@ def test_loss_is_listed_as_kubernetes_objects(salvage, tmp_path):
     assert db.read_bytes() == before
 
 
+@pytest.mark.slow
 def test_terminal_shows_a_progress_bar(tmp_path):
     snapshot, out = kubernetes.unpack(tmp_path / "cluster").snapshot, tmp_path / "out"
     destroy(snapshot, b"/registry/services/specs/default/kubernetes")

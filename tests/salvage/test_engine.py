@@ -267,6 +267,7 @@ def damage_at_random(case: Case, rng: Random) -> None:
         del raw[rng.randrange(hwm * PAGE // 4, hwm * PAGE) :]
 
 
+@pytest.mark.slow
 def test_random_damage_invents_nothing_and_hides_no_loss(case: Case) -> None:
     intact = bytes(case.raw)
     for seed in range(150):

@@ -63,6 +63,7 @@ def test_an_object_that_kubernetes_cannot_decode_is_unverified(sites, tmp_path):
     assert problems(salvage(sites(start=False), db, 3)[1]) == {(key.decode(), "unverified")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["page", "sector"])
 def test_a_value_in_the_wal_is_kept_although_its_version_is_unknown(sites, damage):
     site, mods = sites(start=False), {}
@@ -101,6 +102,7 @@ def test_a_value_in_the_wal_is_kept_although_its_version_is_unknown(sites, damag
     assert (new in target.read_bytes(), ("/web", expected) in problems(report)) == (True, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["salvage", "rebuild"])
 def test_the_disk_counts_as_newer_data_if_the_salvage_lost_records(sites, command):
     site = sites()
@@ -164,6 +166,7 @@ def test_an_unfinished_commit_is_one_note(commits):
         assert sum("did not finish" in note for note in report["notes"]) == 1
 
 
+@pytest.mark.slow
 def test_a_half_written_commit_is_one_warning(commits):
     site, pairs = commits
     for before, after in pairs:

@@ -59,6 +59,7 @@ def lose_page(db, key=LOST):
     return lost
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("harm", [damage.both_metas_flipped, damage.key_root_zeroed, damage.root_zeroed])
 def test_complete_salvage_needs_no_choice(scene, moments, harm):
     harm(scene.dirs[0], Random(1))
@@ -91,6 +92,7 @@ def test_replay_ends_before_a_condition_on_a_lost_key(scene, moments, from_backu
     assert {"salvage-records-lost", "salvage-entries-omitted"} <= {reason.code for reason in report.warning_reasons}
 
 
+@pytest.mark.slow
 def test_creates_that_later_entries_confirm_are_recovered(tmp_path_factory, tmp_path, etcd_dir):
     with record(tmp_path_factory, etcd_dir) as etcd:
         for name, count in (("old", 200), ("middle", 60)):
@@ -153,6 +155,7 @@ def test_packed_backup_without_meta_pages_is_salvaged(scene, moments):
     scene.rebuilds(moments["end"], source=f"{name}: salvaged db")
 
 
+@pytest.mark.slow
 def test_unreadable_db_that_is_ahead_refutes_an_unproven_loss(tmp_path_factory, tmp_path, etcd_dir, monkeypatch):
     with record(tmp_path_factory, etcd_dir, members=3) as etcd:
         for name in ("old", "end"):
@@ -259,6 +262,7 @@ def test_quick_survey_does_not_call_unread_pages_intact(scene, tmp_path):
     assert "intact" not in out
 
 
+@pytest.mark.slow
 def test_write_that_a_forced_start_discarded_is_not_taken_from_another_db(tmp_path_factory, tmp_path, etcd_dir):
     """The flag replaces the entry within its term, so only the last put of the other db is off the timeline."""
     with record(tmp_path_factory, etcd_dir, members=3) as etcd:

@@ -22,6 +22,7 @@ def store(tmp_path_factory):
     return stores.create(1, tmp_path_factory.mktemp("stale") / "store", etcds.STABLE, ["deep", "compacted", "freelist"])
 
 
+@pytest.mark.slow
 def test_an_inner_branch_in_place_of_the_top_page_hides_no_loss(store, tmp_path):
     scene = Scene(store.members[0] / stores.DB, tmp_path / "db")
     db = rawdisk.open_db(scene.original)
@@ -49,6 +50,7 @@ def test_a_root_that_points_to_an_old_leaf_is_not_trusted_without_an_older_root(
     assert not result.auth.exact
 
 
+@pytest.mark.slow
 def test_a_stale_branch_does_not_bring_back_a_record_that_another_leaf_shows_as_compacted(store, tmp_path):
     original = store.members[0] / stores.DB
     db, records = rawdisk.open_db(original), contents.buckets(original)["key"]

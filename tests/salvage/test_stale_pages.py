@@ -117,6 +117,7 @@ def test_altered_lease_is_reported(stored, tmp_path):
     assert not combine.combine([copy], [], tmp_path / "out", primary=db).result.leases.exact
 
 
+@pytest.mark.slow
 @pytest.mark.etcd
 def test_freed_pages_of_a_compacted_member_fill_an_older_backup(tmp_path):
     store = create(2, tmp_path / "store", etcds.STABLE, ["compacted", "16 KiB pages", "freelist"])
@@ -234,6 +235,7 @@ def test_snapshot_with_a_high_transaction_id_is_confirmed_only_if_the_id_survive
     assert items(out) == original
 
 
+@pytest.mark.slow
 def test_donor_is_used_again_after_another_proves_more_of_it(stored, tmp_path):
     source, out = stored.data_dir / DB, tmp_path / "out"
     original, raw = items(source), source.read_bytes()

@@ -52,6 +52,7 @@ def live(db):
     return {key: put for key, put in latest.items() if put.version}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("with_peer", [False, True])
 def test_every_write_is_recovered_or_named_and_none_is_invented(recorded, tmp_path, with_peer):
     (root, kind), out = recorded, tmp_path / "out"
@@ -74,6 +75,7 @@ def test_every_write_is_recovered_or_named_and_none_is_invented(recorded, tmp_pa
             assert len(later & found) > 0.7 * len(later)
 
 
+@pytest.mark.slow
 def test_uncertain_writes_are_applied_on_request(recorded, tmp_path, etcd_dir):
     (root, (_, guarded)), out = recorded, tmp_path / "out"
     report = salvage([damaged(root, tmp_path, 0), root / "wal"], out, apply_uncertain=True)
@@ -105,6 +107,7 @@ def random_request(rng, store, seen):
     return bytes_field(6, bytes_field(1, compare) + bytes_field(2, write))
 
 
+@pytest.mark.slow
 def test_deductions_agree_with_a_store_that_lost_nothing():
     for seed in range(1500):
         rng, whole, entries, states = Random(seed), simulate.Store(1, 0, {}, {1, 2}), [], {}

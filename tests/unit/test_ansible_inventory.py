@@ -383,6 +383,7 @@ def test_any_bytes_are_parsed_or_refused(raw: bytes) -> None:
         ansible_document.parse(raw)
 
 
+@pytest.mark.slow
 @many_examples
 @given(trees)
 def test_any_tree_is_an_inventory_or_refused(tree: object) -> None:

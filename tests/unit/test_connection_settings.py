@@ -50,6 +50,7 @@ def test_ansible_cfg_supplies_defaults_but_cannot_disable_host_key_checks(projec
     assert by_host["n2"].ssh_args == (*start, "-oTCPKeepAlive=yes")
 
 
+@pytest.mark.slow
 def test_precedence_is_inventory_then_options_then_environment_then_ansible_cfg(
     project_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -81,6 +82,7 @@ def test_bastion_is_used_unless_a_host_has_its_own_jump_host(project_dir: Path) 
     assert by_host["n3"].via is None
 
 
+@pytest.mark.slow
 def test_kubespray_events_cluster_is_noted_and_can_be_selected(project_dir: Path) -> None:
     both = HOSTS.replace("ansible_host=192.0.2.1", "ansible_host=192.0.2.1 etcd_member_name=etcd1")
     (project_dir / "hosts.ini").write_text(f"{both}[etcd:vars]\netcd_events_cluster_enabled=true\n")

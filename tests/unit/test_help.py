@@ -85,6 +85,7 @@ def test_every_topic_is_listed_and_fits_80_columns(topic: str) -> None:
     assert 60 < max(map(len, requorum("help", topic).stdout.splitlines())) <= 80
 
 
+@pytest.mark.slow
 def test_example_inventory_loads_and_a_typo_gets_a_suggestion(tmp_path: Path) -> None:
     example = textwrap.dedent(next(part for part in text("inventory").split("\n\n") if "schema:" in part))
     path = tmp_path / "requorum.yaml"

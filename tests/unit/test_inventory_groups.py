@@ -13,6 +13,7 @@ def roles(tmp_path, groups):
     return {host.name.removeprefix("in-"): host.roles[0] for host in (*inventory.hosts, *inventory.workers)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("groups", "expected"),
     [
@@ -27,6 +28,7 @@ def test_groups_give_roles(tmp_path, groups, expected):
     assert roles(tmp_path, groups) == expected
 
 
+@pytest.mark.slow
 def test_two_groups_that_may_be_two_clusters_are_refused(tmp_path):
     with pytest.raises(UsageError, match="'etcd' group"):
         roles(tmp_path, "etcd_cluster k8s_etcd")

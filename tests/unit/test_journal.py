@@ -292,6 +292,7 @@ def test_resuming_with_all_steps_done_finishes_and_leaves_no_lock(plan: Plan) ->
     assert not lock.path_of(plan.members[0]).exists()
 
 
+@pytest.mark.slow
 def test_journal_truncated_at_any_byte_is_readable_and_appendable(plan: Plan) -> None:
     created = journal.create(plan)
     steps = [step for phase in plan.phases for step in phase.steps][:6]

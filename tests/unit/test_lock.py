@@ -249,6 +249,7 @@ def test_holder_in_another_pid_namespace_keeps_its_lock(member: PlanMember, tmp_
         assert "--take-over" in caught.value.hint
 
 
+@pytest.mark.slow
 def test_exactly_one_concurrent_run_gets_the_lock(start_locker: Callable[..., LockProcess]) -> None:
     replies = [process.read_reply() for process in [start_locker(f"r{n}") for n in range(6)]]
     assert sorted(replies)[-1] == "held"

@@ -132,6 +132,7 @@ def observable_state(reader: Records, kept: int) -> tuple[object, ...]:
     return reader.last_main, checksums, reader.live, reader.gaps, last
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(400))
 @given(
     history=histories(),

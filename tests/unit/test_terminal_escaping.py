@@ -45,6 +45,7 @@ def test_json_and_yaml_are_escaped_without_changing_values(
         assert json.loads(output) == {"name": HOSTILE, "节点": "\U000e0001"}
 
 
+@pytest.mark.slow
 def test_file_names_in_errors_are_escaped(tmp_path: Path) -> None:
     """This includes the errors that click raises."""
     hostile = tmp_path / "\x1b[2Kfine\n"

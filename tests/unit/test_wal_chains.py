@@ -159,6 +159,7 @@ def test_chain_longer_than_any_request_is_trusted(tmp_path: Path) -> None:
     assert tuple(wal.unchecked) == (6,)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "unit",
     [

@@ -167,6 +167,7 @@ def assert_only_lost(wal: Log, real: RealWal, lost: Sequence[int]) -> None:
     assert wal.unreadable == tuple(lost)
 
 
+@pytest.mark.slow
 def test_undamaged_wal_is_read_completely(real: RealWal, tmp_path: Path) -> None:
     wal = read(tmp_path / "wal", real.raw)
     assert_only_lost(wal, real, [])
@@ -223,6 +224,7 @@ def test_flipped_bit_loses_only_that_entry(real: RealWal, tmp_path: Path, which:
     assert_only_lost(wal, real, [target.index])
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(pick=st.data())
 def test_any_flipped_bit_in_any_entry_loses_only_that_entry(real: RealWal, scratch: Path, pick: st.DataObject) -> None:

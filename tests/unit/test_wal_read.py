@@ -152,6 +152,7 @@ def test_damaged_entry_truncated_by_a_new_leader_is_not_lost(tmp_path: Path) -> 
     assert log.unreadable == ()
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(scaled_timeout(60))
 def test_repeatedly_overwritten_wal_is_read_quickly(tmp_path: Path) -> None:
     records = [metadata()]

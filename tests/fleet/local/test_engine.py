@@ -29,6 +29,7 @@ def in_background(engine, tasks, working=ignore):
     return Background(lambda: [*engine.run(tasks, working)], daemon=True)
 
 
+@pytest.mark.slow
 def test_hung_cluster_takes_one_slot_and_tasks_are_taken_only_when_there_is_room(hanging):
     engine, taken = hanging.engine(), []
     run = engine.run((taken.append(task) or task for task in hanging.tasks("hung", *"abcd")), ignore)
@@ -41,6 +42,7 @@ def test_hung_cluster_takes_one_slot_and_tasks_are_taken_only_when_there_is_room
     assert engine.running() == set()
 
 
+@pytest.mark.slow
 def test_timeout_is_stored(hanging):
     engine = hanging.engine()
     (result,) = engine.run(hanging.tasks("hung", timeout=0.01), ignore)
@@ -59,6 +61,7 @@ def test_timeout_ends_the_worker_and_its_ssh(hanging, frozen):
     wait_for_exit(ssh, worker)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGTERM, marks=pytest.mark.slow)])
 def test_killed_worker_costs_only_its_own_row(hanging, number):
     engine = hanging.engine(parallel=1)
@@ -102,6 +105,7 @@ def test_closing_the_results_stops_the_workers(hanging):
     assert results.load(engine.records, "survey", "hung").finished == ""
 
 
+@pytest.mark.slow
 def test_sudo_password_reaches_ssh_but_no_argv_environment_record_or_log(hanging, state, caplog):
     caplog.set_level(logging.DEBUG, CALL_LOGGER)
     answers = ["correct-horse"]

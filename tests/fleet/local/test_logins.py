@@ -85,6 +85,7 @@ def test_unusable_state_directory_does_not_prevent_logins(state):
         assert state.is_file()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("logins", "overloaded"), [(1, False), pytest.param(50, True, marks=pytest.mark.slow)])
 def test_limit_keeps_a_real_bastion_below_max_startups(tmp_path, ssh_config, logins, overloaded):
     with sshd.running("-o", "MaxStartups=2") as bastion, sshd.running() as node:
@@ -107,6 +108,7 @@ def test_limit_keeps_a_real_bastion_below_max_startups(tmp_path, ssh_config, log
         assert overloaded or (bastion.root / "log").read_text().count("Accepted publickey") == len(tasks), found
 
 
+@pytest.mark.slow
 def test_a_key_is_fetched_after_a_drop_behind_a_slow_bastion(tmp_path, ssh_config):
     """The host ``dead`` is dropped every time, which must not keep the fetches going."""
     proxy, known = tmp_path / "proxy", tmp_path / "known"

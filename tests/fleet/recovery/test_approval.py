@@ -34,6 +34,7 @@ def test_lossless_rebuild_needs_approval(make_site, one):
     assert result.next_args == ("fleet", "approve", "c1")
 
 
+@pytest.mark.slow
 def test_fence_invalidates_a_plan_and_makes_the_next_one_need_approval(make_site, one, requorum):
     site = make_site(one)
     plan = site.perform("plan").plan
@@ -43,12 +44,13 @@ def test_fence_invalidates_a_plan_and_makes_the_next_one_need_approval(make_site
     assert (result.state, result.plan.verdict) == ("needs-approval", "start as is")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "change",
     [
         damage.value_flipped,
         *(
-            pytest.param(change, marks=pytest.mark.slow)
+            change
             for change in (damage.last_wal_cut_between_records, damage.db_gone, damage.disk_gone, damage.leaf_zeroed)
         ),
     ],
@@ -64,6 +66,7 @@ def test_change_to_a_disk_that_the_plan_does_not_need_is_refused(make_site, thre
     assert (three.disks(), three.configs()) == before
 
 
+@pytest.mark.slow
 def test_repaired_disk_is_refused_too(make_site, one):
     site, intact = make_site(one), one.wal.read_bytes()
     corrupt_wal(one.first)
@@ -73,6 +76,7 @@ def test_repaired_disk_is_refused_too(make_site, one):
     assert site.perform("plan").plan.automatic
 
 
+@pytest.mark.slow
 def test_edited_plan_or_configuration_is_refused(make_site, one):
     site = make_site(one)
     plan = site.perform("plan").plan
@@ -109,6 +113,7 @@ def test_cluster_without_data_gets_no_plan(make_site, one):
     assert result.next_args == ("fleet", "recover", "c1", "--snapshot", "FILE")
 
 
+@pytest.mark.slow
 def test_two_failures_in_a_row_stop_the_rollout(make_site, copies, crashed_one):
     down = [copies(crashed_one) for _ in range(3)]
     site = make_site(*down)
@@ -193,6 +198,7 @@ def test_cluster_that_was_shut_down_stays_down(make_site, one, requorum):
     assert (result.state, result.next_args) == ("needs-approval", ("startup",))
 
 
+@pytest.mark.slow
 def test_run_that_was_rolled_back_while_its_process_was_cut_off_stays_rolled_back(make_site, one, requorum, tmp_path):
     site, originals = make_site(one), Originals(one)
     plan = site.kill_pod_at("done", "fence")

@@ -37,6 +37,7 @@ def test_choices_apply_to_exactly_one_cluster(make_site, one, requorum):
     assert "2 are selected" in requorum("fleet", "recover", "-f", path, "--without", "m1", code=2).err
 
 
+@pytest.mark.slow
 def test_chosen_plan_lasts_until_it_is_discarded_or_the_disks_change(make_site, one):
     site = make_site(one)
     chosen = site.perform("plan", choices=Choices(source="m1: db + own log"))
