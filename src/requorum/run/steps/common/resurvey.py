@@ -4,7 +4,7 @@ If the updated plan is worse than the approved one, for example because it loses
 it before any data is moved. A non-interactive run stops instead.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -135,7 +135,7 @@ def do(context: Context, _: None) -> ResurveyResult:
     )
 
 
-def _way_out(agreed: Plan, survey: Survey, verdict: Verdict, left_out: Sequence[str]) -> Hint:
+def _way_out(agreed: Plan, survey: Survey, verdict: Verdict, left_out: Collection[str]) -> Hint:
     """Return what to do if the fenced disks do not allow the agreed plan."""
     rollback = Hint("run ", suggest("rollback", agreed.run), " to lift the fences")
     resume = Hint("fix the problem and run ", suggest("resume", agreed.run).blocked())
