@@ -14,6 +14,7 @@ from typing import Literal
 from requorum.hosts.system import files
 from requorum.hosts.system.cleanup import TREES
 from requorum.messages.reasons import reasons_of
+from requorum.procedures import discarded
 from requorum.run.engine import rollback
 from requorum.run.history import data_extent, writes
 from requorum.run.history.data_extent import DataExtent, Location
@@ -130,6 +131,8 @@ def _unrecovered_data(context: Context) -> NewerData | None:
     )
     if old and (plan.loss_at_most > 0 or dropped):
         reason = "the old data may contain writes that the recovery did not preserve"
+        if plan.restore and plan.restore.discarded.at_most:
+            reason = f"the restore discarded {discarded.describe(plan.restore.discarded)}"
         return NewerData(cause="not-recovered", why=reason, locations=old)
     if old and plan.loss_at_most < 0:
         reason = "the recovery could not prove that it preserved every write in the old data"
