@@ -18,10 +18,10 @@ from requorum.run.steps.restore import build_snapshot
 from requorum.run.support.context import Context
 
 
-def confirm(plan: Plan, operator: Operator) -> None:
+def confirm(plan: Plan, operator: Operator, *notes: str) -> None:
     """State what a restore stops and discards, and ask for the cluster's name. Raises Refused without it."""
     warnings = [f"warning: {warning}" for warning in grouped_warnings(reasons_of(plan))]
-    operator.gate("\n".join([outage.announcement(plan), *warnings, "", restore.statement(plan)]), plan.cluster)
+    operator.gate("\n".join([outage.announcement(plan), *warnings, "", restore.statement(plan), *notes]), plan.cluster)
 
 
 def reconfirm(context: Context, operator: Operator) -> None:
@@ -33,7 +33,7 @@ def reconfirm(context: Context, operator: Operator) -> None:
     if plan.restore.snapshot:
         _require_same_snapshot(context, plan.restore)
     try:
-        confirm(plan, operator)
+        confirm(plan, operator, "The count is from before the interruption. Any write since then is discarded too.")
     except Refused as err:
         err.changed, err.hint = hints.describe_changes(journal), hints.hint(journal)
         raise
