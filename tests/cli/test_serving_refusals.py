@@ -3,6 +3,7 @@
 import contextlib
 import json
 import shutil
+import signal
 
 import pytest
 
@@ -11,7 +12,7 @@ from requorum.rehearsal.gateway import b64
 from requorum.run.state import lock
 
 from . import history
-from .test_restore import NEW, OLD, serving
+from .test_restore import NEW, OLD, served_after_rollback, serving
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
@@ -54,3 +55,43 @@ def test_maintain_needs_space_for_a_copy_of_the_db(requorum, serving):
     live.start()
     assert "defragmentation" in requorum.fails("no-space", "maintain", "-i", live.inventory, *live.yes).err
     assert_undisturbed(live)
+
+
+def test_restore_to_a_revision_stops_nothing_if_no_snapshot_can_be_saved(requorum, serving):
+    live = serving()
+    requorum.killed_at("done", "lock", 1, "restore", "--at", 1 + len(OLD), "-i", live.inventory, *live.yes)
+    run = requorum.run_name()
+    blocked = live.data.with_name("data.requorum") / run / "served.db.part"
+    blocked.symlink_to(live.root / "missing/file")
+    assert "cannot save a snapshot" in requorum.fails("plan-outdated", "resume", run, *live.yes).err
+    assert_undisturbed(live)
+    blocked.unlink(missing_ok=True)
+    requorum("resume", run, *live.yes, code=0)
+    assert history.served(live) == OLD
+
+
+@pytest.mark.parametrize(("source", "reason"), [("db", "the staged data is from m1"), ("WAL", "no longer confirms")])
+def test_staged_revision_is_not_used_once_its_source_is_gone(requorum, serving, source, reason):
+    live = serving()
+    if source == "WAL":
+        live.call("/v3/kv/compaction", revision=live.revision(), physical=True)
+    base = [live.saved] if source == "WAL" else []
+    requorum.killed_at("done", "restore-beside", 1, "restore", *base, "--at", 14, "-i", live.inventory, *live.yes)
+    live.kill()
+    shutil.rmtree(live.data)
+    live.start()
+    others = history.write(live, "other", 3)
+    assert reason in requorum.fails("plan-outdated", "resume", requorum.run_name(), *live.yes).err
+    requorum("rollback", requorum.run_name(), *live.yes, code=0)
+    assert served_after_rollback(live) == others
+
+
+def test_resumed_recovery_does_not_stop_a_member_that_cannot_be_queried(requorum, one):
+    requorum.killed_at("done", "lock", 1, "recover", "-i", one.inventory, *one.yes)
+    one.start()
+    keys, configs = history.write(one, "later", 3), one.configs()
+    one.running[0].send_signal(signal.SIGSTOP)
+    refused = requorum.fails("members-not-examined", "resume", requorum.run_name(), *one.yes)
+    one.running[0].send_signal(signal.SIGCONT)
+    assert "but cannot be queried" in refused.err
+    assert (history.served(one), one.configs()) == (keys, configs)

@@ -1,14 +1,18 @@
-"""No plan is made from a source that is unverified, or from a restore that is out of date."""
+"""No plan is made from a source that is unverified, unread or too new, or from a restore that is out of date."""
 
 from dataclasses import replace
 
+from requorum.evidence import source_ids
 from requorum.evidence.lineage import Lineage
-from requorum.procedures import restore
+from requorum.evidence.model import SalvagedDb, SnapshotEvidence
+from requorum.operations.support import rebuild_for
+from requorum.procedures import planning, restore
 from requorum.verdict.decide import decide
 
-from .clusters import UNKNOWN, changed, serving, stopped
-from .evidence import THREE, snapshot, survey
+from .clusters import UNKNOWN, changed, damaged, serving, stopped
+from .evidence import THREE, TOOLS, lost, snapshot, survey
 from .refusals import refuses
+from .test_recovery_gates import plan_for
 
 BACKUP = snapshot(60)
 
@@ -43,3 +47,46 @@ def test_restore_does_not_continue_with_another_snapshot():
     with refuses("plan-outdated") as caught:
         after_fence(agreed, three(stopped, replace(BACKUP, db=other)))
     assert "has changed since it was verified" in caught.value.message
+
+
+def test_restore_does_not_continue_once_the_cluster_has_reached_the_bumped_revision():
+    agreed = restore_plan(three(serving), bump=100)
+    after_fence(agreed, three(lambda number: stopped(number, agreed.least_revision - 1)))
+    with refuses("plan-outdated") as caught:
+        after_fence(agreed, three(lambda number: stopped(number, agreed.least_revision)))
+    assert f"--seen-revision {agreed.least_revision}" in caught.value.message
+
+
+def test_snapshot_of_a_newer_etcd_is_refused_even_by_name():
+    surveyed = three(damaged, changed(BACKUP, db={"cluster_version": "3.6.0"}))
+    with refuses("version-mismatch"):
+        plan_for(surveyed, source_id=source_ids.of_snapshot(BACKUP.path))
+    with refuses("version-mismatch"):
+        restore_plan(surveyed)
+
+
+def test_backup_for_a_distribution_is_not_converted_to_another_version():
+    surveyed = three(lost)
+    source = decide(surveyed).source
+    rebuild_for.require_same_version(surveyed, source, TOOLS)
+    with refuses("version-mismatch"):
+        rebuild_for.require_same_version(surveyed, source, replace(TOOLS, version="3.6.16"))
+
+
+def test_failed_salvage_is_reported_as_unread():
+    surveyed = replace(three(damaged), salvaged=(SalvagedDb(name="m1", host="host1", db=UNKNOWN),))
+    with refuses("disks-not-read"):
+        plan_for(surveyed, source_id=f"m1{source_ids.SALVAGED}")
+
+
+def test_named_backup_that_cannot_be_opened_is_reported_as_unread():
+    unopened = SnapshotEvidence(path="demo/backup", host="", db=UNKNOWN, data_origin="stored-backup")
+    with refuses("backup-not-unpacked"):
+        plan_for(three(damaged, unopened), source_id=source_ids.of_snapshot(unopened.path))
+
+
+def test_start_script_with_automatic_disaster_recovery_needs_every_peer():
+    members = plan_for(three(stopped)).members
+    planning.require_every_peer(members[0], members)
+    with refuses("hazardous-setting"):
+        planning.require_every_peer(members[0], members[:2])
