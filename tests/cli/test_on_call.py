@@ -6,6 +6,7 @@ import pytest
 
 from lab.programs import run
 from requorum.rehearsal import cluster
+from tests.fleet.recovery_site import lost_writes
 
 from . import clusters
 from .clusters import Cluster
@@ -126,3 +127,15 @@ def test_undecided_verdict_has_no_default_source(requorum: Requorum, three: Clus
     )
     assert (code, three.configs()) == (4, before)
     assert "--source 'm2: bare db'" in shown
+
+
+def test_recovery_ends_by_offering_to_replace_a_member_that_stays_fenced(requorum, three):
+    """A member with a copy of another member's disk does not rejoin automatically."""
+    clone = clusters.most_lagging(three)
+    shutil.rmtree(clone.data_dir)
+    shutil.copytree(next(member for member in three.members if member != clone).data_dir, clone.data_dir)
+    replacement = (f"Replace {clone.name} now? [y/N]", "y"), (") to continue", three.confirm)
+    code, shown = dialogue(requorum, ["recover", "-i", three.inventory], *consent(three.confirm), *replacement)
+    assert code == 3, shown
+    assert f"{clone.name} stays fenced until it is replaced: " in shown
+    assert lost_writes(three) == []

@@ -125,9 +125,8 @@ def recover(
         )
         code = render_run.report_recovery(recovery, output)
         for fenced in recovery.left_fenced if not yes else ():
-            if click.confirm(
-                "\n" + terminal_console.printable(f"Replace {fenced.member} now ({fenced.why})?"), err=True
-            ):
+            # The reason can be long, and an earlier warning has given it.
+            if click.confirm("\n" + terminal_console.printable(f"Replace {fenced.member} now?"), err=True):
                 code = render_run.report_recovery(replace.replace(access, fenced.member, operator), output) or code
     return code
 
