@@ -7,8 +7,15 @@ import pytest
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import RequorumError
 from requorum.evidence.model import Leftovers
-from requorum.procedures import effective_plan, outage
+from requorum.history.losses.model import LeasedKey, LeasedKeys
+from requorum.hosts.connection import Connections
+from requorum.messages.hint import Hint
+from requorum.procedures import effective_plan, leased_keys, outage
 from requorum.procedures.recover import make_plan
+from requorum.run.state.journal import Journal
+from requorum.run.steps.common import resurvey
+from requorum.run.steps.common.lock import require_binaries_and_image
+from requorum.run.support.context import Context
 from requorum.verdict.decide import decide
 
 from .clusters import (
@@ -26,7 +33,8 @@ from .clusters import (
     unreachable,
     warnings,
 )
-from .evidence import GONE, db, lost
+from .evidence import GONE, TOOLS, db, lost
+from .refusals import refuses
 
 TWO = (stopped(1), stopped(2))
 DAMAGED = (damaged(1), damaged(2))
@@ -90,12 +98,44 @@ def test_resurvey_keeps_the_finished_steps_and_replans_the_rest():
     assert steps(plan)[-2] == "unpin images host1 host2 host3"
 
 
-def test_member_that_becomes_startable_is_reported_if_it_has_no_binaries():
-    approved, replanned = (
-        plan_for(cluster(*TWO, disk(3, tools=GONE, deployment=SystemdDeployment()))) for disk in (damaged, stopped)
-    )
-    assert effective_plan.members_without_binaries(approved, replanned) == ("m3",)
-    assert effective_plan.members_without_binaries(replanned, replanned) == ()
+def accept(approved, replanned, surveyed):
+    return resurvey.require_acceptable(approved, replanned, decide(surveyed), yes=False, changed="", hint=Hint("undo"))
+
+
+def test_member_that_becomes_startable_stops_the_run_if_it_has_no_binaries():
+    before, after = (cluster(*TWO, disk(3, tools=GONE, deployment=SystemdDeployment())) for disk in (damaged, stopped))
+    with refuses("binaries-missing") as caught:
+        accept(plan_for(before), plan_for(after), after)
+    assert "also starts m3," in caught.value.message
+    assert accept(plan_for(after), plan_for(after), after).kind == "start as is"
+
+
+def test_run_stops_if_leased_keys_to_drop_are_found_after_the_fence():
+    surveyed = cluster(*TWO, stopped(3))
+    approved = leased_keys.with_drop(plan_for(surveyed))
+    assert accept(approved, approved, surveyed).kind == "start as is"
+    found = LeasedKeys(total=1, affected=1, keys=(LeasedKey(key="/leader", change="unknown"),))
+    with refuses("drop-needs-rebuild") as caught:
+        accept(approved, replace(approved, leased_keys=found), surveyed)
+    assert "--source" in caught.value.hint
+
+
+def test_run_stops_if_the_fenced_disks_belong_to_another_cluster():
+    surveyed = cluster(*TWO, stopped(3))
+    approved, verdict = plan_for(surveyed), decide(surveyed)
+    assert resurvey.replan(approved, surveyed, verdict).kind == "start as is"
+    with refuses("cluster-id-changed"):
+        resurvey.replan(replace(approved, cluster_id=approved.cluster_id + 1), surveyed, verdict)
+
+
+def test_supplied_binaries_must_have_the_minor_version_of_a_pod_that_hides_its_own(tmp_path):
+    plan = plan_for(cluster(*DAMAGED, damaged(3)))
+    sealed = replace(POD, socket="/run/crio/crio.sock")
+    builder = replace(plan.member(plan.source_on), deployment=sealed, bring_tools=True, role="keep")
+    context = Context(journal=Journal(directory=tmp_path, plan=plan), connections=Connections({}), ask=bool)
+    require_binaries_and_image(replace(context, local_binaries=TOOLS), builder)
+    with refuses("version-mismatch"):
+        require_binaries_and_image(replace(context, local_binaries=replace(TOOLS, version="3.6.16")), builder)
 
 
 def test_outage_estimate_grows_with_the_largest_disk_and_with_static_pods():

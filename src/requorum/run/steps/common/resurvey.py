@@ -25,7 +25,7 @@ from requorum.messages.hint import Hint
 from requorum.messages.reasons import reasons_of, with_warnings
 from requorum.messages.suggestion import suggest
 from requorum.procedures import discarded, effective_plan, key_files, leased_keys, names, obstacles, restore
-from requorum.procedures.effective_plan import ResurveyResult
+from requorum.procedures.effective_plan import Decision, ResurveyResult
 from requorum.procedures.model import Plan, Restore, stages_early, suppliers_of
 from requorum.procedures.obstacles import Obstructed
 from requorum.procedures.recover import holding_run, make_plan
@@ -97,6 +97,23 @@ def do(context: Context, _: None) -> ResurveyResult:
         ) from err
     current = lost_writes.add_to(current, survey, files, agreed)
     current = lease_check.add_to(current, survey, verdict, files, agreed)
+    return ResurveyResult(
+        verdict=verdict.kind,
+        summary=verdict.summary,
+        source=current.source,
+        least_revision=current.least_revision,
+        decision=require_acceptable(agreed, current, verdict, yes=context.yes, changed=changed, hint=hint),
+    )
+
+
+def require_acceptable(
+    agreed: Plan, current: Plan, verdict: Verdict, *, yes: bool, changed: str, hint: Hint
+) -> Decision:
+    """Return the decision to follow ``current`` in place of the ``agreed`` plan.
+
+    Raises Refused, with ``changed`` and by default with ``hint``, if the run cannot follow it. With ``yes``, nobody can
+    confirm a worse plan, so that is refused too.
+    """
     if leased_keys.cannot_drop(current) and (kept := leased_keys.kept_source(current, verdict)):
         hint = leased_keys.start_over(agreed, kept.id)
         raise Refused(leased_keys.CANNOT_DROP, code="drop-needs-rebuild", changed=changed, hint=hint)
@@ -113,7 +130,7 @@ def do(context: Context, _: None) -> ResurveyResult:
             changed=changed,
             hint=hint,
         )
-    if regressions and context.yes:
+    if regressions and yes:
         raise Refused(
             "the disks were read again in full, and the outcome would be worse than the approved plan "
             f"predicted: {'; '.join(regressions)}",
@@ -126,13 +143,7 @@ def do(context: Context, _: None) -> ResurveyResult:
                 " in a terminal, without --yes, to review and confirm the updated plan",
             ),
         )
-    return ResurveyResult(
-        verdict=verdict.kind,
-        summary=verdict.summary,
-        source=current.source,
-        least_revision=current.least_revision,
-        decision=decision,
-    )
+    return decision
 
 
 def _way_out(agreed: Plan, survey: Survey, verdict: Verdict, left_out: Collection[str]) -> Hint:
