@@ -173,6 +173,25 @@ def test_a_damaged_object_ends_the_replay_and_is_reported(start):
 
 
 @slow
+def test_an_entry_that_the_archive_cannot_supply_is_not_replaced_by_an_earlier_one(start):
+    """The restore has chosen its last entry, and the archive changes before the run reads it again."""
+    site = start()
+    site.rounds(3)
+    site.wipe()
+    site.requorum.killed_at(
+        "done", "lock", 1, "restore", "latest", "-i", site.inventory, "--identity", site.key, *site.yes()
+    )
+    resume, damaged = ("resume", site.requorum.run_name(), *site.yes()), site.objects()[-1]
+    intact = damaged.read_bytes()
+    archiving.flip(damaged)
+    assert "of the WAL archive" in site(*resume, code=(1, 4, 7)).err
+    assert not site.members[0].data_dir.exists()
+    damaged.write_bytes(intact)
+    site(*resume, code=(0, 3))
+    assert site.served() == site.keys()
+
+
+@slow
 def test_a_replaced_entry_is_never_archived(start):
     site = start(3)
     site.rounds(1)

@@ -8,6 +8,7 @@ import pytest
 from requorum.rehearsal import wreck
 
 from . import clusters, history
+from .terminal import dialogue
 
 pytestmark = pytest.mark.slow
 
@@ -73,3 +74,40 @@ def test_port_that_is_taken_after_the_fence_stops_the_run(requorum, one):
         refused = requorum.fails("start-blocked", "resume", run, *one.yes)
     assert f"requorum resume {run}" in refused.hint
     assert files_of(one) == before
+
+
+def test_rollback_does_not_guess_what_a_run_without_a_journal_changed(requorum, one):
+    run = fenced_run(requorum, one)
+    for journal in (*requorum.state.glob("runs/*/journal.jsonl"), *one.root.glob("m1/data.requorum/*/journal.jsonl")):
+        journal.write_text("")
+    before = files_of(one)
+    assert "its journal is missing" in requorum("rollback", run, *one.yes, code=2).err
+    assert files_of(one) == before
+
+
+def test_fences_of_an_unfinished_run_cannot_be_lifted_by_hand(requorum, one):
+    run, lift = fenced_run(requorum, one), ("fence", "--lift", "-i", one.inventory)
+    before = files_of(one)
+    assert f"requorum resume {run}" in requorum.fails("run-unfinished", *lift, "--run", run).hint
+    requorum(*lift, "--run", "../elsewhere", code=2)
+    assert not requorum.json(*lift, code=1)["hosts"][0]["ok"]
+    (one.root / "m1/data.requorum/lock.json").unlink()
+    assert f"fenced by run {run}" in requorum.json(*lift, code=1)["hosts"][0]["what"]
+    assert files_of(one) == before
+
+
+def test_on_call_does_not_recover_past_a_run_that_is_neither_resumed_nor_rolled_back(requorum, one):
+    fenced_run(requorum, one)
+    before = files_of(one), requorum.journal()
+    words = ["--log-json", "on-call", "-i", one.inventory]
+    code, screen = dialogue(requorum, words, ("Resume the run?", "n"), ("Roll back the run?", "n"))
+    assert (code, '"not-confirmed"' in screen) == (4, True), screen
+    assert (files_of(one), requorum.journal()) == before
+
+
+@pytest.mark.etcd
+def test_serving_cluster_is_not_fenced_without_a_terminal_or_its_name(requorum, one):
+    one.start()
+    keys, configs = history.write(one, "before", 3), one.configs()
+    assert " ".join(one.yes) in requorum.fails("cluster-live", "fence", "-i", one.inventory).hint
+    assert (history.served(one), one.configs()) == (keys, configs)

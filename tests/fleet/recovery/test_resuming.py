@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 
 import pytest
@@ -121,6 +122,18 @@ def test_cluster_that_was_fenced_during_the_interruption_stays_down(make_site, o
     plan = site.kill_pod_at("done", "unlock")
     requorum("fence", "-i", one.inventory, *one.yes, code=(0, 3))
     assert site.run(plan.digest).code == "run-unfinished"
+
+
+def test_run_that_was_removed_from_the_hosts_is_not_resumed(make_site, one, requorum):
+    """Only this machine still has the journal, whose finished steps the hosts no longer reflect."""
+    site = make_site(one)
+    plan = site.kill_pod_at("done", "fence")
+    shutil.copytree(requorum.state.with_name("pod0") / "runs", requorum.state / "runs", dirs_exist_ok=True)
+    shutil.rmtree(one.root / "m1/data.requorum" / plan.run)
+    before = one.disks(), one.configs()
+    result = site.run(plan.digest)
+    assert (result.code, "no longer exists" in result.summary) == ("plan-outdated", True), result
+    assert (one.disks(), one.configs()) == before
 
 
 def test_run_is_not_resumed_on_disks_that_lost_power_again(make_site, one):
