@@ -108,6 +108,7 @@ def test_bundle_contains_every_remote_function_and_its_imports() -> None:
     unbundled = {
         f"{module}: {called}"
         for path in package_root.rglob("*.py")
+        if ".call(" in path.read_text()
         for module, called in _remote_calls(path, package_root)
         if module not in sent
     }

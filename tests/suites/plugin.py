@@ -43,6 +43,7 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.collect()
         gc.freeze()
+        gc.set_threshold(20_000)  # as requorum's entry point does; many tests call it in this process
         gc.enable()
 
 

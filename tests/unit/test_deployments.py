@@ -79,12 +79,13 @@ def test_every_deployment_type_implements_the_info_and_spec_protocols(tmp_path: 
 
 
 def test_no_other_package_branches_on_the_deployment_kind() -> None:
-    violations = []
+    violations, words_of_kinds = [], [*TYPES, *(f'"{kind}"' for kind in kinds.KINDS)]
     for path in SOURCE.rglob("*.py"):
         package = path.relative_to(SOURCE).parts[0]
-        if package == DEPLOYMENTS_PACKAGE:
+        source = path.read_text()
+        if package == DEPLOYMENTS_PACKAGE or not any(word in source for word in words_of_kinds):
             continue
-        for node in ast.walk(ast.parse(path.read_text())):
+        for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.Compare):
                 words = {other.value for other in ast.walk(node) if isinstance(other, ast.Constant)}
                 by_name = any(isinstance(other, ast.Attribute) and other.attr == "kind" for other in ast.walk(node))

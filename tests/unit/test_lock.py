@@ -16,6 +16,7 @@ from requorum.errors import Locked, RequorumError
 from requorum.hosts.connection import LocalConnection
 from requorum.procedures.model import PlanMember
 from requorum.run.state import lock
+from tests import forked
 
 from .evidence import TOOLS, config, disk_layout
 from .evidence import sound as surveyed
@@ -52,7 +53,7 @@ class LockProcess:
     """Another process that takes the lock."""
 
     def __init__(self, directory: Path, run: str, mode: str) -> None:
-        self.child = subprocess.Popen(
+        self.child = forked.Popen(
             [sys.executable, LOCKER, directory / "member.json", run, mode, "hold"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
