@@ -19,6 +19,8 @@ def test_a_rebuild_and_check_report_a_peer_url_that_nobody_listens_on(three, req
     member, wrong = three.members[1], f"http://127.0.0.1:{cluster.free_ports(1)[0]}"
     setting = "initial-advertise-peer-urls: "
     three.replace_in_config(member, setting + member.peer_url, setting + wrong)
+    for other in three.members:  # otherwise the rebuild would keep the URL that works
+        three.replace_in_config(other, f"{member.name}={member.peer_url}", f"{member.name}={wrong}")
     source = ("--snapshot", three.saved, "--source", f"snapshot {three.saved}")
     report = requorum.json("recover", "-i", three.inventory, *source, *three.yes, code=3)
     (warning,) = [reason for reason in report["warning_reasons"] if reason["code"] == "peer-unreachable"]
