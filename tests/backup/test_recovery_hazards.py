@@ -79,8 +79,8 @@ def test_a_second_disaster_uses_the_new_timeline_despite_a_wrong_clock(sites):
     manifest.write_text(json.dumps(json.loads(manifest.read_text()) | dated))
     site.wipe()
     assert site.json("restore", "latest", "--dry-run")["source"]["db"] == newest
-    site.fails("undecided", "plan")
-    site.json("recover", "--source", f"snapshot {newest}", "--yes", "--confirm", "prod-00000000")
+    # The restore recorded that it abandoned the other backup, so no choice is left to the operator.
+    assert site.json("recover", "--yes", "--confirm", "prod-00000000")["source"] == f"snapshot {newest}"
     assert site.served() == keys
 
 
