@@ -1,5 +1,7 @@
 """Pressing Enter at a question about a risk ends the command, and changes nothing."""
 
+import shutil
+
 import pytest
 import yaml
 
@@ -34,3 +36,10 @@ def test_unlisted_voter_is_not_assumed_to_be_powered_off(requorum, three):
     three.inventory.write_text(yaml.safe_dump(inventory))
     screen = assert_declined(requorum, three, ["on-call", "-i", three.inventory], "will stay off?")
     assert "is not listed" in screen
+
+
+def test_on_call_rebuilds_nothing_without_a_disk_or_a_backup(requorum, one):
+    shutil.rmtree(one.data)
+    code, screen = dialogue(requorum, ["on-call", "-i", one.inventory], ("newest backup", ""))
+    assert (code, "--snapshot FILE" in screen) == (6, True), screen
+    assert (one.data.exists(), requorum.journal()) == (False, "")

@@ -1,5 +1,6 @@
 """Commands on an interrupted or rolled-back run refuse to endanger its data."""
 
+import json
 import socket
 from urllib.parse import urlsplit
 
@@ -111,3 +112,11 @@ def test_serving_cluster_is_not_fenced_without_a_terminal_or_its_name(requorum, 
     keys, configs = history.write(one, "before", 3), one.configs()
     assert " ".join(one.yes) in requorum.fails("cluster-live", "fence", "-i", one.inventory).hint
     assert (history.served(one), one.configs()) == (keys, configs)
+
+
+def test_rollback_leaves_a_member_that_another_run_has_locked(requorum, one):
+    run, path = fenced_run(requorum, one), one.root / "m1/data.requorum/lock.json"
+    path.write_text(json.dumps({**json.loads(path.read_text()), "run": "20990101-000000-0000"}))
+    before = files_of(one), path.read_text()
+    requorum.fails("locked", "rollback", run, "--take-over", *one.yes, code=8)
+    assert (files_of(one), path.read_text()) == before

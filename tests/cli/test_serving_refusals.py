@@ -11,7 +11,8 @@ from requorum.hosts.connection import LocalConnection
 from requorum.rehearsal.gateway import b64
 from requorum.run.state import lock
 
-from . import history
+from . import clusters, history
+from .process import wait_until
 from .test_restore import NEW, OLD, served_after_rollback, serving
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
@@ -32,6 +33,7 @@ def test_shutdown_and_harden_respect_locks_and_dangerous_settings(requorum, serv
     with contextlib.closing(LocalConnection()) as other:
         other.hold(str(work / lock.BUSY_FILE))
         assert "another requorum command" in requorum.fails("locked", "shutdown", *options, code=8).err
+        assert "another command is in progress" in requorum.fails("locked", "maintain", *options, code=8).err
 
     (work / "lock.json").write_text(json.dumps({"run": "r0", "holder": "ann@elsewhere", "pid": 7}))
     assert "locked by run r0" in requorum.fails("locked", "harden", *options, code=8).err
@@ -68,6 +70,26 @@ def test_restore_to_a_revision_stops_nothing_if_no_snapshot_can_be_saved(requoru
     blocked.unlink(missing_ok=True)
     requorum("resume", run, *live.yes, code=0)
     assert history.served(live) == OLD
+
+
+def test_resumed_restore_stops_nothing_if_its_snapshot_has_changed(requorum, serving):
+    live = serving()
+    requorum.killed_at("done", "lock", 1, "restore", live.saved, "-i", live.inventory, *live.yes)
+    live.save_snapshot()
+    assert "since it was verified" in requorum.fails("plan-outdated", "resume", requorum.run_name(), *live.yes).err
+    assert_undisturbed(live)
+
+
+def test_restore_uses_neither_a_running_members_db_nor_a_changed_snapshot(requorum, serving):
+    live = serving()
+    options = "-i", live.inventory, *live.yes
+    wait_until(lambda: clusters.db_revision(live.first) == live.revision(), "the db is saved")
+    assert "is running on" in requorum.fails("member-running", "restore", live.db, *options).err
+    child = requorum.stopped_at("done", "lock", 1, "restore", live.saved, *options)
+    live.save_snapshot()
+    child.send_signal(signal.SIGCONT)
+    assert "since it was verified" in requorum.end(child, code=4).err
+    assert_undisturbed(live)
 
 
 @pytest.mark.parametrize(("source", "reason"), [("db", "the staged data is from m1"), ("WAL", "no longer confirms")])
