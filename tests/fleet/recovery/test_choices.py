@@ -68,7 +68,7 @@ def test_chosen_plan_outlasts_an_outage_of_its_backup(make_site, one, tmp_path):
 def test_cluster_with_a_dead_host_is_recovered_after_approval(make_site, three, outage):
     site = make_site(three)
     refused = site.perform("plan")
-    assert "with --powered-off m3: start as is, no write lost" in refused.summary
+    assert "with --powered-off m3: start as is, no write lost" in refused.hint
     assert "--powered-off" not in refused.next_args
     plan = site.perform("plan", choices=OFF).plan
     assert [(result.state, result.plan) for result in site.recover()] == [("needs-approval", plan)]
