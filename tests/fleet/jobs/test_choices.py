@@ -14,7 +14,7 @@ __all__ = ["real"]
 def test_later_jobs_keep_a_chosen_plan_until_it_is_discarded(kube, real):
     real.cut_power()
     saved = []
-    for number, choices in enumerate([Choices(source="m1: db + own log"), None, NO_CHOICES]):
+    for number, choices in enumerate([Choices(source="m1: bare db"), None, NO_CHOICES]):
         task = replace(kube.task("plan", batch=f"b{number}"), choices=choices)
         running = kube.start([task])
         kube.execute(task, 0, cluster=real.clusters["c1"])
