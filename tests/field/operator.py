@@ -84,7 +84,7 @@ class Operator:
         words = (*words, *self.hosts, "-o", "json")
         login = {"ETCDCTL_USER": f"root:{PASSWORD}"} if self.site.layout.auth else {}
         ended = subprocess.run(
-            self._argv(words),
+            self.argv(words),
             env=self.env | login,
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -99,7 +99,7 @@ class Operator:
     def type(self, *words: str, watch=lambda: None) -> Result:
         """Run a command on a terminal and answer its prompts. ``watch`` is called several times a second."""
         deadline, answered = time.monotonic() + scaled_timeout(COMMAND_SECONDS), 0
-        with Terminal(self._argv(words), self.env, term="dumb", columns=200) as terminal:
+        with Terminal(self.argv(words), self.env, term="dumb", columns=200) as terminal:
             while terminal.child.poll() is None and time.monotonic() < deadline:
                 watch()
                 if not terminal.read(0.2) and (reply := answer(terminal.raw[answered:])) is not None:
@@ -148,7 +148,7 @@ class Operator:
         with (self.home / "transcript.txt").open("a") as file:
             file.write(f"\n{text}")
 
-    def _argv(self, words):
+    def argv(self, words):
         return network.enter(self.site.lab.name, ["env", "-C", self.home, sys.executable, "-m", "requorum", *words])
 
     def _record(self, words, output):

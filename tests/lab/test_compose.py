@@ -4,6 +4,7 @@ import functools
 import json
 import re
 import shutil
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -13,6 +14,7 @@ import pytest
 from lab import network, ups, workloads
 from requorum.hosts.workload_target import DEFAULT_IMAGE
 from requorum.rehearsal.wreck import fingerprint
+from tests.cli.process import halting_argv
 from tests.cli.terminal import run_scripted
 
 from .workloads import Site, tear_db, workload_lab
@@ -433,3 +435,18 @@ def test_an_engine_on_this_machine(compose):
     name = json.loads(requorum("survey -o json"))["verdict"]["cluster"]
     requorum(f"recover --yes --confirm {name}")
     site.assert_nothing_lost()
+
+
+def test_container_that_an_orchestrator_took_during_a_run_is_not_fenced(compose):
+    site = compose({"etcd": MILVUS})
+    kill_and_tear(site, data_dir(site, MILVUS))
+    yes = site.yes
+    recover = halting_argv("KILL", "done", "lock", 1, "recover", *site.selection, *yes)
+    assert subprocess.run(network.enter(site.lab.name, recover), env=site.env, check=False).returncode < 0
+    managed = {"services": {"etcd": {**MILVUS, "labels": {"io.kubernetes.pod.uid": "1"}}}}
+    (site.hosts[0].root / FILE[1:]).write_text(json.dumps(managed))
+    site.lab.ssh("node1", f"{COMPOSE} up --no-start", timeout=120)
+    before = fingerprint(data_dir(site, MILVUS) / "member")
+    assert "an orchestrator manages" in site.fails("takeover-blocked", "resume", site.run_name(), *yes).err
+    assert fingerprint(data_dir(site, MILVUS) / "member") == before
+    assert not (data_dir(site, MILVUS) / "proxy").exists()

@@ -6,6 +6,7 @@ import pytest
 
 from lab.programs import LabError
 from tests.cli.process import wait_until
+from tests.cli.terminal import run_scripted
 from tests.field.operator import SUCCESS, printed_commands
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(600), pytest.mark.slow]
@@ -31,6 +32,11 @@ def test_the_printed_way_recovers_the_remaining_member(installed, command):
     wait_until(lambda: remove(site, third_id), "the third member is removed")
     site.lab.ssh("node2", RESET.format(site.layout.real_data_dir))
 
+    if command == "on-call":
+        code, screen = run_scripted(
+            operator.argv([command, "--hosts", "node1,node2"]), operator.env, [("do without it?", "n")]
+        )
+        assert (code, "nothing was changed" in screen) == (4, True), screen
     result = operator.type(command, "--hosts", "node1,node2")
     if command == "recover":
         assert result.code == 4, result
