@@ -71,7 +71,7 @@ def assert_passed(result: dict[str, Any], scenario: Scenario) -> None:
     assert result.keys() >= FIELDS
     assert result["passed"] is True, result["why"]
     assert result["acknowledged"] >= 2000
-    if scenario.snapshot or scenario.backup or scenario.loss_unprovable:
+    if scenario.snapshot or scenario.backup or scenario.archive or scenario.loss_unprovable:
         assert result["predicted_lost_max"] is None
         assert result["predicted_why"]
     else:
