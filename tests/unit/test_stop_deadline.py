@@ -95,3 +95,24 @@ def test_scan_does_not_start_a_program_for_each_unrelated_file(host, data_dir, t
     with process_holding(host, tmp_path / "unrelated", count=100):
         assert host.shell.call(processes.find_holders, [data_dir]) == ()
     assert 0 < len(calls.read_text()) < 100
+
+
+def test_a_process_is_no_holder_of_an_inode_that_leaves_the_data_dir_during_the_scan(tmp_path, monkeypatch):
+    """A rename stands in for a deleted file whose inode is reused, which cannot be forced."""
+    data, list_directory = tmp_path / "data", os.listdir
+    data.mkdir()
+    spare = data / "0.tmp"
+
+    def move_away(path):
+        if path == "/proc" and spare.exists():
+            spare.rename(tmp_path / "unrelated")
+        return list_directory(path)
+
+    with (
+        spare.open("w") as lost,
+        (data / "db").open("w") as kept,
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=lost),
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=kept) as writer,
+    ):
+        monkeypatch.setattr(os, "listdir", move_away)
+        assert [holder.pid for holder in processes.find_holders([data])] == [writer.pid]

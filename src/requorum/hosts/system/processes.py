@@ -55,13 +55,12 @@ def find_holders(directories: list[Path]) -> tuple[Holder, ...]:
         writers = find_writers_with_lsof([path for path in _walk_files(directories) if os.path.exists(path)])
         return tuple(Holder(pid=pid, command=name, locks=False, ports=()) for pid, name in sorted(writers.items()))
     inodes = list_inodes(directories)
-    locking = _locking_pids(inodes)
-    pids: dict[int, bool] = dict.fromkeys(locking, True)
-    for name in os.listdir("/proc"):
-        if not name.isdigit() or int(name) in (os.getpid(), *pids):
-            continue
-        if _is_writing(name, inodes) or _was_started_on(int(name), directories):
-            pids[int(name)] = False
+    pids = _scan_processes(directories, inodes)
+    # A stopping etcd deletes its spare WAL file, and the file system can give that inode to any new file during the
+    # scan. The process that has the new file open must not be taken for a holder, because holders get stopped.
+    while pids and (gone := inodes - list_inodes(directories)):
+        inodes -= gone
+        pids = _scan_processes(directories, inodes)
     for pid in helper.find_started(directories):
         pids.setdefault(pid, False)
     if not pids and helper.is_wal_locked(_walk_files(directories)):
@@ -70,6 +69,17 @@ def find_holders(directories: list[Path]) -> tuple[Holder, ...]:
         Holder(pid=pid, command=read_command_line(pid), locks=locks, ports=_listening_ports(pid))
         for pid, locks in sorted(pids.items())
     )
+
+
+def _scan_processes(directories: list[Path], inodes: set[tuple[int, int]]) -> dict[int, bool]:
+    """Return the pid of each other process that uses the inodes or the directories, and whether it holds a lock."""
+    pids: dict[int, bool] = dict.fromkeys(_locking_pids(inodes), True)
+    for name in os.listdir("/proc"):
+        if not name.isdigit() or int(name) in (os.getpid(), *pids):
+            continue
+        if _is_writing(name, inodes) or _was_started_on(int(name), directories):
+            pids[int(name)] = False
+    return pids
 
 
 def _was_started_on(pid: int, directories: list[Path]) -> bool:
