@@ -97,4 +97,5 @@ def test_every_cluster_is_recovered_from_its_own_backup(sites):
     events.wipe()
     yes = "--yes", "--confirm", "prod-00000000,prod-events-00000000"
     site.requorum("recover", "--cluster=all", *site.hosts, *yes, code=3)
+    site.fails("nothing-to-recover", "recover", "--cluster=all", *yes)
     assert (site.served(), events.served()) == (site.keys, events.keys)

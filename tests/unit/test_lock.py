@@ -215,6 +215,16 @@ def test_lock_is_stale_only_if_its_holder_is_known_to_be_dead(
             lock.acquire(LOCAL, member, "r1", 1)
 
 
+def test_another_run_on_this_machine_is_active_until_its_process_ends(member, start_locker):
+    holder = start_locker("r1")
+    assert holder.read_reply() == "held"
+    with pytest.raises(Locked):
+        lock.require_no_active_run(LOCAL, member, "r2")
+    holder.child.kill()
+    holder.child.wait(EXIT_TIMEOUT)
+    lock.require_no_active_run(LOCAL, member, "r2")
+
+
 def test_a_lock_of_the_first_release_is_free_once_its_process_has_ended(member, start_locker):
     holder = start_locker()
     assert holder.read_reply() == "held"

@@ -109,6 +109,15 @@ def test_run_of_another_operator_is_left_alone(make_site, one, requorum):
     assert (result.state, result.plan, result.next_args) == ("unfinished", None, ("resume", requorum.run_name()))
 
 
+def test_hosts_of_an_active_run_are_not_claimed(make_site, one, requorum):
+    site = make_site(one)
+    plan = site.perform("plan").plan
+    other = requorum.stopped_at("done", "lock", 1, "recover", "-i", one.inventory, *one.yes)
+    assert site.run(plan.digest).state == "locked"
+    other.send_signal(signal.SIGCONT)
+    requorum.end(other, code=0)
+
+
 def test_interrupted_rollback_is_not_resumed(make_site, one, requorum):
     site = make_site(one)
     plan = site.kill_pod_at("done", "fence")
