@@ -79,7 +79,7 @@ def test_every_deployment_type_implements_the_info_and_spec_protocols(tmp_path: 
 
 
 def test_no_other_package_branches_on_the_deployment_kind() -> None:
-    violations, words_of_kinds = [], [*TYPES, *(f'"{kind}"' for kind in kinds.KINDS)]
+    violations, words_of_kinds = [], [*TYPES, *(f"{quote}{kind}{quote}" for kind in kinds.KINDS for quote in "'\"")]
     for path in SOURCE.rglob("*.py"):
         package = path.relative_to(SOURCE).parts[0]
         source = path.read_text()
