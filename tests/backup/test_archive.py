@@ -184,7 +184,7 @@ def test_an_entry_that_the_archive_cannot_supply_is_not_replaced_by_an_earlier_o
     resume, damaged = ("resume", site.requorum.run_name(), *site.yes()), site.objects()[-1]
     intact = damaged.read_bytes()
     archiving.flip(damaged)
-    assert "of the WAL archive" in site(*resume, code=(1, 4, 7)).err
+    assert "of the WAL archive" in site(*resume, code=4).err
     assert not site.members[0].data_dir.exists()
     damaged.write_bytes(intact)
     site(*resume, code=(0, 3))

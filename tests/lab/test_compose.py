@@ -442,7 +442,8 @@ def test_container_that_an_orchestrator_took_during_a_run_is_not_fenced(compose)
     kill_and_tear(site, data_dir(site, MILVUS))
     yes = site.yes
     recover = halting_argv("KILL", "done", "lock", 1, "recover", *site.selection, *yes)
-    assert subprocess.run(network.enter(site.lab.name, recover), env=site.env, check=False).returncode < 0
+    killed = subprocess.run(network.enter(site.lab.name, recover), env=site.env, check=False, timeout=600)
+    assert killed.returncode < 0
     managed = {"services": {"etcd": {**MILVUS, "labels": {"io.kubernetes.pod.uid": "1"}}}}
     (site.hosts[0].root / FILE[1:]).write_text(json.dumps(managed))
     site.lab.ssh("node1", f"{COMPOSE} up --no-start", timeout=120)
