@@ -97,8 +97,8 @@ def test_scan_does_not_start_a_program_for_each_unrelated_file(host, data_dir, t
     assert 0 < len(calls.read_text()) < 100
 
 
-def test_a_process_is_no_holder_of_an_inode_that_leaves_the_data_dir_during_the_scan(tmp_path, monkeypatch):
-    """A rename stands in for a deleted file whose inode is reused, which cannot be forced."""
+def test_inode_that_leaves_the_data_dir_during_the_scan_is_ignored(tmp_path, monkeypatch):
+    """A test cannot force the reuse of an inode, so it renames the file. ``os.listdir`` is wrapped only to time that."""
     data, list_directory = tmp_path / "data", os.listdir
     data.mkdir()
     spare = data / "0.tmp"
