@@ -88,6 +88,8 @@ def align_with_wal(facts: DbFacts, wal: Log) -> Optional[WalAlignment]:
         wal.last[1], wal.entries, _initial_snapshot_index(wal), begins_empty, partial(waldir.entries_of, wal), around
     )
     aligned = _align(facts, entries)
+    if not wal.runs or wal.runs[-1].last <= facts.consistent_index:
+        return aligned  # no later entry exists that could have written the db's records
     # An index that is too low goes unrefuted if all writes before it are conditional.
     unconfirmed = aligned is None and _is_comparable(facts) and facts.consistent_index < entries.last
     if unconfirmed or (aligned is not None and aligned.kind == START):
