@@ -13,7 +13,7 @@ import msgspec
 from requorum.fleet import results
 from requorum.fleet.definition import fleet_file
 from requorum.fleet.engine import Task
-from requorum.fleet.local.records import DirectoryRecords
+from requorum.fleet.local.records import DirectoryRecords, claim
 from requorum.fleet.tasks.perform import perform
 from requorum.operations.hosts import HostSelection
 from requorum.reports.fleet import Approval
@@ -25,5 +25,6 @@ if __name__ == "__main__":
         halt_at(signal.Signals[f"SIG{halt[0]}"], halt[1], halt[2], 1)
     approval = Approval(digest=digest, by="approver", at=results.now())
     task = Task(operation="recover", cluster=fleet_file.load(Path(fleet)).clusters[0], batch="job", approval=approval)
+    claim(Path(records), task)  # as a local worker does, so that other commands see the task
     result = perform(task, DirectoryRecords(Path(records)), HostSelection(), partial(print, file=sys.stderr), bool)
     sys.stdout.buffer.write(msgspec.json.encode(result))

@@ -1,5 +1,6 @@
 """Recoveries start in order, stop when asked, and are reported truthfully when a command is repeated."""
 
+import os
 import signal
 from dataclasses import replace
 
@@ -14,6 +15,7 @@ from requorum.rehearsal.cluster import kill_processes_under
 from tests.cli.clusters import corrupt_wal, truncate_wal_before_db
 from tests.fleet import clusters
 from tests.fleet.recovery_site import lost_writes
+from tests.limits import scaled_timeout
 
 pytestmark = pytest.mark.slow
 
@@ -60,17 +62,39 @@ def test_ctrl_c_before_a_task_begins_leaves_its_cluster_not_started(make_site, p
     assert [result.state for result in site.recover()] == ["not-started", "not-started"]
 
 
-def test_clusters_that_share_a_host_take_turns(make_site, pair):
-    site, pending = make_site(*pair, parallel=None), []
+def plan_on_one_host(site):
+    """Plan every cluster's recovery, and record that the plans share a host."""
+    candidates = []
     site.recover(dry_run=True)
     for cluster in site.scope.clusters:
         proposal = replace(plans.load(site.records, cluster.name).proposal, resources=("/node1:22", cluster.name))
-        pending.append(Candidate(cluster, plans.store(site.records, cluster.name, proposal)))
-    rollout = Rollout(scope=site.scope, pending=pending, wait=0)
+        candidates.append(Candidate(cluster, plans.store(site.records, cluster.name, proposal)))
+    return candidates
+
+
+def roll_out(site, *candidates):
+    rollout = Rollout(scope=site.scope, pending=[*candidates], wait=0)
     rollout.run()
-    first, second = rollout.outcomes
+    return rollout.outcomes
+
+
+def test_clusters_that_share_a_host_take_turns(make_site, pair):
+    site = make_site(*pair, parallel=None)
+    first, second = roll_out(site, *plan_on_one_host(site))
     assert (first.cluster, first.state, second.state) == ("c1", "recovered", "recovered")
     assert first.finished <= second.started
+
+
+def test_cluster_is_refused_while_another_command_recovers_its_hosts(make_site, pair):
+    site = make_site(*pair)
+    first, second = plan_on_one_host(site)
+    other = site.pod(first.saved.digest, "STOP", "done", "lock")
+    os.waitpid(other.pid, os.WUNTRACED)
+    (refused,) = roll_out(site, second)
+    assert (refused.state, refused.summary) == ("locked", "c1 is being recovered on the same hosts")
+    other.send_signal(signal.SIGCONT)
+    other.communicate(timeout=scaled_timeout(120))
+    assert [result.state for result in roll_out(site, second)] == ["recovered"]
 
 
 def test_default_parallelism_keeps_the_priorities_and_stops_after_two_failures(make_site, copies, crashed_one):
