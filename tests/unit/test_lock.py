@@ -1,5 +1,6 @@
 """The lock allows one run at a time on each member. The tests compete for it with real processes."""
 
+import fcntl
 import json
 import os
 import subprocess
@@ -223,6 +224,15 @@ def test_another_run_on_this_machine_is_active_until_its_process_ends(member, st
     holder.child.kill()
     holder.child.wait(EXIT_TIMEOUT)
     lock.require_no_active_run(LOCAL, member, "r2")
+
+
+def test_a_shutdown_does_not_lock_a_host_that_another_command_has_claimed(member, start_locker):
+    Path(member.place.work).mkdir()
+    with lock.path_of(member).with_name(lock.BUSY_FILE).open("w") as busy:
+        fcntl.flock(busy, fcntl.LOCK_EX)
+        assert start_locker("r1-off").read_reply().startswith("Locked: another requorum command is running on m1")
+        assert not lock.path_of(member).exists()
+    assert start_locker("r1-off").read_reply() == "held"
 
 
 def test_a_lock_of_the_first_release_is_free_once_its_process_has_ended(member, start_locker):
