@@ -449,5 +449,6 @@ def test_container_that_an_orchestrator_took_during_a_run_is_not_fenced(compose)
     site.lab.ssh("node1", f"{COMPOSE} up --no-start", timeout=120)
     before = fingerprint(data_dir(site, MILVUS) / "member")
     assert "an orchestrator manages" in site.fails("takeover-blocked", "resume", site.run_name(), *yes).err
+    assert "an orchestrator manages" in site.fails("takeover-blocked", "fence", *yes).err
     assert fingerprint(data_dir(site, MILVUS) / "member") == before
     assert not (data_dir(site, MILVUS) / "proxy").exists()
