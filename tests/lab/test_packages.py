@@ -134,11 +134,19 @@ def test_image_runs_in_podman_and_recovers_the_lab(up: Callable[..., World], tmp
     assert_recovers(System(tmp_path / "root", [world.lab.directory]), world, "requorum")
 
 
-def test_wheel_declares_all_its_dependencies(tmp_path: Path, crashed: Path) -> None:
-    (wheel,) = build(tmp_path / "dist", "wheel").glob("*.whl")
+@pytest.mark.parametrize("origin", ["wheel", "git"])
+def test_install_with_only_the_declared_dependencies_recovers_the_lab(
+    world: World, origin: str, tmp_path: Path
+) -> None:
+    """The git URL installs the last commit, not the working tree."""
+    (package,) = build(tmp_path / "dist", "wheel").glob("*.whl") if origin == "wheel" else [f"git+file://{common.ROOT}"]
     args = ["uv", "tool", "install", "--python", sys.executable, "--constraints", "requirements.lock"]
-    common.run_tool(*args, wheel, UV_TOOL_DIR=str(tmp_path / "tools"), UV_TOOL_BIN_DIR=str(tmp_path))
-    assert "verdict: start as is" in common.run_tool(tmp_path / "requorum", "survey", *crashed.glob("m*/data"))
+    common.run_tool(*args, package, UV_TOOL_DIR=str(tmp_path / "tools"), UV_TOOL_BIN_DIR=str(tmp_path))
+    break_all_members(world)
+    argv = [tmp_path / "requorum", "recover", "-i", world.inventory, *world.yes, "-o", "json"]
+    result = world.lab.operator(argv, cwd=tmp_path, env=world.env, capture_output=True, text=True)
+    assert result.returncode == 0, result.stderr
+    world.assert_recovered(json.loads(result.stdout))
 
 
 def test_build_is_reproducible(tmp_path: Path) -> None:
