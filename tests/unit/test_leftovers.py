@@ -1,5 +1,7 @@
 """Tests for how leftover files, directories and runs affect the findings, the verdict and the loss."""
 
+import os
+import subprocess
 from dataclasses import replace
 
 import pytest
@@ -126,6 +128,23 @@ def test_displaced_open_files_block_recovery(deleted: bool) -> None:
     assert ("to /srv/was," in text) != deleted
     running = [replace(member, live=evidence.alive(number)) for number, member in enumerate(members, 1)]
     assert decide(evidence.survey(*running)).refusal == ""
+
+
+@pytest.mark.parametrize("arrives", [False, True])
+def test_db_that_enters_the_data_dir_during_the_scan_is_not_displaced(tmp_path, monkeypatch, arrives):
+    """A defragmentation creates a new db at any moment."""
+    layout, new_db, list_directory = datadir.layout_of(str(tmp_path / "data")), tmp_path / "db", os.listdir
+    os.makedirs(layout.snap_dir)
+
+    def move_in(path):
+        if arrives and str(path).startswith("/proc/") and new_db.exists():
+            new_db.rename(layout.db)
+        return list_directory(path)
+
+    with new_db.open("w") as file, subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=file) as writer:
+        monkeypatch.setattr(os, "listdir", move_in)
+        displaced = leftovers_reader.find_displaced_files(layout, [writer.pid])
+    assert [found.path for found in displaced] == ([] if arrives else [str(new_db)])
 
 
 def test_broken_wal_and_foreign_files_are_listed() -> None:

@@ -269,7 +269,11 @@ def find_displaced_files(layout: datadir.Layout, pids: Sequence[int]) -> tuple[D
     """Return the etcd files that the processes still have open but that were deleted or moved out of the data dir."""
     if not any(pids):
         return ()
-    inodes = processes.list_inodes([Path(layout.data_dir), Path(layout.wal_dir)])
+    directories = [Path(layout.data_dir), Path(layout.wal_dir)]
+    inodes = processes.list_inodes(directories)
+    unlisted = [(pid, file) for pid in pids if pid for file in open_files.find_displaced(pid, inodes)]
+    if unlisted:  # a defragmentation may have created a new db since the first listing
+        inodes = processes.list_inodes(directories)
     return tuple(
         DisplacedFile(
             pid=pid,
@@ -278,9 +282,8 @@ def find_displaced_files(layout: datadir.Layout, pids: Sequence[int]) -> tuple[D
             deleted=file.deleted,
             in_container=hidden_data.is_in_container(pid, file),
         )
-        for pid in pids
-        if pid
-        for file in open_files.find_displaced(pid, inodes)
+        for pid, file in unlisted
+        if file.inode not in inodes
     )
 
 
