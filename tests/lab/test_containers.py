@@ -1,6 +1,8 @@
 """Recovery, rollback and member replacement for etcd in a podman or docker container that a unit starts."""
 
+import json
 import re
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -8,6 +10,9 @@ import pytest
 
 from lab import containers
 from lab.host import Host
+from lab.programs import LabError
+from requorum.errors import RequorumError
+from requorum.hosts.system import container_state
 from tests.limits import scaled_timeout
 
 from .test_layouts import MIDWAY, run_recovery_cycle
@@ -175,6 +180,30 @@ def test_container_without_a_unit_resumes_after_a_reboot(up: Callable[..., World
         )
         assert policy == "always\n"
         assert not (host.root / "var/lib/requorum-fences").exists()
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_container_in_a_restart_loop_stays_stopped(up: Callable[..., World], engine: str) -> None:
+    """About half of Podman's stops fall between two restarts, so the test repeats."""
+    world = up(engine=engine, hosts=1)
+
+    def client(arguments: str) -> str:
+        try:
+            return world.lab.ssh("node1", f"{engine} {arguments}")
+        except LabError as err:
+            raise RequorumError(str(err)) from err
+
+    def inspect(name: str = "loop") -> dict:
+        return json.loads(client(f"inspect {name}"))[0]
+
+    image = inspect(world.hosts[0].etcd_name)["Config"]["Image"]
+    client(f"create --name loop --net=host --restart=always {image} /usr/local/bin/etcd --no-such-flag")
+    for _ in range(10):
+        client("start loop")
+        container_state.stop("loop", lambda: client("stop loop"), inspect)
+        stopped = inspect()["State"]
+        time.sleep(1)
+        assert (stopped["Status"], inspect()["State"]["StartedAt"]) == ("exited", stopped["StartedAt"])
 
 
 def test_survey_does_not_start_a_stopped_docker(up: Callable[..., World]) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 from requorum.deployments.container import restarts
 from requorum.deployments.container.restarts import EngineError as EngineError
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import commands, container_endings, ending_logs, files, net, systemd
+from requorum.hosts.system import commands, container_endings, container_state, ending_logs, files, net, systemd
 from requorum.hosts.system.ending import Ending
 
 ENGINES = ("podman", "docker")
@@ -126,8 +126,8 @@ def parse(engine: str, details: Mapping[str, Any]) -> Container:
     config, settings, name = details["Config"], details["HostConfig"], details["Name"].lstrip("/")
     if not _NAME.fullmatch(name):
         raise ValueError(name)
-    restart = settings.get("RestartPolicy") or {}
-    policy, retries = restart.get("Name") or "no", restart.get("MaximumRetryCount")
+    policy = container_state.policy_of(details)
+    retries = (settings.get("RestartPolicy") or {}).get("MaximumRetryCount")
     arguments = details["Args"] or []
     return Container(
         engine=engine,
@@ -144,7 +144,7 @@ def parse(engine: str, details: Mapping[str, Any]) -> Container:
             if mount["Type"] in ("bind", "volume") and mount["Source"]
         ),
         host_network=settings.get("NetworkMode") == "host",
-        status=details["State"]["Status"],
+        status=container_state.status_of(details),
         policy=f"{policy}:{retries}" if policy == "on-failure" and retries else policy,
         details=details,
     )

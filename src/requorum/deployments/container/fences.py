@@ -11,9 +11,10 @@ Invariants:
 """
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -21,7 +22,7 @@ from requorum.deployments.container import engines, restarts
 from requorum.deployments.container.engines import Container
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import files, systemd
+from requorum.hosts.system import container_state, files, systemd
 from requorum.serialization import decoding
 
 DIRECTORY = Path("/var/lib/requorum-fences")
@@ -126,8 +127,16 @@ def _disable_restarts(host: Connection, container: Container, *, blocked: bool) 
 
 def stop(host: Connection, engine: str, name: str, grace: float = GRACE_SECONDS) -> None:
     """Stop a container if it exists, and kill its process after ``grace`` seconds."""
-    if engines.find(host, engine, name):
+
+    def send_stop() -> None:
         engines.run(host, engine, "stop", "-t", f"{grace:.0f}", name, seconds=grace + restarts.REMOVE_SECONDS)
+
+    def inspect() -> Mapping[str, Any] | None:
+        container = engines.find(host, engine, name)
+        return container.details if container else None
+
+    if inspect():
+        container_state.stop(f"{host.name}: container {name}", send_stop, inspect)
 
 
 def unfence(host: Connection, engine: str, name: str, runs: Sequence[str] = ()) -> None:

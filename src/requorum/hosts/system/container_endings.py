@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Any
 
 from requorum.etcdfiles import server_messages
-from requorum.hosts.system import ending_logs
+from requorum.hosts.system import container_state, ending_logs
 from requorum.hosts.system.ending import LOOP_RESTARTS, RECENT_SECONDS, Ending, Probe, is_outlived
 from requorum.hosts.system.ending_logs import parse_time
 from requorum.shell.shellwords import join
@@ -30,7 +30,8 @@ def from_engine(details: Mapping[str, Any], read_log: Callable[[], str], now: fl
     """
     state, limit = details["State"], int(details["HostConfig"].get("Memory") or 0)
     ending = Ending(restarts=int(details.get("RestartCount") or 0), memory_limit=limit, memory_setting="--memory")
-    running = state["Status"] in ("running", "paused")
+    status = container_state.status_of(details)
+    running = status in ("running", "paused")
     began, ended = parse_time(state.get("StartedAt") or ""), parse_time(state.get("FinishedAt") or "")
     if not ended or (running and (not ending.restarts or now - began > RECENT_SECONDS)):
         return ending
@@ -44,19 +45,19 @@ def from_engine(details: Mapping[str, Any], read_log: Callable[[], str], now: fl
         return ending
     # The count has no dates, but engines reset it at boot. A short last start shows that the restarts are recent.
     is_short = bool(began) and lifetime < RECENT_SECONDS
-    looping = ending.restarts >= LOOP_RESTARTS and is_short and (running or state["Status"] == "restarting")
+    looping = ending.restarts >= LOOP_RESTARTS and is_short and (running or status == "restarting")
     ending = replace(ending, at=ended, lifetime=lifetime, looping=looping)
     if not running and not state.get("Error"):  # a start resets these fields
         out_of_memory = bool(state.get("OOMKilled")) and state["ExitCode"] != 0
         ending = ending_logs.with_container_status(ending, int(state["ExitCode"]), out_of_memory=out_of_memory)
-        ending = replace(ending, supervisor_result="OOMKilled" if out_of_memory else str(state["Status"]))
+        ending = replace(ending, supervisor_result="OOMKilled" if out_of_memory else status)
     return ending_logs.with_etcd_log(ending, "\n".join(text for _, text in lines))
 
 
 def with_commands(ending: Ending, details: Mapping[str, Any], engine: str) -> Ending:
     """Add the commands for a container, given the output of ``inspect`` and the engine's client."""
     client, name = os.path.basename(engine), str(details["Name"]).lstrip("/")
-    policy = (details["HostConfig"].get("RestartPolicy") or {}).get("Name") or "no"
+    policy = container_state.policy_of(details)
     # Podman has no daemon, so a policy alone does not start its containers at boot.
     stays_down = client == "docker" and policy == "no" and details["State"]["Status"] == "exited"
     return replace(

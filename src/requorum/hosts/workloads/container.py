@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.remote import RemoteConnection
 from requorum.hosts.ssh import client
-from requorum.hosts.system import container_endings, ending_logs, helper
+from requorum.hosts.system import container_endings, container_state, ending_logs, helper
 from requorum.hosts.system.ending import Ending
 from requorum.hosts.workload_target import Target
 from requorum.hosts.workloads import container_network as network
@@ -64,12 +64,13 @@ class ContainerWorkload:
         member, helpers = self._read(fresh=fresh)
         state, published = member["State"], network.published_ports(member)
         networks = {} if published else network.networks(member)
-        running = state["Status"] == "running"
+        status = container_state.status_of(member)
+        running = status == "running"
         own = [it for it in helpers if name_of(it) == self._helper]
         holders = [member, *own] if running and not self.stands_in else own
         found = storage.describe_found(json.loads(labels_of(own[0]).get(storage.FOUND_LABEL, "{}")) if own else {})
         found |= {helper.LAYER + path: "the container's own layer" for path in self._layer.data_dirs}
-        problem = f"the container is {state['Status']}, with exit status {state['ExitCode']}"
+        problem = f"the container is {status}, with exit status {state['ExitCode']}"
         problem += f": {' '.join(state['Error'].split())[:400]}" if state.get("Error") else ""
         return Description(
             label=f"container {self._name}",
@@ -87,10 +88,10 @@ class ContainerWorkload:
             address=network.first_address(holders) if networks else "",
             helper_address=network.first_address(own) if networks else "",
             published=published,
-            wanted=state["Status"] in ("running", "restarting"),
+            wanted=status in ("running", "restarting"),
             running=running,
             exists=running,
-            problem="" if running or (state["Status"] == "created" and not state.get("Error")) else problem,
+            problem="" if running or (status == "created" and not state.get("Error")) else problem,
         )
 
     def read_file(self, path: str) -> str:
@@ -215,7 +216,11 @@ class ContainerWorkload:
         return []
 
     def take_over(self) -> None:
-        self._engine.run("stop", "-t", "10", self._name)
+        container_state.stop(
+            f"container {self._name}",
+            lambda: self._engine.run("stop", "-t", "10", self._name),
+            lambda: self._read(fresh=True)[0],
+        )
         if not self.stands_in:  # first, so that a later command finds whichever helper has the member's address
             self._rename(self._name + _RECOVERY)
         self._attach(as_member=True)
