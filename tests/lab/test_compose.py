@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from lab import network, ups, workloads
+from requorum.hosts.system import helper
 from requorum.hosts.workload_target import DEFAULT_IMAGE
 from requorum.rehearsal.wreck import fingerprint
 from tests.cli.process import halting_argv
@@ -434,6 +435,21 @@ def test_an_engine_on_this_machine(compose):
     requorum("init --compose compose.yaml")
     name = json.loads(requorum("survey -o json"))["verdict"]["cluster"]
     requorum(f"recover --yes --confirm {name}")
+    site.assert_nothing_lost()
+
+
+def test_resume_after_a_kill_during_the_check_of_the_fence(compose):
+    """The test creates the files that such a kill leaves in the helper, because the check is too short to aim at."""
+    site = compose({"etcd": MILVUS})
+    kill_and_tear(site, data_dir(site, MILVUS))
+    yes = site.yes
+    recover = halting_argv("KILL", "done", "fence", 1, "recover", *site.selection, *yes)
+    killed = subprocess.run(network.enter(site.lab.name, recover), env=site.env, check=False, timeout=600)
+    assert killed.returncode < 0
+    (standing_in,) = site.lab.ssh("node1", "docker ps -q --filter label=io.requorum.member").split()
+    leave = f"mkdir -p {helper.STATE}/fence-test/member && touch {helper.STATE}/fence-test/proxy"
+    site.lab.ssh("node1", ["docker", "exec", standing_in, "sh", "-c", leave])
+    site.json("resume", site.run_name(), *yes)
     site.assert_nothing_lost()
 
 

@@ -208,6 +208,7 @@ def verify_fence(host: Connection, deployment: WorkloadDeployment, etcd: Path, d
     The attempt uses an empty directory, so that an etcd that ignores the fence cannot change the member's data.
     """
     trial = Path(helper.STATE, "fence-test")
+    host.call(files.remove_created, trial)  # the helper outlives a command that is killed during this check
     host.call(files.make_dir, trial / "member")
     host.call(files.copy_durably, Path(deployment.fence_file), trial / Path(deployment.fence_file).name)
     program = etcd if host.call(files.check_exists, etcd) else Path(helper.BINARIES, "etcd")
