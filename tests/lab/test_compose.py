@@ -438,18 +438,16 @@ def test_an_engine_on_this_machine(compose):
     site.assert_nothing_lost()
 
 
-def test_resume_after_a_kill_during_the_check_of_the_fence(compose):
+def test_recovery_after_a_kill_during_the_check_of_a_fence(compose):
     """The test creates the files that such a kill leaves in the helper, because the check is too short to aim at."""
     site = compose({"etcd": MILVUS})
     kill_and_tear(site, data_dir(site, MILVUS))
     yes = site.yes
-    recover = halting_argv("KILL", "done", "fence", 1, "recover", *site.selection, *yes)
-    killed = subprocess.run(network.enter(site.lab.name, recover), env=site.env, check=False, timeout=600)
-    assert killed.returncode < 0
+    site.requorum("fence", *yes)
     (standing_in,) = site.lab.ssh("node1", "docker ps -q --filter label=io.requorum.member").split()
     leave = f"mkdir -p {helper.STATE}/fence-test/member && touch {helper.STATE}/fence-test/proxy"
     site.lab.ssh("node1", ["docker", "exec", standing_in, "sh", "-c", leave])
-    site.json("resume", site.run_name(), *yes)
+    site.json("recover", *yes)
     site.assert_nothing_lost()
 
 
