@@ -11,10 +11,10 @@ from requorum.cli.terminal import console, current_call
 from requorum.messages.long_lists import grouped_warnings
 from requorum.messages.reasons import reasons_of
 from requorum.messages.suggestion import Suggestion
-from requorum.proof.prove import Proof
 
 if TYPE_CHECKING:
     from requorum.procedures.model import Plan
+    from requorum.proof.prove import Proof
 
 
 def print_data(value: Any, output_format: str, names: Sequence[str] = ()) -> None:
@@ -57,7 +57,7 @@ def new_table(*columns: str, gap: int = 2) -> Table:
     return result
 
 
-def print_status_table(verification: Proof, *, wide: bool = False) -> None:
+def print_status_table(verification: "Proof", *, wide: bool = False) -> None:
     """Print the member status table, in the style of ``etcdctl endpoint status``."""
     wide_columns = ("endpoint", ">revision", "learner") if wide else ()
     status_table = new_table(
@@ -70,7 +70,7 @@ def print_status_table(verification: Proof, *, wide: bool = False) -> None:
     console.console().print(status_table)
 
 
-def print_verification(verification: Proof, *, wide: bool = False) -> None:
+def print_verification(verification: "Proof", *, wide: bool = False) -> None:
     """Print the result of verifying a cluster: the status table, the common revision and hash, and any warnings."""
     screen = console.console()
     print_status_table(verification, wide=wide)
