@@ -27,7 +27,9 @@ def fence(deployment: ExistingDeployment, run: str) -> tuple[Line, ...]:
         *_set_policy(deployment, "no"),
     ]
     lines += [line(*systemctl("stop", unit)) for unit in deployment.units]
-    return *lines, line(_client(deployment), "stop", *operands(*deployment.duplicates, deployment.name))
+    may_restart = _client(deployment) == "podman" and deployment.policy != "no"  # see container_state.stop
+    note = "repeat this if the container starts again" if may_restart else ""
+    return *lines, line(_client(deployment), "stop", *operands(*deployment.duplicates, deployment.name), note=note)
 
 
 def lift_fence(
