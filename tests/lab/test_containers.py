@@ -8,10 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from lab import containers
+from lab import containers, network
 from lab.host import Host
 from lab.programs import LabError
+from requorum.deployments.container import engines
 from requorum.errors import RequorumError
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import container_state
 from tests.limits import scaled_timeout
 
@@ -204,6 +206,22 @@ def test_container_in_a_restart_loop_stays_stopped(up: Callable[..., World], eng
         stopped = inspect()["State"]
         time.sleep(1)
         assert (stopped["Status"], inspect()["State"]["StartedAt"]) == ("exited", stopped["StartedAt"])
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_failed_copy_of_etcd_is_not_reported_as_a_missing_file(up: Callable[..., World], engine: str) -> None:
+    world = up(engine=engine, hosts=1)
+    client = [*map(str, network.enter(world.lab.name, ["ssh", "-F", world.lab.ssh_config, "node1", engine]))]
+
+    def copy(*paths: str) -> bool:
+        copies = ([*client, "cp", f"{world.hosts[0].etcd_name}:{path}", "/mnt/etcd"] for path in paths)
+        return engines.copy_program(LocalConnection(), "etcd", copies)
+
+    assert not copy("/bin/etcd", "/missing/etcd")
+    assert copy("/bin/etcd", "/usr/local/bin/etcd")
+    world.lab.ssh("node1", "mount -t tmpfs -o size=1m tmpfs /mnt")
+    with pytest.raises(RequorumError, match=r"cannot copy etcd.*no space left on device"):
+        copy("/bin/etcd", "/usr/local/bin/etcd", "/missing/etcd")
 
 
 def test_survey_does_not_start_a_stopped_docker(up: Callable[..., World]) -> None:

@@ -8,7 +8,6 @@ creates a new container at the next start. No data is lost, because requorum acc
 files on the host.
 """
 
-import contextlib
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -27,7 +26,6 @@ from requorum.hosts.system import commands, cri, net, processes, unit_endings
 from requorum.hosts.system import systemd as system_systemd
 from requorum.hosts.system.ending import Ending
 
-COPY_SECONDS = 300.0
 STARTS_WHEN_UNFENCED = False
 
 
@@ -190,15 +188,14 @@ def extract_binaries(
     engine, copied = deployment.run.engine, []
     try:
         create = [*engine, "create", deployment.image, "none"]
-        container = host.call(commands.run, create, seconds=COPY_SECONDS).out.split()[-1]
-        for name in names:
-            for image_dir in cri.IMAGE_BIN_DIRS:
-                with contextlib.suppress(commands.ExitedNonZero):
-                    copy = [*engine, "cp", f"{container}:{image_dir}/{name}", str(directory / name)]
-                    host.call(commands.run, copy, seconds=COPY_SECONDS)
+        container = host.call(commands.run, create, seconds=engines.COPY_SECONDS).out.split()[-1]
+        try:
+            for name in names:
+                sources = (f"{container}:{image_dir}/{name}" for image_dir in cri.IMAGE_BIN_DIRS)
+                if engines.copy_program(host, name, ([*engine, "cp", it, str(directory / name)] for it in sources)):
                     copied.append(name)
-                    break
-        host.call(commands.run, [*engine, "rm", container], seconds=restarts.REMOVE_SECONDS)
+        finally:
+            host.call(commands.run, [*engine, "rm", container], seconds=restarts.REMOVE_SECONDS)
     except commands.ProgramError as err:
         raise RequorumError(
             f"{host.name}: cannot extract binaries from image {deployment.image}: {err}",

@@ -3,13 +3,14 @@
 import json
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 from requorum.deployments.container import restarts
 from requorum.deployments.container.restarts import EngineError as EngineError
+from requorum.etcd import binaries
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, container_endings, container_state, ending_logs, files, net, systemd
 from requorum.hosts.system.ending import Ending
@@ -21,6 +22,8 @@ _IGNORED_LABELS = {"io.kubernetes.pod.uid", "io.kubernetes.pod.name", "io.requor
 """The labels of kubelet's containers and of requorum's helpers."""
 _NAME = re.compile(r"[A-Za-z0-9][\w.-]*")
 _MAX_ATTEMPTS = 3
+COPY_SECONDS = 300.0
+_NO_SUCH_FILE = re.compile("could not find the file|no such container:path|could not be found on container", re.I)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -177,6 +180,31 @@ def copy_command(container: Container, path: str, target: str) -> list[str]:
     """Return the command that copies a file out of a container, running or not. Podman always follows a link."""
     follow = ["-L"] if os.path.basename(container.engine) == "docker" else []
     return [container.engine, "cp", *follow, f"{container.name}:{path}", target]
+
+
+def copy_program(host: Connection, name: str, copies: Iterable[Sequence[str]]) -> bool:
+    """Run the ``cp`` command for each possible path of a program until one succeeds, and return whether one did.
+
+    Raises EngineError if the copy of a program that is always needed failed for another reason than a missing file.
+    The engines have one exit status for both, but their wording only selects the error: nothing works without it.
+    """
+    failure = None
+    for argv in copies:
+        try:
+            host.call(commands.run, list(argv), seconds=COPY_SECONDS)
+        except commands.ProgramError as err:
+            if failure is None and not _NO_SUCH_FILE.search(err.detail):
+                failure = err
+            if not isinstance(err, commands.ExitedNonZero):  # the next path would time out as well
+                break
+        else:
+            return True
+    if failure and name in binaries.NEEDED:
+        raise EngineError(
+            f"{host.name}: cannot copy {name} out of its container: {failure}",
+            hint="fix that and rerun the command, or supply etcd binaries of the same version with `--etcd-dir DIR`",
+        )
+    return False
 
 
 def read_file(host: Connection, container: Container, path: str) -> str:

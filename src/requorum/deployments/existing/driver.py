@@ -27,7 +27,6 @@ from requorum.hosts.system.ending import Ending
 from requorum.runtime.polling import wait_until
 
 STARTS_WHEN_UNFENCED = False
-COPY_SECONDS = 300.0
 _START_SECONDS = 15.0
 
 
@@ -195,9 +194,8 @@ def extract_binaries(
     beside_etcd = posixpath.dirname(entrypoint.read(host, container).argv[0])
     for name in names:
         programs = (posixpath.join(beside_etcd, name), name)
-        for path in dict.fromkeys(path for program in programs for path in entrypoint.search_path(container, program)):
-            with contextlib.suppress(engines.EngineError):
-                engines.run(host, *engines.copy_command(container, path, str(directory / name)), seconds=COPY_SECONDS)
-                copied.append(name)
-                break
+        paths = dict.fromkeys(path for program in programs for path in entrypoint.search_path(container, program))
+        copies = (engines.copy_command(container, path, str(directory / name)) for path in paths)
+        if engines.copy_program(host, name, copies):
+            copied.append(name)
     return copied
