@@ -321,6 +321,18 @@ def test_malformed_response_closes_the_channel() -> None:
     session.end()
 
 
+def test_failed_send_closes_the_channel_and_drops_the_request() -> None:
+    """Python 3.13 and later print a traceback when they collect a pipe whose buffer cannot be written."""
+    script = client.as_user("exec <&-; echo closed; exec sleep 60", [])
+    session = client.Session(["sh", "-c", 'eval "exec $0"'], script, "")  # no outer shell keeps the pipe open
+    assert session.stdout.readline() == b"closed\n"
+    channel = Channel("here", session)
+    with pytest.raises(ConnectionLost):
+        channel.call(net.read_clock, (), {})
+    assert (channel.alive, session.stdin.closed) == (False, True)
+    session.end()
+
+
 def test_missing_module_without_a_substitute_is_reported() -> None:
     broken = "import sys; sys.modules['pickle'] = None; exec(sys.argv[1])"
     result = subprocess.run(

@@ -84,6 +84,10 @@ class Channel:
                 self.session.stdin.write(raw)
                 self.session.stdin.flush()
             except OSError:
+                self.alive = False
+                self.session.process.kill()
+                with contextlib.suppress(OSError):
+                    self.session.stdin.close()  # or Python retries the write later, and prints a traceback
                 raise ConnectionLost(f"{self.name}: the connection dropped", hosts=(self.name,)) from None
             finally:
                 timer.cancel()
