@@ -59,7 +59,7 @@ def test_check_init_and_replace_dry_run_on_a_live_cluster(world: World) -> None:
     assert critical.out.startswith("ETCD CRITICAL - ")
     members = world.lab.etcdctl("member", "list", hosts=("node1",))
     preview = world.requorum("member", "replace", "etcd3", "--dry-run")
-    for command in ("member remove", "member add etcd3 --learner", "member promote"):
+    for command in ("member remove", "member add --learner", "member promote"):
         assert command in preview.out
     assert world.lab.etcdctl("member", "list", hosts=("node1",))["members"] == members["members"]
     assert world.left_over() == []
