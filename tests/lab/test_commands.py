@@ -3,10 +3,12 @@
 import json
 import tarfile
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 
+from lab.certificates import reissue
 from lab.kubespray import SERVICES
 from requorum.hosts.system.systemd import FENCE, MARK, drop_in_dir
 
@@ -122,15 +124,7 @@ def test_expired_certificate_is_refused_before_any_change(world: World) -> None:
     before = world.host_states()
     certificate = world.lab.host("node2").root / CERTIFICATE
     good = certificate.read_bytes()
-    key = certificate.with_name(certificate.name.replace(".pem", "-key.pem"))
-    world.lab.operator(
-        [
-            *("openssl", "x509", "-in", certificate, "-signkey", key, "-days", "-1", "-out", certificate),
-        ],
-        capture_output=True,
-        check=True,
-        timeout=30,
-    )
+    certificate.write_bytes(reissue(good, world.lab.pki, end=datetime.now(UTC) - timedelta(days=1)))
     refused = world.requorum("recover", *world.yes, codes=(REFUSED,))
     assert "member-node2.pem expired" in refused.err
     assert world.left_over() == []
