@@ -31,7 +31,9 @@ def python_in(tree: Path) -> Path:
 def build_tree(wheel: Path, tree: Path) -> None:
     """Create the package's files under ``tree``, which represents the root directory of the target system."""
     python, library = python_in(tree), Path(f"{tree}{PREFIX}/lib/python{runtime.VERSION}")
-    shutil.copytree(runtime.ensure_cached(), f"{tree}{PREFIX}", symlinks=True)
+    # Running the cached Python leaves bytecode there, which contains the cache's path.
+    ignore = shutil.ignore_patterns("__pycache__")
+    shutil.copytree(runtime.ensure_cached(), f"{tree}{PREFIX}", symlinks=True, ignore=ignore)
     common.install(library / "site-packages", runtime.VERSION, "x86_64")
     common.install_requorum(wheel, library / "site-packages", runtime.VERSION)
     common.run_tool(
