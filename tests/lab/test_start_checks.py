@@ -129,6 +129,18 @@ def test_a_member_is_not_replaced_while_its_port_is_taken(world):
     world.audit_writes()
 
 
+def test_a_port_that_the_members_own_unit_holds_at_each_start_is_not_taken(up):
+    world = up(hosts=1)
+    drop_in = world.hosts[0].root / "etc/systemd/system/etcd.service.d/loop.conf"
+    drop_in.parent.mkdir(exist_ok=True)
+    drop_in.write_text(
+        "[Unit]\nStartLimitIntervalSec=0\n[Service]\nRestartSec=0\nExecStartPre=timeout 3 /usr/sbin/sshd -D -p 2380\n"
+    )
+    world.lab.ssh("node1", "systemctl stop etcd; systemctl daemon-reload; systemctl start --no-block etcd")
+    world.wait(lambda: "sshd" in world.lab.ssh("node1", "ss -Hltnp sport = :2380"), "the unit holds the port", 30)
+    assert "port-in-use" not in {finding["code"] for finding in dangers(world)}
+
+
 def test_hosts_without_python_are_checked_too(up):
     world = up(no_python=ALL)
     stop_after_writes(world, *ALL)

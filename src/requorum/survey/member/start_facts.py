@@ -122,6 +122,7 @@ def _facts(member: MemberEvidence, peers: Sequence[Peer], connection: Connection
             if path in config.certificates
         ),
         user="" if deployment.image or deployment.in_helper else deployment.user,
+        units=deployment.units,
         peers=tuple(peer for peer in peers if peer.member != member.name and config.listen_urls),
     )
     try:

@@ -52,6 +52,7 @@ class Needs:
     - ``listeners``: addresses and ports. The port is 0 if etcd already holds it.
     - ``directories``: the data dir, the WAL directory, and any others that a start writes to.
     - ``user``: the user that opens those two and the TLS files. Empty in a container, which has other parent directories.
+    - ``units``: the systemd units that run the member.
     """
 
     listeners: tuple[tuple[str, int], ...]
@@ -60,6 +61,7 @@ class Needs:
     authorities: tuple[str, ...]
     peers: tuple[Peer, ...]
     user: str
+    units: tuple[str, ...]
 
 
 def measure(needs: Needs) -> StartFacts:
@@ -75,7 +77,7 @@ def measure(needs: Needs) -> StartFacts:
         hostname=socket.gethostname(),
         missing_addresses=tuple(dict.fromkeys(missing)),
         host_addresses=sockets.list_addresses(),
-        taken_ports=tuple(filter(None, (_taken_port(address, port) for port, address in taken.items()))),
+        taken_ports=tuple(filter(None, (_taken_port(address, port, needs.units) for port, address in taken.items()))),
         file_systems=tuple(filter(None, file_systems)),
         bad_keys=tuple(dict.fromkeys(key for certificate, key in needs.key_pairs if _is_bad_key(certificate, key))),
         closed_paths=tuple(ownership.find_closed(needs.directories[:2], tls_files, needs.user) if needs.user else ()),
@@ -97,17 +99,22 @@ def _probe(peer: Peer) -> PeerProbe | None:
     return PeerProbe(member=peer.member, url=peer.url, outcome=outcome, source=sockets.source_address(peer.host))
 
 
-def _taken_port(address: str, port: int) -> TakenPort | None:
-    pid = sockets.find_owner(port)
-    # A member that its supervisor keeps restarting holds its own ports for a moment each time.
-    if pid is None or (pid and etcd_cmdline.is_etcd(pid) and processes.read_process_age(pid) < STARTING_SECONDS):
+def _taken_port(address: str, port: int, own_units: tuple[str, ...]) -> TakenPort | None:
+    if (pid := sockets.find_owner(port)) is None:
         return None
     try:
         program, groups = (Path(f"/proc/{pid}", name).read_text(errors="replace") for name in ("comm", "cgroup"))
     except OSError:
         return TakenPort(address=address, port=port) if sockets.try_bind(address, port) else None
-    unit = re.search(r"/system\.slice/(?:[^/\n]+\.slice/)*([^/\n]+\.service)$", groups, re.MULTILINE)
-    return TakenPort(address=address, port=port, pid=pid, program=program.strip(), unit=unit[1] if unit else "")
+    match = re.search(r"/system\.slice/(?:[^/\n]+\.slice/)*([^/\n]+\.service)$", groups, re.MULTILINE)
+    unit = match[1] if match else ""
+    # A member that its supervisor keeps restarting holds its own ports for a moment each time. Its program may have
+    # another name, such as an emulator's.
+    if (unit in own_units or etcd_cmdline.is_etcd(pid)) and processes.read_process_age(pid) < STARTING_SECONDS:
+        return None
+    if not sockets.try_bind(address, port):  # the process has exited, so its name and age meant nothing
+        return None
+    return TakenPort(address=address, port=port, pid=pid, program=program.strip(), unit=unit)
 
 
 def _file_system(directory: str) -> FileSystem | None:
