@@ -200,8 +200,9 @@ def copy_program(host: Connection, name: str, copies: Iterable[Sequence[str]]) -
         else:
             return True
     if failure and name in binaries.NEEDED:
+        reason = " ".join(failure.detail.split())[-600:]  # Podman's last line is only a consequence
         raise EngineError(
-            f"{host.name}: cannot copy {name} out of its container: {failure}",
+            f"{host.name}: cannot copy {name} out of its container: {reason.removeprefix('Error: ') or failure}",
             hint="fix that and rerun the command, or supply etcd binaries of the same version with `--etcd-dir DIR`",
         )
     return False
