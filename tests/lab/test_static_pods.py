@@ -45,7 +45,7 @@ def test_member_without_a_wal_rejoins_and_can_be_replaced(pods: World) -> None:
     disk_damage.delete_wal(pods.disk("node1"))
     pods.lab.boot()
     pods.lab.isolate()  # otherwise two members could form a quorum during a slow survey
-    child = pods.start("recover", *pods.yes, "-o", "json")
+    child = pods.start("recover", *pods.yes, "--ignore-check", "peer-connection", "-o", "json")
     child.wait_for_step("look again", "done")
     pods.lab.isolate(False)
     report = pods.end(child).answer
