@@ -122,7 +122,7 @@ def _facts(member: MemberEvidence, peers: Sequence[Peer], connection: Connection
             if path in config.certificates
         ),
         user="" if deployment.image or deployment.in_helper else deployment.user,
-        units=deployment.units,
+        units=() if as_static_pod(deployment) else deployment.units,  # kubelet's own ports are not the member's
         peers=tuple(peer for peer in peers if peer.member != member.name and config.listen_urls),
     )
     try:
