@@ -85,7 +85,7 @@ def _denied(needs: Iterable[tuple[Path, int]], user: str) -> list[str]:
     account = _account(user)
     if account is None or account[0] == 0 or account[0] in _DYNAMIC_UIDS:
         return []
-    uid, groups = account[0], account[1:]
+    uid, groups = account[0], account[1:] or (0,)  # a container's user is in root's group unless it is given another
     denied = []
     for path, needed in needs:
         with contextlib.suppress(OSError):
