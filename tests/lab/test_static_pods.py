@@ -179,7 +179,7 @@ def test_fence_survives_a_reboot_and_can_be_lifted(up: Callable[..., World]) -> 
 
 
 def test_pod_start_problems_are_reported_before_any_data_is_moved(pods: World) -> None:
-    """The problems are a missing image, a broken runtime, and a pod user who cannot write to the data dir."""
+    """The problems are a missing image, a broken runtime, and a pod user who cannot read etcd's keys."""
     break_all_members(pods, autostart=False)
     image = pods.lab.ssh("node3", "ctr -n k8s.io images list -q | grep etcd:").strip()
     pods.lab.ssh("node3", f"ctr -n k8s.io images remove {image}")
@@ -204,10 +204,10 @@ def test_pod_start_problems_are_reported_before_any_data_is_moved(pods: World) -
     manifest = pods.lab.host("node2").root / MANIFESTS / "etcd.yaml"
     context = "  securityContext:\n"
     manifest.write_text(manifest.read_text().replace(context, f"{context}    runAsUser: 999\n"))
-    ended = pods.requorum("recover", *yes, codes=(4,))
-    assert "node2: etcd runs as user 999, which is denied access to /var/lib/etcd" in " ".join(ended.err.split())
+    said = " ".join(pods.requorum("recover", *yes, codes=(REFUSED,)).err.split())
+    assert "node2: etcd runs as user 999, which is denied access to /etc/kubernetes/pki/etcd/server.key" in said
     assert pods.fingerprints() == before
-    pods.lab.ssh("node2", "chown -R 999 /var/lib/etcd /etc/kubernetes/pki/etcd")
+    pods.lab.ssh("node2", said.split("`")[1])
     child = pods.start("recover", *yes, "-o", "json")
     _interrupt_runtime(pods, child, "node2")
     pods.assert_recovered(pods.end(child).answer)

@@ -67,18 +67,22 @@ def find_denied(data_dir: Path, wal_dir: Path, user: str) -> list[str]:
     return _denied(needs, user)[:MAX_REPORTED]
 
 
-def find_closed(directories: Sequence[str], files: Sequence[str], user: str) -> list[str]:
+def find_closed(directories: Sequence[str], files: Sequence[str], user: str, *, in_container: bool) -> list[str]:
     """Return the ``files`` that ``user`` cannot read, and the parents of all the paths that the user cannot enter.
 
     A directory is returned with a slash at its end. Like :func:`find_denied`, this errs on the side of access.
     The ``directories`` and their contents are left to that function, because a run sets their owners.
+    A container has its own parent directories, so only the files are checked for it.
     """
+    unreadable = _denied(((Path(path), _READ) for path in dict.fromkeys(files)), user)
+    if in_container:
+        return unreadable
     own = {Path(form) for path in directories for form in (path, os.path.realpath(path))}
     paths = own | {Path(form) for path in files for form in (path, os.path.realpath(path))}
     above = {parent for path in paths for parent in path.parents}
     parents = sorted(parent for parent in above if own.isdisjoint((parent, *parent.parents)))
     closed = [f"{parent}/" for parent in _denied(((parent, _ENTER) for parent in parents), user)]
-    return [*closed, *_denied(((Path(path), _READ) for path in dict.fromkeys(files)), user)]
+    return [*closed, *unreadable]
 
 
 def _denied(needs: Iterable[tuple[Path, int]], user: str) -> list[str]:

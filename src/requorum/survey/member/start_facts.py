@@ -121,7 +121,8 @@ def _facts(member: MemberEvidence, peers: Sequence[Peer], connection: Connection
             for path in dict.fromkeys((config.ca, config.peer.ca if config.peer else ""))
             if path in config.certificates
         ),
-        user="" if deployment.image or deployment.in_helper else deployment.user,
+        user="" if deployment.in_helper else deployment.user,
+        in_container=bool(deployment.image),
         units=() if as_static_pod(deployment) else deployment.units,  # kubelet's own ports are not the member's
         peers=tuple(peer for peer in peers if peer.member != member.name and config.listen_urls),
     )

@@ -51,7 +51,7 @@ class Needs:
 
     - ``listeners``: addresses and ports. The port is 0 if etcd already holds it.
     - ``directories``: the data dir, the WAL directory, and any others that a start writes to.
-    - ``user``: the user that opens those two and the TLS files. Empty in a container, which has other parent directories.
+    - ``user``: the user that opens those two and the TLS files. Empty if this is not the member's host.
     - ``units``: the systemd units that run the member.
     """
 
@@ -61,6 +61,7 @@ class Needs:
     authorities: tuple[str, ...]
     peers: tuple[Peer, ...]
     user: str
+    in_container: bool
     units: tuple[str, ...]
 
 
@@ -73,6 +74,7 @@ def measure(needs: Needs) -> StartFacts:
     file_systems = (_file_system(directory) for directory in needs.directories)
     authorities = needs.authorities if shutil.which("openssl", path=commands.PATH) else ()
     tls_files = [*(path for pair in needs.key_pairs for path in pair), *needs.authorities]
+    closed = ownership.find_closed(needs.directories[:2], tls_files, needs.user, in_container=needs.in_container)
     return StartFacts(
         hostname=socket.gethostname(),
         missing_addresses=tuple(dict.fromkeys(missing)),
@@ -80,7 +82,7 @@ def measure(needs: Needs) -> StartFacts:
         taken_ports=tuple(filter(None, (_taken_port(address, port, needs.units) for port, address in taken.items()))),
         file_systems=tuple(filter(None, file_systems)),
         bad_keys=tuple(dict.fromkeys(key for certificate, key in needs.key_pairs if _is_bad_key(certificate, key))),
-        closed_paths=tuple(ownership.find_closed(needs.directories[:2], tls_files, needs.user) if needs.user else ()),
+        closed_paths=tuple(closed),
         has_proxy_dir=os.path.isdir(os.path.join(needs.directories[0], "proxy")),  # a file of that name is a fence
         peers=tuple(filter(None, (probe.result() for probe in probes))),
         ca_keys=tuple((ca, key) for ca in authorities for key in _key_names(ca) if os.path.isfile(key)),
