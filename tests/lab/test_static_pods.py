@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 import tarfile
 import time
 from collections.abc import Callable
@@ -267,7 +268,8 @@ def test_failing_liveness_probe_is_reported_and_the_run_can_resume(pods: World) 
     ended = pods.requorum("recover", *yes, codes=(MIDWAY,))
     assert "its livenessProbe asks port 2399" in ended.err
     for directory in directories:
-        current = (directory / "etcd.yaml").read_text()
+        current = re.sub(r".*--(election-timeout|heartbeat-interval)=.*\n", "", (directory / "etcd.yaml").read_text())
+        current = current.replace("port: 2399\n", "port: 2381\n")
         (directory / "etcd.yaml").write_text(current.replace("failureThreshold: 1\n", "failureThreshold: 100000\n"))
     pods.assert_recovered(pods.requorum("resume", pods.run_name(), *yes, "-o", "json").answer)
 
