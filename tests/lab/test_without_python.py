@@ -89,7 +89,8 @@ def test_rebuild_from_a_merged_wal(up, lack):
 @WITHOUT_FULL_PYTHON
 def test_start_as_is_and_then_rebuild_from_a_snapshot(up, lack):
     world = up(**{lack: ALL})
-    assert finding_names(check_ready(world, 0, 3)) == (
+    slow_crc = {(host, "crc") for host in ALL}  # without ctypes, unless the host has this machine's Python version
+    assert finding_names(check_ready(world, 0, 3)) - slow_crc == (
         {(host, "python") for host in ALL} if lack == "no_python" else set()
     )
     world.write_until_cut()
