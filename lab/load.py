@@ -38,6 +38,7 @@ ROOT = Path(__file__).resolve().parent.parent
 def tls_context(lab: Lab) -> ssl.SSLContext:
     """Return a TLS context with the lab's CA and node1's admin certificate."""
     context = ssl.create_default_context(cafile=str(lab.pki / "ca.pem"))
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Kubespray's CA has no key usage, which Python 3.13 requires
     context.load_cert_chain(lab.pki / "admin-node1.pem", lab.pki / "admin-node1-key.pem")
     return context
 
