@@ -268,7 +268,7 @@ def test_failing_liveness_probe_is_reported_and_the_run_can_resume(pods: World) 
     ended = pods.requorum("recover", *yes, codes=(MIDWAY,))
     assert "its livenessProbe asks port 2399" in ended.err
     for directory in directories:
-        current = re.sub(r".*--(election-timeout|heartbeat-interval)=.*\n", "", (directory / "etcd.yaml").read_text())
+        current = re.sub(r".*--(election-timeout|initial-election-tick-advance)=.*\n", "", (directory / "etcd.yaml").read_text())
         current = current.replace("port: 2399\n", "port: 2381\n")
         (directory / "etcd.yaml").write_text(current.replace("failureThreshold: 1\n", "failureThreshold: 100000\n"))
     pods.assert_recovered(pods.requorum("resume", pods.run_name(), *yes, "-o", "json").answer)
@@ -307,14 +307,14 @@ def test_sandbox_name_conflict_is_reported_with_a_removal_command(up: Callable[.
 
 
 def with_failing_probe(manifest: str) -> str:
-    """Return the manifest with slow elections and a liveness probe that fails immediately."""
+    """Return the manifest with a liveness probe that fails long before the first election."""
     yaml, text = YAML(), io.StringIO()
     pod = yaml.load(manifest)
     (container,) = pod["spec"]["containers"]
     del container["startupProbe"]
     container["livenessProbe"] |= {"failureThreshold": 1, "initialDelaySeconds": 0, "periodSeconds": 1}
     container["livenessProbe"]["httpGet"]["port"] = 2399
-    container["command"] += ["--election-timeout=10000", "--heartbeat-interval=1000"]
+    container["command"] += ["--election-timeout=50000", "--initial-election-tick-advance=false"]
     yaml.dump(pod, text)
     return text.getvalue()
 
