@@ -271,7 +271,9 @@ def test_failing_liveness_probe_is_reported_and_the_run_can_resume(pods: World) 
         current = re.sub(r".*--(election-timeout|initial-election-tick-advance)=.*\n", "", (directory / "etcd.yaml").read_text())
         current = current.replace("port: 2399\n", "port: 2381\n")
         (directory / "etcd.yaml").write_text(current.replace("failureThreshold: 1\n", "failureThreshold: 100000\n"))
-    pods.assert_recovered(pods.requorum("resume", pods.run_name(), *yes, "-o", "json").answer)
+    report = pods.requorum("resume", pods.run_name(), *yes, "-o", "json", codes=(WITH_WARNINGS,)).answer
+    assert {reason["code"] for reason in report["warning_reasons"]} == {"restart-loop"}  # from the plan
+    pods.assert_recovered(report)
 
 
 def test_sandbox_name_conflict_is_reported_with_a_removal_command(up: Callable[..., World]) -> None:
