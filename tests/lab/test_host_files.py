@@ -105,13 +105,11 @@ def compare_units(world, count):
         exec_start = unless_rejected(
             unitfile.parse_exec_start, unit, unitfile.read_assignments(LocalConnection(), unit)
         )
-        actual.append(
-            exec_start
-            and (
-                (exec_line.expand(exec_start.words, variables) if exec_start.expands else list(exec_start.words))[1:],
-                variables,
-            )
-        )
+        if exec_start and exec_start.words:
+            argv = exec_line.expand(exec_start.words, variables) if exec_start.expands else list(exec_start.words)
+            actual.append((argv[1:], variables))
+        else:
+            actual.append(None)  # after the prefix "-", systemd drops an invalid line, and the unit has no command
         words, _, pairs = output.partition("\1")
         expected.append((words.split("\0")[:-1], generated_variables(pairs.split("\0"))) if output else None)
     assert_same_results("units", inputs, actual, expected)
