@@ -268,7 +268,7 @@ def test_failing_liveness_probe_is_reported_and_the_run_can_resume(pods: World) 
     ended = pods.requorum("recover", *yes, codes=(MIDWAY,))
     assert "its livenessProbe asks port 2399" in ended.err
     for directory in directories:
-        current = re.sub(r".*--(election-timeout|initial-election-tick-advance)=.*\n", "", (directory / "etcd.yaml").read_text())
+        current = re.sub(r".*--(initial-)?election-t.*\n", "", (directory / "etcd.yaml").read_text())
         current = current.replace("port: 2399\n", "port: 2381\n")
         (directory / "etcd.yaml").write_text(current.replace("failureThreshold: 1\n", "failureThreshold: 100000\n"))
     report = pods.requorum("resume", pods.run_name(), *yes, "-o", "json", codes=(WITH_WARNINGS,)).answer
