@@ -67,7 +67,9 @@ def find_denied(data_dir: Path, wal_dir: Path, user: str) -> list[str]:
     return _denied(needs, user)[:MAX_REPORTED]
 
 
-def find_closed(directories: Sequence[str], files: Sequence[str], user: str, *, in_container: bool) -> list[str]:
+def find_closed(
+    directories: Sequence[str], files: Sequence[str], user: str, *, in_container: bool = False
+) -> list[str]:
     """Return the ``files`` that ``user`` cannot read, and the parents of all the paths that the user cannot enter.
 
     A directory is returned with a slash at its end. Like :func:`find_denied`, this errs on the side of access.

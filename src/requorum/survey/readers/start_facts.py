@@ -61,8 +61,8 @@ class Needs:
     authorities: tuple[str, ...]
     peers: tuple[Peer, ...]
     user: str
-    in_container: bool
     units: tuple[str, ...]
+    in_container: bool = False
 
 
 def measure(needs: Needs) -> StartFacts:
