@@ -8,6 +8,7 @@ import pytest
 
 from lab import images, podimages
 from requorum.hosts.system.image_pins import PIN
+from requorum.shell import ctr
 
 from .conftest import KUBERNETES
 from .world import World, break_all_members, suspend, unsuspend
@@ -81,3 +82,11 @@ def test_cri_only_runtime_needs_etcd_dir(up: Callable[..., World]) -> None:
     assert world.programs("node1") == set()
     unsuspend(child)
     world.assert_recovered(world.end(child).answer)
+
+
+def test_printed_stop_waits_for_a_container_that_does_not_handle_sigterm(up: Callable[..., World]) -> None:
+    world = up(kubeadm=True, hosts=1)
+    stop = ctr.stop_containers("/run/containerd/containerd.sock", 'labels."io.kubernetes.pod.name"==etcd-node1')
+    world.lab.ssh("node1", "systemctl stop kubelet; pkill -STOP -x etcd")
+    assert world.lab.ssh("node1", f"{stop} && ! pgrep -x etcd && echo stopped", timeout=120) == "stopped\n"
+    assert world.lab.ssh("node1", f"{stop} && echo stopped") == "stopped\n"

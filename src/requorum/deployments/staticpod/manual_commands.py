@@ -6,9 +6,8 @@ from pathlib import Path
 from requorum.deployments import parked_manifests
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.staticpod.values import StaticPodDeployment
+from requorum.shell.ctr import CTR, stop_containers
 from requorum.shell.shellwords import PIPE, THEN, Line, comment, line, matching, operands
-
-CTR = ("ctr", "-n", "k8s.io")
 
 
 def fence_location(deployment: StaticPodDeployment) -> str:
@@ -30,16 +29,11 @@ def fence(deployment: StaticPodDeployment, run: str) -> tuple[Line, ...]:
 def _stop_containers(deployment: StaticPodDeployment) -> Line:
     """Return a command that stops only this pod's containers, leaving any other etcd on the host running."""
     labels = {"io.kubernetes.pod.name": deployment.pod, "io.kubernetes.pod.namespace": deployment.namespace}
-    for_each = (PIPE, "xargs", "-r", "-n1")
     if "containerd" not in deployment.socket:
         crictl = ("crictl", f"--runtime-endpoint=unix://{deployment.socket}")
         filters = (f"--label={key}={value}" for key, value in labels.items())
-        return line(*crictl, "ps", "--quiet", *filters, *for_each, *crictl, "stop", "--timeout=30")
-    ctr = (*CTR, f"--address={deployment.socket}")
-    labels["io.cri-containerd.kind"] = "container"
-    selector = ",".join(f'labels."{key}"=={value}' for key, value in labels.items())
-    stop = (*ctr, "containers", "list", "--quiet", selector, *for_each, *ctr, "tasks", "kill")
-    return line(*stop, THEN, *ctr, "tasks", "list", note="ignore errors about containers that have already exited")
+        return line(*crictl, "ps", "--quiet", *filters, PIPE, "xargs", "-r", "-n1", *crictl, "stop", "--timeout=30")
+    return stop_containers(deployment.socket, ",".join(f'labels."{key}"=={value}' for key, value in labels.items()))
 
 
 def lift_fence(

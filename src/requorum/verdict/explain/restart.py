@@ -4,7 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from requorum.evidence.model import HostEvidence, MemberEvidence, as_static_pod, config_and_log, engine_and_container
-from requorum.shell.shellwords import BACKGROUND, PIPE, THEN, Line, Syntax, join, line, operands
+from requorum.shell import ctr
+from requorum.shell.shellwords import BACKGROUND, PIPE, THEN, Line, Syntax, line, operands
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,11 +60,7 @@ def _stop_pods(socket: str, names: Sequence[str]) -> Line:
     if "containerd" not in socket:
         crictl = ("crictl", f"--runtime-endpoint=unix://{socket}")
         return line(*crictl, "pods", "--quiet", f"--name={pattern}", PIPE, "xargs", "-r", *crictl, "stopp")
-    ctr = ("ctr", "-n", "k8s.io", f"--address={socket}")
-    selector = f'labels."io.kubernetes.pod.name"~="{pattern}",labels."io.cri-containerd.kind"==container'
-    # ctr only sends a signal, and etcd can take seconds to exit. The signal cannot be sent once it has.
-    kill = f'while {join(ctr)} tasks kill "$0" 2>/dev/null; do sleep 1; done'
-    return line(*ctr, "containers", "list", "--quiet", selector, PIPE, "xargs", "-r", "-n1", "sh", "-c", kill)
+    return ctr.stop_containers(socket, f'labels."io.kubernetes.pod.name"~="{pattern}"')
 
 
 def _group(*words: str | Syntax) -> Line:

@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from requorum.deployments import kubelet
-from requorum.deployments.staticpod.manual_commands import CTR
 from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import image_pins
@@ -15,6 +14,7 @@ from requorum.run.state.journal import Journal
 from requorum.run.support.context import Context
 from requorum.run.support.disk_probe import space_needed
 from requorum.run.support.step_type import StepType
+from requorum.shell.ctr import CTR
 from requorum.shell.shellwords import Line, comment, line, operands
 
 

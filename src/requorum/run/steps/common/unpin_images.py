@@ -3,12 +3,12 @@
 from dataclasses import dataclass
 
 from requorum.deployments import kinds
-from requorum.deployments.staticpod.manual_commands import CTR
 from requorum.hosts.system import image_pins
 from requorum.procedures.model import Plan, PlanHost, images_of
 from requorum.run.steps.common import pin_images
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
+from requorum.shell.ctr import CTR
 from requorum.shell.shellwords import Line, line, operands
 
 
