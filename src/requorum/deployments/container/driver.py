@@ -8,6 +8,7 @@ creates a new container at the next start. No data is lost, because requorum acc
 files on the host.
 """
 
+import contextlib
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -189,13 +190,17 @@ def extract_binaries(
     try:
         create = [*engine, "create", deployment.image, "none"]
         container = host.call(commands.run, create, seconds=engines.COPY_SECONDS).out.split()[-1]
+        remove = [*engine, "rm", container]
         try:
             for name in names:
                 sources = (f"{container}:{image_dir}/{name}" for image_dir in cri.IMAGE_BIN_DIRS)
                 if engines.copy_program(host, name, ([*engine, "cp", it, str(directory / name)] for it in sources)):
                     copied.append(name)
-        finally:
-            host.call(commands.run, [*engine, "rm", container], seconds=restarts.REMOVE_SECONDS)
+        except BaseException:
+            with contextlib.suppress(commands.ProgramError):  # its error would hide the first one
+                host.call(commands.run, remove, seconds=restarts.REMOVE_SECONDS)
+            raise
+        host.call(commands.run, remove, seconds=restarts.REMOVE_SECONDS)
     except commands.ProgramError as err:
         raise RequorumError(
             f"{host.name}: cannot extract binaries from image {deployment.image}: {err}",
