@@ -93,7 +93,7 @@ def _restart_warnings(survey: Survey, names: set[str]) -> list[Reason]:
         Reason(
             code="restart-loop",
             subject=member.name,
-            text=f"{member.name} may not stay up unless you fix this cause, which the run does not: {cause.text}; {cause.fix}",
+            text=f"{member.name} may not stay up until you fix this: {cause.text}; {cause.fix}",
         )
         for member in survey.members
         if member.name in names and (cause := endings.lasting_cause(member))
