@@ -89,10 +89,11 @@ def test_rebuild_from_a_merged_wal(up, lack):
 @WITHOUT_FULL_PYTHON
 def test_start_as_is_and_then_rebuild_from_a_snapshot(up, lack):
     world = up(**{lack: ALL})
-    slow_crc = {(host, "crc") for host in ALL}  # without ctypes, unless the host has this machine's Python version
-    assert finding_names(check_ready(world, 0, 3)) - slow_crc == (
-        {(host, "python") for host in ALL} if lack == "no_python" else set()
-    )
+    found = finding_names(check_ready(world, 0, 3))
+    if lack == "no_python":
+        assert found == {(host, "python") for host in ALL}
+    else:  # without ctypes, the CRC is slow unless the host has this machine's Python version
+        assert found <= {(host, "crc") for host in ALL}
     world.write_until_cut()
     world.no_autostart()
     world.lab.boot()
