@@ -155,3 +155,17 @@ def test_hosts_without_python_are_checked_too(up):
         ("peer-unreachable", "etcd1"),
         ("peer-unreachable", "etcd3"),
     }
+
+
+@pytest.mark.kubeadm
+def test_port_that_a_newly_started_kubelet_holds_is_taken(up):
+    """kubelet's unit runs the member, but kubelet is not etcd."""
+    world = up(kubeadm=True, hosts=1)
+    world.lab.ssh(
+        "node1",
+        "systemctl stop kubelet; pkill -KILL -x etcd; while pgrep -x etcd; do sleep 0.1; done; "
+        "sed -i 's/^healthzPort:.*/healthzPort: 2379/' /var/lib/kubelet/config.yaml; "
+        "systemctl start kubelet",
+    )
+    world.wait(lambda: "kubelet" in world.lab.ssh("node1", "ss -Hltnp sport = :2379"), "kubelet holds the port", 60)
+    assert any(finding["code"] == "port-in-use" and "kubelet" in finding["text"] for finding in dangers(world))
