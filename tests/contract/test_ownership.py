@@ -43,9 +43,10 @@ def test_denied_path_is_found_and_corrected(data, name, owner, mode):
     assert not ownership.find_denied(data, data / "member/wal", str(NOBODY))
 
 
-def test_user_id_without_a_group_is_admitted_by_roots_group(tmp_path):
+def test_container_user_without_a_group_is_admitted_by_roots_group(tmp_path):
     """Bitnami's and OpenShift's images rely on that."""
     tmp_path.chmod(0o770)
     os.chown(tmp_path, 0, 0)
-    assert ownership.find_denied(tmp_path, tmp_path / "member/wal", "1001") == []
-    assert ownership.find_denied(tmp_path, tmp_path / "member/wal", "1001:1001") == [str(tmp_path)]
+    assert ownership.find_denied(tmp_path, tmp_path / "member/wal", "1001", in_container=True) == []
+    assert ownership.find_denied(tmp_path, tmp_path / "member/wal", "1001:1001", in_container=True) == [str(tmp_path)]
+    assert ownership.find_denied(tmp_path, tmp_path / "member/wal", "1001") == [str(tmp_path)]

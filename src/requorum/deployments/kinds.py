@@ -293,4 +293,5 @@ def denied_paths(host: Connection, deployment: Deployment, config: MemberConfig)
     """Return the first of a member's paths that etcd needs, but that its user cannot use."""
     if deployment.user in ("", "root", "0"):
         return []
-    return host.call(ownership.find_denied, Path(config.data_dir), Path(config.wal_dir), deployment.user)
+    data_dir, wal_dir = Path(config.data_dir), Path(config.wal_dir)
+    return host.call(ownership.find_denied, data_dir, wal_dir, deployment.user, in_container=bool(deployment.image))

@@ -146,7 +146,8 @@ def _hazards(host: HelperConnection, launch: Launch, config: MemberConfig) -> It
             effect = "it is missing or empty; without it, the member's pod cannot start again"
             yield hazard("secret-missing", name, effect, "check that it exists", "warning")
     if description.user and host.call(files.check_exists, Path(config.wal_dir)):
-        for path in host.call(ownership.find_denied, Path(config.data_dir), Path(config.wal_dir), description.user)[:1]:
+        data_dir, wal_dir = Path(config.data_dir), Path(config.wal_dir)
+        for path in host.call(ownership.find_denied, data_dir, wal_dir, description.user, in_container=True)[:1]:
             effect = (
                 f"etcd runs as user {description.user.partition(':')[0]}, which is denied access, so it cannot start"
             )

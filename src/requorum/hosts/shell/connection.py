@@ -431,7 +431,7 @@ SHELL_FALLBACKS: dict[Callable[..., Any], Callable[..., Any]] = {
         _script("probe_set_aside"), directory, aside_dir, size, seconds=600
     ).strip(),
     mounts.copy_ownership: lambda host, path, reference: host.check_output(_script("copy_ownership"), path, reference),
-    ownership.find_denied: lambda host, data_dir, _wal_dir, user: (
+    ownership.find_denied: lambda host, data_dir, _wal_dir, user, **_: (
         []
         if not host.call(files.check_exists, data_dir) or host.call(files.check_writable, data_dir, user)
         else [str(data_dir)]

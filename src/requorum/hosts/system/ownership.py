@@ -54,17 +54,17 @@ def set_owner(path: Path, owner: Owner) -> None:
         os.close(fd)
 
 
-def find_denied(data_dir: Path, wal_dir: Path, user: str) -> list[str]:
+def find_denied(data_dir: Path, wal_dir: Path, user: str, *, in_container: bool = False) -> list[str]:
     """Return the first paths that etcd needs, but whose owner and mode deny ``user``, a name or uid.
 
     This errs on the side of access. An ACL, or a group other than root's, may admit the user, because a unit or a pod can
-    add groups.
+    add groups. A container's user is in root's group unless it is given another.
     """
     needs = (
         (path, _READ if path.suffix == ".snap" else _READ | _WRITE | (_ENTER * os.path.isdir(path)))
         for path in _used_paths(data_dir, wal_dir)
     )
-    return _denied(needs, user)[:MAX_REPORTED]
+    return _denied(needs, user, in_container=in_container)[:MAX_REPORTED]
 
 
 def find_closed(
@@ -76,7 +76,7 @@ def find_closed(
     The ``directories`` and their contents are left to that function, because a run sets their owners.
     A container has its own parent directories, so only the files are checked for it.
     """
-    unreadable = _denied(((Path(path), _READ) for path in dict.fromkeys(files)), user)
+    unreadable = _denied(((Path(path), _READ) for path in dict.fromkeys(files)), user, in_container=in_container)
     if in_container:
         return unreadable
     own = {Path(form) for path in directories for form in (path, os.path.realpath(path))}
@@ -87,11 +87,11 @@ def find_closed(
     return [*closed, *unreadable]
 
 
-def _denied(needs: Iterable[tuple[Path, int]], user: str) -> list[str]:
+def _denied(needs: Iterable[tuple[Path, int]], user: str, *, in_container: bool = False) -> list[str]:
     account = _account(user)
     if account is None or account[0] == 0 or account[0] in _DYNAMIC_UIDS:
         return []
-    uid, groups = account[0], account[1:] or (0,)  # a container's user is in root's group unless it is given another
+    uid, groups = account[0], account[1:] or ((0,) if in_container else ())
     denied = []
     for path, needed in needs:
         with contextlib.suppress(OSError):
