@@ -50,3 +50,22 @@ def test_container_user_without_a_group_is_admitted_by_roots_group(tmp_path):
     assert ownership.find_denied(tmp_path, tmp_path / "member/wal", "1001", in_container=True) == []
     assert ownership.find_denied(tmp_path, tmp_path / "member/wal", "1001:1001", in_container=True) == [str(tmp_path)]
     assert ownership.find_denied(tmp_path, tmp_path / "member/wal", "1001") == [str(tmp_path)]
+
+
+@pytest.mark.parametrize(
+    ("mount", "closed"),
+    [
+        ("tls", ["tls/", "tls/own/", "tls/own/key"]),
+        ("tls/own", ["tls/own/", "tls/own/key"]),
+        ("tls/own/key", ["tls/own/key"]),
+        ("other", []),
+    ],
+)
+def test_only_what_is_mounted_can_deny_a_containers_user(tmp_path, mount, closed):
+    key = tmp_path / "tls/own/key"
+    key.parent.mkdir(parents=True)
+    key.touch()
+    for path in (key, *key.parents[:3]):
+        path.chmod(0o700)
+    found = ownership.find_closed([], [str(key)], "1001", mounts=[str(tmp_path / mount)])
+    assert found == [f"{tmp_path}/{name}" for name in closed]

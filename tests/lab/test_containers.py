@@ -19,6 +19,7 @@ from tests.limits import scaled_timeout
 
 from .test_layouts import MIDWAY, run_recovery_cycle
 from .test_member_replace import break_one_member
+from .test_start_checks import dangers, run_fixes, stop_after_writes
 from .test_units import BOOLEAN_VARIABLES, UNIT, etcd_variables, rewrite_unit
 from .world import World, break_all_members
 
@@ -222,6 +223,20 @@ def test_failed_copy_of_etcd_is_not_reported_as_a_missing_file(up: Callable[...,
     world.lab.ssh("node1", "mount -t tmpfs -o size=1m tmpfs /mnt")
     with pytest.raises(RequorumError, match=r"cannot copy etcd.*no space left on device"):
         copy("/bin/etcd", "/usr/local/bin/etcd", "/missing/etcd")
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_key_that_the_containers_user_cannot_read_is_reported_before_a_start(up, engine):
+    world = up(engine=engine, hosts=1)
+    stop_after_writes(world, "node1")
+    script = wrapper_script(world.hosts[0])
+    script.write_text(script.read_text().replace("--net=host", "--net=host --user=1001"))
+    world.lab.ssh("node1", "chmod -R g+rwX /var/lib/etcd")  # root's group admits the user to the data
+    world.fails("start-blocked", "recover", *world.yes)
+    found = dangers(world)
+    assert [finding["code"] for finding in found] == ["path-denied"]
+    run_fixes(world, found)
+    world.assert_recovered(world.recover())
 
 
 def test_survey_does_not_start_a_stopped_docker(up: Callable[..., World]) -> None:

@@ -110,6 +110,21 @@ def test_entrypoint_script_is_read_from_the_stopped_container(installed):
     assert (member["name"], member["data_dir"]) == ("scripted", site.layout.real_data_dir), member["config"]
 
 
+def test_key_that_the_entrypoint_copies_as_root_is_not_reported_as_denied(installed):
+    operator = installed("kolla", members=1)
+    site = operator.site
+    site.lab.ssh("node1", f"systemctl stop {site.layout.unit}")
+    copies = []
+    for name in ("ca.pem", "ca-key.pem"):
+        site.members[0].write(f"/etc/kolla/etcd/{name}", (site.lab.pki / name).read_text(), 0o600)
+        copies.append({"source": f"/var/lib/kolla/config_files/{name}", "dest": f"/etc/etcd/{name}", "owner": "etcd"})
+    command = "etcd --cert-file=/etc/etcd/ca.pem --key-file=/etc/etcd/ca-key.pem"
+    site.members[0].write("/etc/kolla/etcd/config.json", json.dumps({"command": command, "config_files": copies}))
+    report = operator.ask("survey").report
+    assert report["survey"]["members"][0]["config"]["server_key"] == "/etc/kolla/etcd/ca-key.pem"
+    assert {"path-denied", "start-not-checked"}.isdisjoint(it["code"] for it in report["verdict"]["findings"])
+
+
 def test_member_is_told_from_other_containers(installed):
     operator = installed("rke1", plane=None, members=1)
     lab = operator.site.lab

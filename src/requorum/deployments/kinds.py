@@ -40,6 +40,7 @@ from requorum.shell.shellwords import Line
 
 D = TypeVar("D", bound=Deployment)
 D_contra = TypeVar("D_contra", bound=Deployment, contravariant=True)
+_UNRESTRICTED_USERS = ("", "root", "0")
 
 
 class Driver(Protocol[D_contra]):
@@ -289,9 +290,22 @@ def container_stop_command(deployment: Deployment) -> tuple[str, ...]:
     return (deployment.engine, "stop", deployment.name) if isinstance(deployment, ExistingDeployment) else ()
 
 
+def direct_mounts(host: Connection, deployment: Deployment) -> tuple[str, ...] | None:
+    """Return the host paths whose present owners and modes can deny a container's etcd, or None if it is on the host."""
+    if not deployment.image:
+        return None
+    if deployment.user in _UNRESTRICTED_USERS:
+        return ()
+    if isinstance(deployment, ContainerDeployment):
+        return tuple(source for _, source in deployment.mounts)
+    if isinstance(deployment, ExistingDeployment):
+        return _existing.direct_mounts(host, deployment)
+    return _staticpod.direct_mounts(host, deployment) if isinstance(deployment, StaticPodDeployment) else ()
+
+
 def denied_paths(host: Connection, deployment: Deployment, config: MemberConfig) -> list[str]:
     """Return the first of a member's paths that etcd needs, but that its user cannot use."""
-    if deployment.user in ("", "root", "0"):
+    if deployment.user in _UNRESTRICTED_USERS:
         return []
     data_dir, wal_dir = Path(config.data_dir), Path(config.wal_dir)
     return host.call(ownership.find_denied, data_dir, wal_dir, deployment.user, in_container=bool(deployment.image))

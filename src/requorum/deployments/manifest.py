@@ -59,6 +59,7 @@ class EtcdPod:
     - ``user``: the numeric user ID; 0 if the manifest does not set one
     - ``entries``: the settings with their locations in the manifest
     - ``spec``: the etcd container's part of the manifest
+    - ``mounts``: the host paths that are mounted in that container
     """
 
     name: str
@@ -69,6 +70,7 @@ class EtcdPod:
     user: int = 0
     entries: tuple[SettingValue, ...] = ()
     spec: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+    mounts: tuple[str, ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -183,6 +185,7 @@ def read(raw: bytes, path: str, node: Node | None = None) -> EtcdPod | None:
         user=_user(pod, container, path),
         entries=tuple(entries),
         spec=container,
+        mounts=tuple(mounts.values()),
     )
 
 

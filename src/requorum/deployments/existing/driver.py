@@ -45,6 +45,12 @@ def read_config(host: Connection, deployment: ExistingDeployment) -> MemberConfi
     return configuration.read(host, container, entrypoint.read(host, container))
 
 
+def direct_mounts(host: Connection, deployment: ExistingDeployment) -> tuple[str, ...]:
+    """Return the host paths that are mounted, or none if the entrypoint can prepare etcd's files as root."""
+    container = _inspect(host, deployment)
+    return () if entrypoint.read(host, container).privileged else tuple(source for _, source in container.mounts)
+
+
 def fenced_by(host: Connection, deployment: ExistingDeployment) -> str:
     """Return the ID of the run that fenced the member, or an empty string if the member is not fenced."""
     return next(iter(fences.list_runs(host, deployment.engine, deployment.name)), "")

@@ -28,6 +28,7 @@ class Start:
     - ``paths``: pairs of a container path and a host path, for the mounts and for files that the entrypoint copies
     - ``folder``, ``user``: etcd's working directory and user, as the container names them
     - ``files``: the host's files that define the command
+    - ``privileged``: whether a script runs as root first, so that it can copy etcd's files or change their owners
     """
 
     argv: tuple[str, ...]
@@ -36,6 +37,7 @@ class Start:
     folder: str
     user: str
     files: tuple[str, ...] = ()
+    privileged: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +91,8 @@ def _follow_kolla(host: Connection, container: Container, start: Start) -> Start
         for copy in config.config_files
         if is_mounted(copy.source, start.paths)
     ]
-    return replace(start, argv=tuple(config.command.split()), paths=(*start.paths, *copies), files=(path,))
+    argv = tuple(config.command.split())
+    return replace(start, argv=argv, paths=(*start.paths, *copies), files=(path,), privileged=True)
 
 
 def is_mounted(path: str, paths: Sequence[tuple[str, str]]) -> bool:
@@ -118,6 +121,7 @@ def _follow_wrappers(host: Connection, container: Container, start: Start) -> St
         variables={name: value for name, value in found.variables.items() if UNKNOWN not in value},
         folder=found.directory,
         user=found.user or start.user,
+        privileged=start.privileged or bool(found.user),
     )
 
 

@@ -129,6 +129,13 @@ def _node(deployment: StaticPodDeployment) -> Node:
     return Node(name=deployment.node, ip=deployment.node_ip)
 
 
+def direct_mounts(host: Connection, deployment: StaticPodDeployment) -> tuple[str, ...]:
+    """Return the host paths that are mounted in etcd's container."""
+    raw = parked_manifests.read(host, Path(deployment.manifest))
+    pod = manifest.read(raw, deployment.manifest, _node(deployment))
+    return pod.mounts if pod else ()
+
+
 def read_config(host: Connection, deployment: StaticPodDeployment) -> MemberConfig:
     """Read the member's configuration.
 

@@ -68,23 +68,28 @@ def find_denied(data_dir: Path, wal_dir: Path, user: str, *, in_container: bool 
 
 
 def find_closed(
-    directories: Sequence[str], files: Sequence[str], user: str, *, in_container: bool = False
+    directories: Sequence[str], files: Sequence[str], user: str, *, mounts: Sequence[str] | None = None
 ) -> list[str]:
     """Return the ``files`` that ``user`` cannot read, and the parents of all the paths that the user cannot enter.
 
     A directory is returned with a slash at its end. Like :func:`find_denied`, this errs on the side of access.
     The ``directories`` and their contents are left to that function, because a run sets their owners.
-    A container has its own parent directories, so only the files are checked for it.
+    For a container, only its ``mounts`` and what is below them are checked, because it has its own directories above.
     """
-    unreadable = _denied(((Path(path), _READ) for path in dict.fromkeys(files)), user, in_container=in_container)
-    if in_container:
-        return unreadable
+    roots, in_container = [Path(root) for root in (["/"] if mounts is None else mounts)], mounts is not None
+
+    def route(path: Path) -> list[Path]:
+        """Return the path and its parents up to the innermost root, or nothing if it is in none."""
+        steps = [path, *path.parents]
+        return steps[: next((index + 1 for index, step in enumerate(steps) if step in roots), 0)]
+
     own = {Path(form) for path in directories for form in (path, os.path.realpath(path))}
     paths = own | {Path(form) for path in files for form in (path, os.path.realpath(path))}
-    above = {parent for path in paths for parent in path.parents}
+    above = {parent for path in paths for parent in route(path)[1:]}
     parents = sorted(parent for parent in above if own.isdisjoint((parent, *parent.parents)))
-    closed = [f"{parent}/" for parent in _denied(((parent, _ENTER) for parent in parents), user)]
-    return [*closed, *unreadable]
+    closed = _denied(((parent, _ENTER) for parent in parents), user, in_container=in_container)
+    reads = ((path, _READ) for path in map(Path, dict.fromkeys(files)) if route(path))
+    return [*(f"{parent}/" for parent in closed), *_denied(reads, user, in_container=in_container)]
 
 
 def _denied(needs: Iterable[tuple[Path, int]], user: str, *, in_container: bool = False) -> list[str]:

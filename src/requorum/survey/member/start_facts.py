@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from urllib.parse import urlsplit
 
+from requorum.deployments import kinds
 from requorum.errors import RequorumError
 from requorum.evidence.member_state import state_of
 from requorum.evidence.model import Certificate, HostEvidence, MemberConfig, MemberEvidence, as_static_pod
@@ -122,12 +123,11 @@ def _facts(member: MemberEvidence, peers: Sequence[Peer], connection: Connection
             if path in config.certificates
         ),
         user="" if deployment.in_helper else deployment.user,
-        in_container=bool(deployment.image),
         units=() if as_static_pod(deployment) else deployment.units,  # kubelet's own ports are not the member's
         peers=tuple(peer for peer in peers if peer.member != member.name and config.listen_urls),
     )
     try:
-        return connection.call(start_facts.measure, needs)
+        return connection.call(start_facts.measure, replace(needs, mounts=kinds.direct_mounts(connection, deployment)))
     except (RequorumError, OSError) as err:
         return StartFacts(unmeasured=str(err))
 

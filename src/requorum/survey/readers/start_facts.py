@@ -53,6 +53,7 @@ class Needs:
     - ``directories``: the data dir, the WAL directory, and any others that a start writes to.
     - ``user``: the user that opens those two and the TLS files. Empty if this is not the member's host.
     - ``units``: the systemd units that run the member.
+    - ``mounts``: the host paths through which a container's user opens those files. None without a container.
     """
 
     listeners: tuple[tuple[str, int], ...]
@@ -62,7 +63,7 @@ class Needs:
     peers: tuple[Peer, ...]
     user: str
     units: tuple[str, ...]
-    in_container: bool = False
+    mounts: tuple[str, ...] | None = None
 
 
 def measure(needs: Needs) -> StartFacts:
@@ -74,7 +75,7 @@ def measure(needs: Needs) -> StartFacts:
     file_systems = (_file_system(directory) for directory in needs.directories)
     authorities = needs.authorities if shutil.which("openssl", path=commands.PATH) else ()
     tls_files = [*(path for pair in needs.key_pairs for path in pair), *needs.authorities]
-    closed = ownership.find_closed(needs.directories[:2], tls_files, needs.user, in_container=needs.in_container)
+    closed = ownership.find_closed(needs.directories[:2], tls_files, needs.user, mounts=needs.mounts)
     return StartFacts(
         hostname=socket.gethostname(),
         missing_addresses=tuple(dict.fromkeys(missing)),
