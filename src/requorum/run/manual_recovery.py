@@ -85,9 +85,7 @@ def _restore_steps(members: Sequence[PlanMember], run: str) -> dict[str, _Comman
         (
             "Edit etcd's configuration as described in the comments below, and remove any force-new-cluster setting"
         ): per_host(lambda member: _configure_commands(member, run, cluster)),
-        "Start etcd on all hosts": per_host(
-            lambda member: kinds.manual_commands_for(member.deployment).start(member.deployment)
-        ),
+        "Start etcd on all hosts": per_host(lambda member: manual_commands.start_commands(member, run)),
     }
 
 

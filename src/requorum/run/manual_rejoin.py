@@ -73,4 +73,4 @@ def start_commands(member: PlanMember, run: str, *, joins: bool) -> Iterable[Lin
         yield comment("MEMBERS stands for the value of ETCD_INITIAL_CLUSTER that the previous step printed")
         changes["initial-cluster"] = "MEMBERS"
     yield from manual.lift_fence(member.deployment, run, changes, {}, member.config)
-    yield from manual.start(member.deployment)
+    yield from manual_commands.start_commands(member, run)

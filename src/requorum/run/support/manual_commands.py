@@ -3,9 +3,10 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from requorum.deployments import parked_manifests
+from requorum.deployments import kinds, kubelet, parked_manifests
 from requorum.deployments.controlplane.programs import API_SERVER
 from requorum.deployments.staticpod.values import ControlPod
+from requorum.deployments.systemd.manual_commands import fence_drop_in
 from requorum.etcd.client import client_flags
 from requorum.procedures.model import DirPair, Plan, PlanMember, work_dir_of
 from requorum.proof.alarms import LONG_TIMEOUT
@@ -94,3 +95,11 @@ def restore_pod(pod: ControlPod, run: str) -> Line:
     """Return the command that moves a static pod's manifest back into kubelet's manifest directory."""
     note = "then wait for /readyz to report that the API server is ready" if pod.program == API_SERVER else ""
     return line("mv", "-n", parked_manifests.fenced_path(Path(pod.manifest), run), pod.manifest, note=note)
+
+
+def start_commands(member: PlanMember, *runs: str) -> tuple[Line, ...]:
+    """Return the commands that start a member. For a static pod, they first lift the fences of ``runs`` on kubelet."""
+    lines = kinds.manual_commands_for(member.deployment).start(member.deployment)
+    if not member.pod_image:
+        return lines
+    return (line("rm", "-f", *(fence_drop_in(kubelet.UNIT, run) for run in sorted(set(runs)))), *lines)

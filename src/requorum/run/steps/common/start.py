@@ -5,14 +5,14 @@ import hashlib
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.deployments import hostfile, kinds, kubelet, rereading
-from requorum.deployments.systemd.manual_commands import fence_drop_in
+from requorum.deployments import hostfile, kinds, rereading
 from requorum.hosts.system import processes
 from requorum.procedures.model import Plan, PlanMember
 from requorum.run.steps.common import pin_images, stop_services
+from requorum.run.support import manual_commands
 from requorum.run.support.context import Context, member_directories
 from requorum.run.support.step_type import StepType
-from requorum.shell.shellwords import Line, line
+from requorum.shell.shellwords import Line
 from requorum.survey.member import health
 
 STAGGER_SECONDS = 0.7
@@ -36,11 +36,7 @@ class Started:
 
 
 def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
-    lines = kinds.manual_commands_for(member.deployment).start(member.deployment)
-    if not member.pod_image:
-        return lines
-    runs = sorted({plan.run, *stop_services.inherited_fences(plan)})
-    return (line("rm", "-f", *(fence_drop_in(kubelet.UNIT, run) for run in runs)), *lines)
+    return manual_commands.start_commands(member, plan.run, *stop_services.inherited_fences(plan))
 
 
 def do(context: Context, member: PlanMember) -> Started:
