@@ -75,7 +75,8 @@ def _queries(plan: Plan, survey: Survey, records: Kept | None, budget: int) -> I
         if served:
             query = _live_query(wal_query, member, served)
         elif kept and not timelines.is_on_timeline(member, kept, survey.forks):
-            query = _fork_query(wal_query, member, timelines.find_fork_point(member, kept, survey.forks))
+            if not _may_be_restored_from(kept, member):
+                query = _fork_query(wal_query, member, timelines.find_fork_point(member, kept, survey.forks))
         elif plan.source:
             if any(timelines.is_superseded(member, head, survey.forks) for head in heads):
                 wal_query = replace(wal_query, wal_dir="")  # a deposed leader's last entries never took effect
@@ -87,6 +88,16 @@ def _queries(plan: Plan, survey: Survey, records: Kept | None, budget: int) -> I
 def _members_of_cluster(survey: Survey, cluster_id: int) -> list[MemberEvidence]:
     """Return the members, except those whose WAL belongs to another cluster."""
     return [member for member in survey.members if not member.wal or member.wal.cluster_id == cluster_id]
+
+
+def _may_be_restored_from(kept: MemberEvidence, member: MemberEvidence) -> bool:
+    """Return whether ``kept`` began from a snapshot that may hold writes of ``member``'s WAL.
+
+    A restore starts a new WAL, so the point at which the two WALs differ does not show which writes are lost.
+    """
+    if not (kept.wal and kept.wal.restored_at and member.wal):
+        return False
+    return kept.wal.cluster_id != member.wal.cluster_id or not member.wal.restored_at
 
 
 def _timeline_heads(
