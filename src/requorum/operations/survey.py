@@ -18,17 +18,20 @@ from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.support import inputs
 from requorum.operations.support.inputs import NamedInputs
 from requorum.procedures import names
+from requorum.procedures.choices import Choices
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import own_restores
 from requorum.survey import gather
 from requorum.survey.readers import backups
 from requorum.verdict.checks import leftovers
+from requorum.verdict.checks.live_cluster import crashed_on_unread_files
 from requorum.verdict.decide import decide
 from requorum.verdict.start_checks import RECORDED_REVISION
 from requorum.workbench.salvaged import with_salvaged_dbs
 
 __all__ = [
     "assess",
+    "assess_hosts",
     "load",
     "require_files_in_place",
     "resolve_powered_off",
@@ -47,6 +50,19 @@ def assess(survey: Survey, seen_revision: int = 0) -> SurveyAndVerdict:
     """
     survey = replace(survey, seen_revision=seen_revision) if seen_revision else survey
     return SurveyAndVerdict(survey=survey, verdict=decide(survey))
+
+
+def assess_hosts(world: ClusterAccess, choices: Choices, *, in_full: bool) -> SurveyAndVerdict:
+    """Survey the hosts and the backup stores, and return the verdict.
+
+    A quick survey is repeated in full if it would start a member that has crashed on a damaged file.
+    """
+    survey = survey_hosts(world, choices.snapshots, choices.powered_off, in_full=in_full, stores=True)
+    judged = assess(survey, choices.seen_revision)
+    started = judged.verdict.start.members if judged.verdict.start else ()
+    if not in_full and any(member.name in started and crashed_on_unread_files(member) for member in survey.members):
+        return assess_hosts(world, choices, in_full=True)
+    return judged
 
 
 def require_files_in_place(survey: Survey) -> None:

@@ -107,9 +107,7 @@ def survey(
         snapshots, wal_dirs = (*snapshots, *map(str, wal_dirs)), ()  # each member's configuration names its own WAL
         choices = Choices(powered_off=powered_off, snapshots=snapshots, seen_revision=seen_revision)
         with hosts.open_cluster(where, powered_off) as access:
-            report = operation.assess(
-                operation.survey_hosts(access, snapshots, powered_off, in_full=verify, stores=True), seen_revision
-            )
+            report = operation.assess_hosts(access, choices, in_full=verify)
             unfinished = [
                 item
                 for item in Blockers(access, report, options.selection_args(where)).items()

@@ -9,7 +9,7 @@ from requorum.fleet.engine import Records, Task
 from requorum.fleet.tasks import diagnosis
 from requorum.operations.hosts import HostSelection, open_cluster
 from requorum.operations.support.blockers import Blockers
-from requorum.operations.survey import assess, survey_hosts
+from requorum.operations.survey import assess_hosts
 from requorum.procedures.choices import NO_CHOICES
 from requorum.reports.fleet import ClusterResult
 from requorum.reports.status import Item
@@ -26,8 +26,7 @@ def run(
     working("surveying")
     choices = task.choices or NO_CHOICES
     with open_cluster(where, choices.powered_off) as access:
-        survey = survey_hosts(access, choices.snapshots, choices.powered_off, in_full=task.verify, stores=True)
-        judged = assess(survey, choices.seen_revision)
+        judged = assess_hosts(access, choices, in_full=task.verify)
         blockers = Blockers(access, judged).items()
     verdict = judged.verdict
     state, exit_code = diagnosis.grade(judged)
