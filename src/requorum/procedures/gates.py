@@ -271,7 +271,7 @@ def _check_exclusions(survey: Survey, without: Sequence[str]) -> None:
             raise Refused(
                 f"etcd is running on {member.name}, and `--without {quote(member.name)}` would leave it running",
                 code="member-running",
-                hint="stop etcd on the excluded member manually, then rerun the command",
+                hint=Hint("run ", suggest("fence"), " to stop etcd on every member, then rerun the command"),
             )
 
 
