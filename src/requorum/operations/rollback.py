@@ -283,6 +283,11 @@ def _prompt(journal: Journal, cluster: str, expected: Count, lost: LostWrites | 
     run = journal.plan.run
     if staging.is_before_outage(journal):
         return f"Rolling back run {run} on cluster {cluster} releases its locks. It stops nothing and changes no data."
+    if journal.plan.adds_member:
+        return (
+            f"Rolling back run {run} on cluster {cluster} restores the previous data and configuration of "
+            f"{journal.plan.replaced.name}. If the run has removed that member, it stays removed and must still be replaced."
+        )
     text = (
         f"Rolling back run {run} on cluster {cluster} will stop the services that the run started, set the "
         "recovered data aside, and restore the data from before the run."

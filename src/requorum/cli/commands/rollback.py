@@ -85,9 +85,11 @@ def rollback(
     from requorum.cli.render import power as render_power
     from requorum.cli.render import recovery as render_recovery
     from requorum.cli.render import runs
+    from requorum.cli.terminal import console
     from requorum.deployments.run_names import SHUTDOWN
     from requorum.operations import rollback as operation
     from requorum.operations import startup
+    from requorum.operations.support.run_hosts import has_inventory
     from requorum.operations.undo import undo_rollback
 
     operator, host_args = cli_confirm.make_operator(yes, confirm, output), options.selection_args(where)
@@ -120,4 +122,8 @@ def rollback(
         render.print_data(report, output)
     else:
         runs.print_rollback(report, host_args)
+        if (report.removed or report.left_fenced or report.fenced_by_hand) and not (
+            report.left or has_inventory(where)
+        ):
+            console.print_lines("add the run's `-i FILE` or `--hosts A,B,C` to that command")
     return errors.DONE_WITH_WARNINGS if report.left else errors.DONE
