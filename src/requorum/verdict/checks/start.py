@@ -119,6 +119,8 @@ def _exhausted_file_systems(member: MemberEvidence) -> Iterator[Finding]:
         holds_data = disk.path in (member.data_dir, member.wal_dir)
         where = f"the file system at {disk.mount_point}, which holds {disk.path},"
         keep = f"; delete nothing in {member.data_dir}" if holds_data else ""
+        if disk.mount_point == member.data_dir:  # there is nowhere else to delete anything
+            keep = f"; keep {member.data_dir}/member and every other db, WAL or snapshot"
         du_flags = f"-x --max-depth=3 {quote(disk.mount_point)} | sort -n | tail"
         if disk.free_inodes is not None and disk.free_inodes < MIN_INODES:
             yield Finding(
@@ -140,7 +142,7 @@ def _exhausted_file_systems(member: MemberEvidence) -> Iterator[Finding]:
                 text=f"{where} is full",
                 evidence=f"{free >> 20} MiB is free",
                 fix=advice_for(member).free_space
-                or f"on {member.host}, run `du -m {du_flags}` to find large files, and remove some{keep}",
+                or f"on {member.host}, run `du -am {du_flags}` to find large files, and remove some{keep}",
             )
 
 
