@@ -85,6 +85,8 @@ def _print_findings(findings: Sequence[Finding], accepted: Sequence[Accepted]) -
         replace(item, text=f"{item.text} [{item.name}]") if item.name and item.level == "warning" else item
         for item in findings
     ]
+    if console.console().is_terminal:  # the top of a long report scrolls away
+        named.sort(key=lambda item: item.level == "danger")
     finding_groups.print_findings(console.console(), named)
     if any(finding.name and finding.level == "warning" for finding in findings):
         console.console().print(
