@@ -12,9 +12,9 @@ LEVEL_STYLES = {"danger": "bold red", "warning": "yellow", "info": ""}
 """The text style of each finding level, most severe first."""
 _MISSING_FILE_CODES = ("wal-missing", "wal-not-read", "db-missing", "db-not-read")
 _DAMAGE_CODES = ("wal-damaged", "wal-truncated", "db-damaged")
-_ROUTINE_CODES = ("known-etcd-bugs", "would-bootstrap")
+_ROUTINE_CODES = ("known-etcd-bugs", "would-bootstrap", "run-keeps-data")
 """Findings whose specifics do not bear on whether to recover."""
-_BROAD_CODES = ("hazardous-setting", "wal-recreated")
+_BROAD_CODES = ("hazardous-setting", "wal-recreated", "snapshot-unreadable")
 """Finding codes with several possible causes. Their generic description is too vague to replace a finding's text."""
 _ECHOES: dict[FindingCode, tuple[FindingCode, ...]] = {
     "db-damaged": ("db-damaged",),

@@ -307,7 +307,10 @@ class _VerdictPage:
     def _shorten(self, findings: Sequence[Finding], omit: _Detail) -> list[Finding]:
         # Without a source, the path of a missing file may show that the wrong directory was read.
         damage = finding_groups.file_damage(self.survey, findings, with_missing=bool(self.verdict.sources))
-        others = [finding for finding in findings if finding not in damage]
+        damaged = {finding.subject for finding in damage}  # their last exits only repeat that
+        others = [
+            it for it in findings if it not in damage and not (it.code == "etcd-failed" and it.subject in damaged)
+        ]
         if _Detail.WARNING_TEXT in omit:
             others = finding_groups.shorten(others, only_routine=self.question_rows > 0)
         states = {member.name: _file_state(self.survey, member) for member in self.survey.members}
