@@ -100,6 +100,13 @@ class Cluster:
         """Start every member."""
         self.running += cluster.start(self.members, self.etcd_dir)
 
+    def launch(self, member: Member) -> subprocess.Popen[bytes]:
+        """Start one member, and do not wait for it."""
+        with (member.directory / "etcd.log").open("ab") as log:
+            command = [self.etcd_dir / "etcd", "--config-file", member.config]
+            self.running.append(subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True))
+        return self.running[-1]
+
     def kill(self) -> None:
         """Kill the processes in ``running``."""
         cluster.kill_at_once(self.running)

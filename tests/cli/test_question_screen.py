@@ -2,17 +2,21 @@
 
 import contextlib
 import io
+import re
 import shlex
 import shutil
+from random import Random
 
 import pytest
 
 from requorum.cli.registry import cli
 from requorum.cli.terminal import console, current_call
 from requorum.errors import Refused
+from requorum.rehearsal import damage
 from tests import suggested
 
 from . import clusters
+from .test_names import UNREACHABLE
 from .wording import lacks
 
 
@@ -63,6 +67,26 @@ def test_the_first_question_shares_a_screen_with_the_verdict(decline, three, mon
     assert all(text in visible for text in (first, "summary: ", "loss: ")), screen
     assert not warning or f"warning: {warning}" in lines, screen
     assert all(lacks(screen, detail) for detail in (" at byte ", " tie: ", "also updates this time")), screen
+
+
+@pytest.mark.parametrize("option", ["--powered-off", "--without"])
+def test_the_command_that_shows_the_plan_works_as_printed(decline, requorum, three, option):
+    if option == "--powered-off":
+        three.inventory.write_text(three.inventory.read_text() + UNREACHABLE)
+    screen = " ".join(" ".join(decline("recover", "-i", str(three.inventory), option, "m3")).replace("\\", "").split())
+    command = re.search(r"to see every command, run `?requorum (plan .*? -i [^ `]+)", screen)[1]
+    assert [member["name"] for member in requorum.json(*shlex.split(command))["members"]] == ["m1", "m2"]
+
+
+@pytest.mark.etcd
+def test_members_that_crashed_on_their_dbs_are_read_in_full_and_share_a_line(decline, requorum, three):
+    for member in three.members:
+        damage.leaf_zeroed(member.data_dir, Random(1))
+        assert three.launch(member).wait(60)
+    report = requorum.json("survey", "-i", three.inventory)
+    assert (report["survey"]["verified"], report["verdict"]["kind"]) == (True, "rebuild")
+    lines = decline("recover", "-i", str(three.inventory))
+    assert [line for line in lines if line.startswith("warning: m")] == ["warning: m1, m2, m3: db damaged"]
 
 
 def test_a_dry_run_points_to_the_plan(requorum, one):

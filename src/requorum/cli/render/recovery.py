@@ -25,6 +25,7 @@ from requorum.shell import shellwords
 from requorum.shell.shellwords import operand
 from requorum.verdict.explain.summary import summarize
 from requorum.verdict.explain.text import format_since
+from requorum.verdict.model import UNDECIDED
 
 _UNPROVEN = "the loss is not proven, so more writes may be lost than reported"
 _REPLACEMENT_PROMPT_ROWS = 6
@@ -55,6 +56,12 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
         question_rows=question_rows,
         explain_option="-o wide" if plan.kind == "replace member" else "--explain",
     )
+    if plan.adds_member and proposal.verdict.kind == UNDECIDED:
+        serving = join_names([member.name for member in plan.members if member.role == "keep"])
+        screen.print(
+            f"note: the verdict is about a recovery. This replacement keeps the data that is served by {serving}, and "
+            f"sets any data of {plan.replaced.name} aside."
+        )
     if brief:
         _print_brief_run(screen, proposal)
         _repeat_hidden_outcome(screen, proposal, question_rows)
@@ -90,7 +97,9 @@ def _preview_command(plan: Plan) -> str:
         snapshots=plan.snapshots if plan.named else (), source=plan.source.id if plan.named and plan.source else ""
     )
     drop = ["--drop-leased-keys"] if plan.drop_leased_keys else []
-    return shellwords.requorum("plan", *source_args, *plan.repairs.args, *drop)
+    excluded = [reason.subject for reason in reasons_of(plan) if reason.code == "member-excluded"]
+    absent = (*shellwords.repeated("--powered-off", plan.powered_off), *shellwords.repeated("--without", excluded))
+    return shellwords.requorum("plan", *source_args, *absent, *plan.repairs.args, *drop)
 
 
 def _print_brief_run(screen: console.Screen, proposal: PlanReport) -> None:
