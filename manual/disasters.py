@@ -102,9 +102,12 @@ def quorum_lost(scene: Scene) -> None:
     scene.record(SURVEY)
     scene.explain(
         "requorum rebuilds every member from the disk that is left. That member may have lagged, so the loss is "
-        "unproven. If a host will not return, add `--powered-off HOST`.",
+        "unproven. If a host will not return, add `--powered-off HOST`. **A majority that was off can form the old "
+        "cluster again**, so bring such hosts back one at a time, and [replace](../howto/replace-a-member.md) each "
+        "member before you power on the next.",
         "requorum 会用剩下的磁盘重建所有成员。该成员可能有延迟，因此无法证明没有丢失写入。"
-        "如果某台主机已无法恢复，请加上 `--powered-off HOST`。",
+        "如果某台主机已无法恢复，请加上 `--powered-off HOST`。**关机的成员如果占多数，可能会重新组成旧集群**，"
+        "因此请逐台开机，[替换](../howto/replace-a-member.zh-CN.md)完一个成员后再启动下一台。",
     )
     scene.record("recover", exit_code=3)
 

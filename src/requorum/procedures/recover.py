@@ -18,6 +18,7 @@ from requorum.shell.shellwords import operand
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers, versions
 from requorum.verdict.cluster.identity import identify_members, recorded_peers
+from requorum.verdict.cluster.wal_checks import majority
 from requorum.verdict.explain import rolled_back, salvage
 from requorum.verdict.explain.text import describe_kept_until
 from requorum.verdict.loss.quorum_proof import start_loss
@@ -268,12 +269,15 @@ def _rebuild_plan(
     unsurveyed: Mapping[str, str],
 ) -> Plan:
     members = tuple(planned_member(member, "restore", "", survey, bin_dir, run) for member in survey.members)
+    caution = ""
+    if verdict.basis and len(unsurveyed) >= majority(verdict.basis.voters):  # nothing has fenced them
+        caution = ". Do that before you power on the next host, or the old members can form a second cluster"
     warnings = [
         Reason(
             code="member-dropped",
             subject=voter,
             text=f"{name} is powered off and cannot join the rebuilt cluster with its old data; when its host "
-            f"is back, run `requorum member replace {operand(name)}` to add it to the cluster",
+            f"is back, run `requorum member replace {operand(name)}` to add it to the cluster{caution}",
         )
         for voter, name in unsurveyed.items()
     ]

@@ -394,6 +394,12 @@ def _refuse_healthy_member(survey: Survey, listed: Sequence[Peer], name: str) ->
         and is_serving_voter(current)
         and not (restart_blocker(current) or _is_corrupt(survey, current, listed))
     ):
+        if len({member.status.cluster_id for member in survey.members if member.status and member.status.leader}) > 1:
+            raise Refused(
+                f"cannot replace {name}: it has a leader, and the members serve different clusters",
+                code="member-healthy",
+                hint=Hint("run ", suggest("survey"), " to see how to keep one of them"),
+            )
         raise Refused(
             f"nothing to replace: {name} is serving and has a leader", code="member-healthy", hint=_NO_RESTORE_HINT
         )
