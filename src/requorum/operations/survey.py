@@ -31,7 +31,6 @@ from requorum.workbench.salvaged import with_salvaged_dbs
 
 __all__ = [
     "assess",
-    "assess_hosts",
     "load",
     "require_files_in_place",
     "resolve_powered_off",
