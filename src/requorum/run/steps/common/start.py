@@ -36,7 +36,8 @@ class Started:
 
 
 def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
-    return manual_commands.start_commands(member, plan.run, *stop_services.inherited_fences(plan))
+    inherited = stop_services.inherited_fences(plan) if member.pod_image else ()
+    return manual_commands.start_commands(member, plan.run, *inherited)
 
 
 def do(context: Context, member: PlanMember) -> Started:
