@@ -337,3 +337,14 @@ def test_names_are_matched_as_go_does(name, url_host, accepted):
 def test_each_finding_belongs_to_one_check():
     codes = [code for check in START_CHECKS for code in check.codes]
     assert len(codes) == len(set(codes))
+
+
+@pytest.mark.parametrize(
+    ("mount_point", "wal_dir", "kept"),
+    [("/", "/data/member/wal", "/data"), ("/data", "/data/member/wal", "/data/member"), ("/", "/wal", "/data or /wal")],
+)
+def test_advice_for_a_full_disk_protects_etcds_files_and_leaves_something_to_delete(mount_point, wal_dir, kept):
+    full = FileSystem(path="/data", mount_point=mount_point, free=0, free_inodes=1000)
+    member = replace(stopped(3), data_dir="/data", wal_dir=wal_dir, start=StartFacts(file_systems=(full,)))
+    (finding,) = (it for it in decide(cluster(stopped(1), stopped(2), member)).findings if it.code == "disk-full")
+    assert finding.fix.endswith(f"nothing in {kept}")

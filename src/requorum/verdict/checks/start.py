@@ -118,9 +118,7 @@ def _exhausted_file_systems(member: MemberEvidence) -> Iterator[Finding]:
         seen.add(disk.mount_point)
         holds_data = disk.path in (member.data_dir, member.wal_dir)
         where = f"the file system at {disk.mount_point}, which holds {disk.path},"
-        keep = f"; delete nothing in {member.data_dir}" if holds_data else ""
-        if disk.mount_point == member.data_dir:  # there is nowhere else to delete anything
-            keep = f"; keep {member.data_dir}/member and every other db, WAL or snapshot"
+        keep = _what_to_keep(member, disk.mount_point) if holds_data else ""
         du_flags = f"-x --max-depth=3 {quote(disk.mount_point)} | sort -n | tail"
         if disk.free_inodes is not None and disk.free_inodes < MIN_INODES:
             yield Finding(
@@ -144,6 +142,14 @@ def _exhausted_file_systems(member: MemberEvidence) -> Iterator[Finding]:
                 fix=advice_for(member).free_space
                 or f"on {member.host}, run `du -am {du_flags}` to find large files, and remove some{keep}",
             )
+
+
+def _what_to_keep(member: MemberEvidence, mount_point: str) -> str:
+    """Return the end of the advice to delete files. etcd's own are often the largest, and so are listed first."""
+    kept = [f"{member.data_dir}/member" if mount_point == member.data_dir else member.data_dir]
+    if not member.wal_dir.startswith(f"{kept[0]}/"):
+        kept.append(member.wal_dir)
+    return f"; delete no copy of etcd's data, and nothing in {' or '.join(kept)}"
 
 
 def lacks_space_for_kubelet(member: MemberEvidence) -> bool:
