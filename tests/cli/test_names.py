@@ -62,3 +62,18 @@ def test_a_replaced_member_is_off_during_a_rebuild_and_comes_back(requorum, thre
     assert f"requorum member replace {broken.name} " in dropped.replace("`", " ")
     name = requorum.json("survey", *options)["verdict"]["cluster"]
     requorum("member", "replace", broken.name, *options, "--yes", "--confirm", name, code=(0, 3))
+
+
+@pytest.mark.etcd
+@pytest.mark.slow
+def test_rolled_back_replacement_says_how_to_name_the_hosts_again(requorum, three):
+    """A rollback finds the hosts in its plan, but the next replacement cannot."""
+    broken = clusters.most_lagging(three)
+    clusters.corrupt_wal(broken)
+    three.running += cluster.start([member for member in three.members if member != broken], three.etcd_dir)
+    replace = ("member", "replace", broken.name, "-i", three.inventory, *three.yes)
+    requorum.killed_at("done", "set-aside", 1, *replace)
+    *_, command, note = requorum("rollback", requorum.run_name(), *three.yes, code=0).out.splitlines()
+    assert command.split() == ["requorum", *replace[:3]]
+    assert "`-i FILE`" in note
+    requorum(*replace, code=(0, 3))
