@@ -11,6 +11,7 @@ from random import Random
 import pytest
 
 from requorum.cli.registry import cli
+from requorum.cli.render import check
 from requorum.cli.render.verdict import print_verdict
 from requorum.cli.terminal import current_call
 from requorum.evidence.model import Unknown
@@ -252,3 +253,9 @@ def test_pipes_explain_and_other_commands_get_every_finding(options):
     survey, verdict = crowded("warning", "clock-skew")
     screen = screen_of(survey, verdict, **options)
     assert all(finding.text in screen for finding in verdict.findings)
+
+
+@pytest.mark.parametrize(("stream", "order"), [(Terminal, ["info", "danger"]), (io.StringIO, ["danger", "info"])])
+def test_check_prints_dangers_last_on_a_terminal(stream, order):
+    findings = [Finding(level=level, code="clock-skew", subject="m1", text="text") for level in ("danger", "info")]
+    assert re.findall("danger|info", capture(lambda: check._print_findings(findings, ()), stream)) == order
