@@ -25,6 +25,8 @@ VARIABLE_WORDS = {
     "requests",
 }
 """Words that vary with the duration of a run and with the choice of the best source."""
+VARIABLE_BY_PAGE = {"nospace": {"findings", "full", "records"}}
+"""The members race to raise the alarm. If several succeed, their list is shortened to fit the screen."""
 
 
 @pytest.mark.parametrize("name", disasters.DISASTERS)
@@ -34,7 +36,8 @@ def test_disaster_page_matches_a_real_run(name: str) -> None:
     for path, generated in recorded:
         committed = (DOCS / path).read_text()
         assert disasters.prose(generated) == disasters.prose(committed), f"./dev docs {name}"
-        assert stable_words(generated) ^ stable_words(committed) <= VARIABLE_WORDS, f"./dev docs {name}\n{generated}"
+        variable = VARIABLE_WORDS | VARIABLE_BY_PAGE.get(name, set())
+        assert stable_words(generated) ^ stable_words(committed) <= variable, f"./dev docs {name}\n{generated}"
 
 
 def test_readme_demo_matches_a_real_run() -> None:
