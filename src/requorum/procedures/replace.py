@@ -398,7 +398,7 @@ def _refuse_healthy_member(survey: Survey, listed: Sequence[Peer], name: str) ->
             raise Refused(
                 f"cannot replace {name}: it has a leader, and the members serve different clusters",
                 code="member-healthy",
-                hint=Hint("run ", suggest("survey"), " to see how to keep one of them"),
+                hint=Hint("run ", suggest("survey"), " to see how to keep one of two serving clusters"),
             )
         raise Refused(
             f"nothing to replace: {name} is serving and has a leader", code="member-healthy", hint=_NO_RESTORE_HINT
