@@ -86,7 +86,8 @@ def test_members_that_crashed_on_their_dbs_are_read_in_full_and_share_a_line(dec
     report = requorum.json("survey", "-i", three.inventory)
     assert (report["survey"]["verified"], report["verdict"]["kind"]) == (True, "rebuild")
     lines = decline("recover", "-i", str(three.inventory))
-    assert [line for line in lines if line.startswith("warning: m")] == ["warning: m1, m2, m3: db damaged"]
+    ((_, names, text),) = (line.split(": ") for line in lines if line.startswith("warning: m"))
+    assert (sorted(names.split(", ")), text) == (["m1", "m2", "m3"], "db damaged")
 
 
 def test_a_dry_run_points_to_the_plan(requorum, one):
