@@ -22,7 +22,7 @@ def announcement_lines(*members, hosts=()):
 def test_stopped_services_are_announced_as_already_down():
     idle = [host("host1", services=(replace(KUBELET, active="inactive"),))]
     lines = announcement_lines(stopped(1), stopped(2), stopped(3), hosts=idle)
-    assert "Nothing needs to be stopped" in lines[0]
+    assert "these stopped services" in lines[0]
     assert lines[1:3] == ["  on host1: kubelet, etcd", "  on host2, host3: etcd"]
 
 
@@ -30,8 +30,7 @@ def test_running_services_are_announced_first():
     lines = announcement_lines(
         stopped(1), stopped(2), stopped(3, process=RUNNING), hosts=[host("host1", services=(KUBELET,))]
     )
-    assert lines[1:3] == ["  on host1: kubelet", "  on host3: etcd"]
-    assert lines[4] == "  on host1, host2: etcd"
+    assert lines[1:4] == ["  on host1: kubelet", "  on host3: etcd", "  on host1, host2: etcd (already down)"]
 
 
 @pytest.mark.parametrize("poweroff", [True, False])

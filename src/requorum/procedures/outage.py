@@ -27,24 +27,21 @@ def announcement(plan: Plan) -> str:
             if matching := [program for program, may_run in services.items() if may_run == running]:
                 hosts.setdefault(", ".join(matching), []).append(name)
     lines = []
-    verb, noun = ("restore", "restore") if plan.restore else ("recover", "recovery")
+    verb = "restore" if plan.restore else "recover"
     if to_stop:
-        lines += [
-            f"To {verb} {plan.cluster}, requorum will stop these services and keep them from restarting:",
-            *_format_by_host(to_stop),
-        ]
-    if to_fence:
-        intro = "" if to_stop else f"Nothing needs to be stopped to {verb} {plan.cluster}. "
-        lines += [f"{intro}These services are already down and will be kept from starting:", *_format_by_host(to_fence)]
+        lines.append(f"To {verb} {plan.cluster}, these services will be stopped and kept down:")
+        lines += [*_format_by_host(to_stop), *(f"{line} (already down)" for line in _format_by_host(to_fence))]
+    elif to_fence:
+        lines.append(f"To {verb} {plan.cluster}, these stopped services will be kept down:")
+        lines += _format_by_host(to_fence)
     if serving := plan.repairs.serving:
         lines.append(f"etcd may be serving on {', '.join(serving)}. Its clients have an outage until the run ends.")
-    return "\n".join(
-        [
-            *lines,
-            f"The {noun} takes about {format_duration(estimate_seconds(plan.members))}, plus the time you spend at prompts.",
-            *([] if plan.restore else ["You will be asked to confirm again before any data is moved."]),
-        ]
-    )
+    duration = format_duration(estimate_seconds(plan.members))
+    if plan.restore:
+        lines.append(f"The restore takes about {duration}.")
+    else:
+        lines.append(f"The recovery takes about {duration}, and asks again before any data is moved.")
+    return "\n".join(lines)
 
 
 def _services_to_fence(plan: Plan, name: str) -> dict[str, bool]:

@@ -19,7 +19,6 @@ from requorum.hosts.location import Location, parse_location
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system.files import list_dir
 from requorum.messages.hint import Hint, join_hints
-from requorum.messages.long_lists import abridged
 from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan
 from requorum.run.support.context import Context
@@ -59,8 +58,8 @@ def _unpacking_note(plan: Plan) -> str:
     if not plan.packed:
         return ""
     return (
-        f"requorum unpacks {abridged(plan.packed)} in {workspace.directory()} (mode 0700) on this machine. The "
-        "unpacked data contains every Secret, and is deleted when the command ends. A resume unpacks it again."
+        f"Until the command ends, backups are unpacked on this machine in {workspace.directory()} (mode 0700). They "
+        "contain every Secret."
     )
 
 
