@@ -66,6 +66,12 @@ def test_wrapped_runbook_passes_the_same_arguments(columns):
     assert arguments(text) == arguments("\n".join(SCRIPT))
 
 
+@pytest.mark.parametrize("padding", range(0, 40, 5))
+def test_a_short_text_in_backticks_is_not_split(padding):
+    quoted = "`--source 'snapshot FILE'`"
+    assert quoted in render_to_text(60, lambda screen: screen.print(f"{'a' * padding} `x` b `y`, or add {quoted} now"))
+
+
 def test_multiline_quoted_text_is_not_wrapped():
     lines = ["    show 'first", f"{HINT.replace(chr(39), '')}", f"    {MOVE} and {ALARM}'"]
     assert render_to_text(40, lambda screen: screen.print(*lines, sep="\n", soft_wrap=True)).splitlines() == lines

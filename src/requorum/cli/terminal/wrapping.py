@@ -135,7 +135,8 @@ def _with_delimiters(line: str, start: int, end: int) -> Span:
 
 
 def _wrap_prose(line: str, span: Span, columns: int, first: str, indent: str) -> list[Row]:
-    words = _with_values(line, re.compile(r"\S+").finditer(line, *span), columns - len(indent) - 2)
+    word = re.compile(rf"(?:`[^`]{{1,{max(columns // 2, 1)}}}`|\S)+")  # a short text in backticks is not split
+    words = _with_values(line, word.finditer(line, *span), columns - len(indent) - 2)
     if not words:
         return []
     if line[words[0][0]] == "#":
