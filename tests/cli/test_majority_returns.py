@@ -23,7 +23,7 @@ def take_majority_off(three):
 def rebuilt(requorum, three):
     original = take_majority_off(three)
     report = requorum.json("recover", "-i", three.inventory, *OFF, *three.yes, code=3)
-    assert sum("before you power on the next host" in text for text in report["warnings"]) == 2
+    assert sum("one host at a time" in text for text in report["warnings"]) == 2
     three.inventory.write_text(original)
     return three
 
@@ -32,12 +32,15 @@ def rebuilt(requorum, three):
 @pytest.mark.slow
 def test_members_that_return_one_at_a_time_are_replaced(requorum, rebuilt):
     options = ("-i", rebuilt.inventory)
+    undecided = []
     for member in rebuilt.members[1:]:
         rebuilt.launch(member)
         name = requorum.json("survey", *options)["verdict"]["cluster"]
         ended = requorum("member", "replace", member.name, *options, "--yes", "--confirm", name, code=(0, 3))
         said = " ".join((ended.out + ended.err).split())
-        assert ("verdict: undecided" in said) == ("This replacement keeps the data that is served by m1" in said)
+        undecided.append("verdict: undecided" in said)
+        assert undecided[-1] == ("This replacement keeps the data that is served by m1" in said)
+    assert any(undecided)
     assert requorum.json("survey", *options)["verdict"]["kind"] == "healthy"
 
 

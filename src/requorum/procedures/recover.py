@@ -270,8 +270,9 @@ def _rebuild_plan(
 ) -> Plan:
     members = tuple(planned_member(member, "restore", "", survey, bin_dir, run) for member in survey.members)
     caution = ""
-    if verdict.basis and len(unsurveyed) >= majority(verdict.basis.voters):  # nothing has fenced them
-        caution = ". Do that before you power on the next host, or the old members can form a second cluster"
+    voters = verdict.basis.voters if verdict.basis else len(survey.members) + len(unsurveyed)
+    if len(unsurveyed) >= majority(voters):  # nothing has fenced them
+        caution = ". Power on and replace one host at a time, or the old members can form a second cluster"
     warnings = [
         Reason(
             code="member-dropped",
