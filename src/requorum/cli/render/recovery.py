@@ -91,14 +91,18 @@ def _print_run(screen: console.Screen, plan: Plan, *, phases: bool) -> None:
 
 
 def _preview_command(plan: Plan) -> str:
+    powered_off = shellwords.repeated("--powered-off", plan.powered_off)
     if plan.kind == "replace member":
-        return shellwords.requorum("member", "replace", plan.lost or plan.replaced.name, "--dry-run")
+        again = current_call.again("--dry-run")
+        if again[:2] == ("member", "replace"):  # with --with, the plan names only the new member
+            return shellwords.requorum(*again)
+        return shellwords.requorum("member", "replace", plan.lost or plan.replaced.name, *powered_off, "--dry-run")
     source_args = options.source_args(
         snapshots=plan.snapshots if plan.named else (), source=plan.source.id if plan.named and plan.source else ""
     )
     drop = ["--drop-leased-keys"] if plan.drop_leased_keys else []
     excluded = [reason.subject for reason in reasons_of(plan) if reason.code == "member-excluded"]
-    absent = (*shellwords.repeated("--powered-off", plan.powered_off), *shellwords.repeated("--without", excluded))
+    absent = (*powered_off, *shellwords.repeated("--without", excluded))
     return shellwords.requorum("plan", *source_args, *absent, *plan.repairs.args, *drop)
 
 
