@@ -62,9 +62,8 @@ def test_the_first_question_shares_a_screen_with_the_verdict(decline, three, mon
     lines = decline("recover", "-i", three.inventory.name, *backup)
     screen, visible = "\n".join(lines), "\n".join(lines[-24:])
     assert lines[-1].startswith("Begin the recovery?"), screen
-    # These disks have leased keys. If writes may be lost, the long warning about them takes the place of the cause.
-    first = "--drop-leased-keys" if gone else "cause: "
-    assert all(text in visible for text in (first, "summary: ", "loss: ")), screen
+    assert all(text in visible for text in ("cause: ", "summary: ", "loss: ")), screen
+    assert not gone or "--drop-leased-keys" in visible, screen  # the end of a long warning about leased keys
     assert not warning or f"warning: {warning}" in lines, screen
     assert all(lacks(screen, detail) for detail in (" at byte ", " tie: ", "also updates this time")), screen
 

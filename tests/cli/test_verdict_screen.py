@@ -15,6 +15,7 @@ from requorum.cli.render import check
 from requorum.cli.render.verdict import print_verdict
 from requorum.cli.terminal import current_call
 from requorum.evidence.model import Unknown
+from requorum.hosts.system.ending import Ending
 from requorum.proof import next_step
 from requorum.rehearsal import damage
 from requorum.reports.status import Item
@@ -184,6 +185,21 @@ def test_shared_damage_is_printed_once_but_json_and_explain_have_each_member(clu
     screen, explained = run_survey(cluster, "--verify"), run_survey(cluster, "--verify", "--explain")
     assert f"warning: {', '.join(texts)}: " in screen
     assert all(shows(explained, text) and not shows(screen, text) for text in texts.values())
+
+
+@pytest.mark.parametrize(
+    ("ending", "shown"),
+    [
+        (Ending(result="failed", exit_status=2, last_fatal_line="invalid database"), ""),
+        (Ending(result="failed", exit_status=1, last_fatal_line="no space left on device"), "no space left on device"),
+        (Ending(result="killed", signal=4), "damaged etcd binary"),
+    ],
+)
+def test_a_damaged_members_exit_is_shown_only_if_it_has_another_reason(ending, shown):
+    survey = evidence.survey(evidence.sound(1), evidence.sound(2), replace(evidence.lost(3), ending=ending))
+    screen = screen_of(survey, decide(survey), question_rows=1)
+    assert "m3: no WAL, no db" in screen
+    assert shows(screen, shown) if shown else not shows(screen, ending.last_fatal_line), screen
 
 
 def crowded(level, code):

@@ -33,19 +33,20 @@ _MEASURED: tuple[FindingCode, ...] = (
     "v2-data-rejected",
 )
 """Facts about the host and the settings. They come first, because no recovery gets past them."""
-_FILE_DAMAGE: dict[FindingCode, str] = {
+FILE_DAMAGE: dict[FindingCode, str] = {
     "db-damaged": "etcd's db is damaged",
     "wal-damaged": "etcd's WAL is damaged",
     "db-missing": "etcd's db is missing or unusable",
     "wal-missing": "etcd's WAL is missing or unusable",
 }
+"""The text of each cause that is damage to one of etcd's files."""
 _DAMAGE: tuple[FindingCode, ...] = (
     "disk-io-errors",
     "member-dir-renamed",
     "data-moved",
     "first-start-interrupted",
     "unfamiliar-volume",
-    *_FILE_DAMAGE,
+    *FILE_DAMAGE,
     "member-removed",
     "must-not-start",
     "other-cluster",
@@ -119,7 +120,7 @@ def _prevents_start(finding: Finding, survey: Survey) -> bool:
 
 def _stops_its_member(finding: Finding, down: Sequence[MemberEvidence]) -> bool:
     """Return whether a finding is damage that etcd does not repair by itself, as it does a torn end of the WAL."""
-    if finding.code not in _FILE_DAMAGE:
+    if finding.code not in FILE_DAMAGE:
         return finding.code in _DAMAGE
     return any(member.name == finding.subject and member.reachable and disk_start_blocker(member) for member in down)
 
@@ -190,9 +191,9 @@ def _lost_or_damaged(
         return None
     affected = {finding.subject for finding in damage if finding.code == cause.code}
     lines = [member.ending.last_fatal_line for member in down if member.name in affected and member.ending]
-    if cause.code in _FILE_DAMAGE:  # the findings give each file and offset
+    if cause.code in FILE_DAMAGE:  # the findings give each file and offset
         subject = ", ".join(member.name for member in down if member.name in affected)
-        cause = replace(cause, subject=subject, text=_FILE_DAMAGE[cause.code])
+        cause = replace(cause, subject=subject, text=FILE_DAMAGE[cause.code])
     return replace(cause, fix=cause.advice, evidence=cause.evidence or next(filter(None, lines), ""))
 
 

@@ -12,6 +12,7 @@ LEVEL_STYLES = {"danger": "bold red", "warning": "yellow", "info": ""}
 """The text style of each finding level, most severe first."""
 _MISSING_FILE_CODES = ("wal-missing", "wal-not-read", "db-missing", "db-not-read")
 _DAMAGE_CODES = ("wal-damaged", "wal-truncated", "db-damaged")
+_DAMAGE_DISASTERS = ("db-missing", "torn-db", "corrupt-wal", "one-member-broken")
 _ROUTINE_CODES = ("known-etcd-bugs", "would-bootstrap", "run-keeps-data")
 """Findings whose specifics do not bear on whether to recover."""
 _BROAD_CODES = ("hazardous-setting", "wal-recreated", "snapshot-unreadable")
@@ -88,6 +89,20 @@ def file_damage(survey: Survey, findings: Iterable[Finding], *, with_missing: bo
             if with_missing and isinstance(file, Unknown) and file.code in ("absent", "empty", "invalid"):
                 wanted.add((member.name, code))
     return [it for it in findings if (it.subject, it.code) in wanted and not it.fix and not is_essential(it)]
+
+
+def exits_from_damage(survey: Survey, findings: Sequence[Finding]) -> list[Finding]:
+    """Return the findings on the last exit of a damaged member, unless that exit points to another fault."""
+    damaged = {finding.subject for finding in file_damage(survey, findings, with_missing=True)}
+    explained = {
+        member.name
+        for member in survey.members
+        if member.name in damaged
+        and member.ending
+        and member.ending.result == "failed"
+        and member.ending.disaster in ("", *_DAMAGE_DISASTERS)
+    }
+    return [finding for finding in findings if finding.code == "etcd-failed" and finding.subject in explained]
 
 
 def one_per_member(damage: Iterable[Finding], states: Mapping[str, str]) -> list[Finding]:

@@ -7,7 +7,7 @@ from requorum import errors
 from requorum.cli import options
 from requorum.cli.render import common as render
 from requorum.cli.render import power as render_power
-from requorum.cli.render.verdict import MAX_ROWS, print_outcome, print_verdict
+from requorum.cli.render.verdict import print_cause, print_outcome, print_verdict
 from requorum.cli.terminal import console, current_call
 from requorum.history.losses.model import suffix
 from requorum.messages.long_lists import grouped_warnings
@@ -45,7 +45,7 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
     detailed = explain or wide or commands
     brief = screen.is_terminal and not detailed
     question_rows = _rows_to_question(screen, proposal) if brief else 0
-    print_verdict(
+    scrolls_off = print_verdict(
         proposal.survey,
         replace(proposal.verdict, refusal="") if chosen_source else proposal.verdict,  # the choice has overcome it
         wide=wide,
@@ -64,7 +64,8 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
         )
     if brief:
         _print_brief_run(screen, proposal)
-        _repeat_hidden_outcome(screen, proposal, question_rows)
+        if scrolls_off:
+            _repeat_outcome(screen, proposal)
         return
     screen.print()
     if commands:
@@ -121,13 +122,13 @@ def _print_brief_run(screen: console.Screen, proposal: PlanReport) -> None:
     _print_lost_writes(screen, plan)
 
 
-def _repeat_hidden_outcome(screen: console.Screen, proposal: PlanReport, question_rows: int) -> None:
-    """Repeat the remedy and the loss if the plan's warnings, which are never cut, push them off the screen."""
+def _repeat_outcome(screen: console.Screen, proposal: PlanReport) -> None:
+    """Repeat the cause, the remedy and the loss. The plan's warnings are never cut, and may push them off the screen."""
     plan = proposal.plan
     headline = summarize(proposal.survey, proposal.verdict, plan.source if plan.named else None)
-    # The lines on the age and on --explain take the place of those on the cause and the verdict.
-    rows = screen.count_rows(lambda: print_outcome(screen, proposal.verdict, headline))
-    if headline.loss and rows + question_rows > MAX_ROWS:
+    if proposal.verdict.cause:
+        print_cause(screen, proposal.verdict.cause)
+    if headline.loss:
         screen.print(f"summary: {headline.description}")
         screen.print(console.styled("loss: ", (headline.loss.removesuffix(f": {headline.reason}"), "bold")))
 

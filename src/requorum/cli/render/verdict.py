@@ -18,12 +18,12 @@ from requorum.messages.phrases import format_count
 from requorum.reports.status import Item
 from requorum.shell.shellwords import quote
 from requorum.verdict import model
-from requorum.verdict.cause import UNKNOWN
+from requorum.verdict.cause import FILE_DAMAGE, UNKNOWN
 from requorum.verdict.checks.leftovers import set_aside_paths, unfinished_run_findings
 from requorum.verdict.checks.members import describe_unusable, is_inaccessible, is_not_located
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.summary import Headline, describe_tie, summarize
-from requorum.verdict.model import Finding, Source, Verdict
+from requorum.verdict.model import Cause, Finding, Source, Verdict
 from requorum.verdict.recovery import ranking
 from requorum.verdict.rules import describe_facts, rule_reason
 
@@ -58,8 +58,10 @@ def print_verdict(
     question_rows: int = 0,
     explain_option: str = "--explain",
     offer_verify: bool = False,
-) -> None:
+) -> bool:
     """Print a verdict, followed by the members, the findings and the recovery sources.
+
+    Return whether the ``question_rows`` will push the top of the headline off the screen.
 
     - ``explain``: print every detail, including the rule and reasoning behind the verdict.
     - ``excluded_rules``: with ``explain``, also list the facts that exclude the other rules.
@@ -85,7 +87,7 @@ def print_verdict(
         verdict=verdict,
         headline=headline,
         tie="" if named or brief else describe_tie(survey, verdict),
-        from_backup=source is not None and source.from_snapshot,
+        source=source,
         command=following,
         obstacle=needs,
         unfinished=unfinished,
@@ -98,18 +100,26 @@ def print_verdict(
     )
     if not brief:
         page.print(_Detail(0))
-        return
+        return False
     omit = page.choose_omissions()
     # The top of a long page scrolls away, so the remedy and the loss move down to the question.
-    page.print(omit, headline_last=question_rows > 0 and page.height(omit) > MAX_ROWS)
+    headline_last = question_rows > 0 and page.height(omit) > MAX_ROWS
+    scrolls_off = headline_last and page.rows_from_headline(omit) > MAX_ROWS
+    page.print(omit, headline_last=headline_last)
+    return scrolls_off
 
 
-def print_outcome(screen: console.Screen, verdict: Verdict, headline: Headline) -> None:
+def print_cause(screen: console.Screen, cause: Cause) -> None:
+    """Print the line that says why etcd is down."""
+    subject = "" if cause.subject == "cluster" else f"{cause.subject}: "
+    screen.print(console.styled("cause: ", (f"{subject}{cause.text}", "bold")))
+
+
+def print_outcome(screen: console.Screen, verdict: Verdict, headline: Headline, *, evidence: bool = True) -> None:
     """Print the first lines of the verdict screen: the cause, the verdict, the loss and the confidence."""
     if cause := verdict.cause:
-        subject = "" if cause.subject == "cluster" else f"{cause.subject}: "
-        screen.print(console.styled("cause: ", (f"{subject}{cause.text}", "bold")))
-        for label, text in (("evidence", cause.evidence), ("fix", cause.fix)):
+        print_cause(screen, cause)
+        for label, text in (("evidence", cause.evidence if evidence else ""), ("fix", cause.fix)):
             if text:
                 screen.print(f"  {label}: {text}")
     screen.print(console.styled("verdict: ", (verdict.kind, f"bold {_VERDICT_COLORS.get(verdict.kind, 'red')}")))
@@ -131,6 +141,7 @@ class _Detail(enum.Flag):
     AGE = enum.auto()
     WARNING_TEXT = enum.auto()
     MEMBER_TABLE = enum.auto()
+    EVIDENCE = enum.auto()
     SOURCE_NOTES = enum.auto()
     BLANK_LINES = enum.auto()
 
@@ -144,7 +155,7 @@ class _VerdictPage:
     verdict: Verdict
     headline: Headline
     tie: str
-    from_backup: bool
+    source: Source | None
     command: str
     obstacle: str
     unfinished: Sequence[Item]
@@ -157,15 +168,15 @@ class _VerdictPage:
 
     def choose_omissions(self) -> _Detail:
         """Return the details to omit so that the page fits ``MAX_ROWS``, or comes as close to that as possible."""
-        always, optional = _Detail(0), ~_Detail(0)
+        always, optional = _Detail(0), ~_Detail.EVIDENCE
         if self.question_rows:
+            if self.verdict.cause and self.verdict.cause.code in FILE_DAMAGE:  # the survey has seen that itself
+                optional |= _Detail.EVIDENCE
             always = _Detail.WARNING_TEXT  # only that of routine warnings
             # The age stays, because a recent first start may be the only sign that the cluster was wiped.
             optional &= ~(_Detail.AGE | _Detail.INFO_FINDINGS | _Detail.SOURCE_NOTES | _Detail.EXTRA_SOURCES)
             if not self.survey.powered_off and not all(member.reachable for member in self.survey.members):
                 optional &= ~_Detail.MEMBER_TABLE  # the question is whether the other members are enough
-            if self.survey.other_backups:  # one of them may be the better source
-                optional &= ~_Detail.SNAPSHOT_LIST
             if self.verdict.kind != model.UNDECIDED:  # otherwise the question is which source to use
                 always |= _Detail.EXTRA_SOURCES
         if self.height(always) <= MAX_ROWS:
@@ -182,6 +193,19 @@ class _VerdictPage:
         # A trial needs its own record of repeats, or its output would count as already printed.
         with without_repeats():
             return self.screen.count_rows(lambda: self.print(omit)) + self.question_rows
+
+    def rows_from_headline(self, omit: _Detail) -> int:
+        """Return the rows from the top of the headline to a question, if the headline is printed last."""
+
+        def print_top() -> None:
+            for item in self.unfinished:
+                self._print_unfinished(item)
+            for print_section in (self._print_members, self._print_findings, self._print_sources):
+                print_section(omit)
+
+        with without_repeats():
+            above = self.screen.count_rows(print_top)
+        return self.height(omit) - above
 
     def print(self, omit: _Detail, *, headline_last: bool = False) -> None:
         """Print the page without the details in ``omit``, and end with a line that lists what was omitted."""
@@ -235,7 +259,9 @@ class _VerdictPage:
         ):
             screen.print("The verdict is unchanged.")
             return []
-        print_outcome(screen, verdict, headline)
+        print_outcome(screen, verdict, headline, evidence=_Detail.EVIDENCE not in omit)
+        if _Detail.EVIDENCE in omit and verdict.cause and verdict.cause.evidence:
+            omitted.append("evidence")
         if headline.confidence in ("seen", "undecided") and reason not in headline.description:
             if _Detail.RULE in omit:
                 omitted.append("the rule")
@@ -243,7 +269,7 @@ class _VerdictPage:
                 screen.print(f"  {'reason' if headline.confidence == 'seen' else 'undecided'}: {reason}")
         # The age of a backup may be the only indication of how much is lost.
         age = headline.brief_age if self.brief else headline.age
-        if age and _Detail.AGE in omit and not self.from_backup:
+        if age and _Detail.AGE in omit and not (self.source and self.source.from_snapshot):
             omitted.append("data age")
         elif age:
             screen.print(f"  age: {age}")
@@ -271,6 +297,8 @@ class _VerdictPage:
             self._separate(omit)
             self.screen.print(_member_table(survey, wide=self.wide))
         if survey.snapshots and _Detail.SNAPSHOT_LIST in omit:
+            if self.question_rows and not (self.source and self.source.loss.proven_none):
+                self._print_other_backups()  # one of them may be the better source
             return [*omitted, "snapshots"]
         for snapshot in survey.snapshots:
             state = snapshot.db.unknown if isinstance(snapshot.db, Unknown) else f"revision {snapshot.db.revision}"
@@ -280,10 +308,14 @@ class _VerdictPage:
         newest = None if _Detail.SNAPSHOT_LIST in omit else survey.stores.newest
         if newest and all(file.path != newest.path for file in survey.snapshots) and _should_print(newest):
             self.screen.print(f"snapshot {newest.path}: revision {newest.revision} (stored, not downloaded)")
-        if survey.snapshots and survey.other_backups and _should_print(("other backups", survey.other_backups)):
-            others = format_count(survey.other_backups, "other backup")
-            self.screen.print(f"{others} not considered; to use one, recover with `--source 'snapshot FILE'`")
+        if survey.snapshots:
+            self._print_other_backups()
         return omitted
+
+    def _print_other_backups(self) -> None:
+        if (count := self.survey.other_backups) and _should_print(("other backups", count)):
+            others = format_count(count, "other backup")
+            self.screen.print(f"{others} skipped; to use one, recover with `--source 'snapshot FILE'`")
 
     def _print_findings(self, omit: _Detail) -> list[str]:
         reported = [self._finding_about(item) for item in self.unfinished]
@@ -293,7 +325,7 @@ class _VerdictPage:
             complete = finding_groups.generalize_paths(self.survey, complete)
         shown = complete if self.explain else finding_groups.without_echoes(complete)
         if _Detail.INFO_FINDINGS in omit:
-            shown = [finding for finding in shown if finding.level != "info" or finding_groups.is_essential(finding)]
+            shown = [finding for finding in shown if finding.level != "info" or self._is_essential(finding)]
         if self.brief:
             shown = self._shorten(shown, omit)
         if shown:
@@ -304,13 +336,16 @@ class _VerdictPage:
             finding_groups.print_findings(self.screen, shown, self.verdict.cause.fix if self.verdict.cause else "")
         return [] if set(shown) == set(complete) else ["full findings"]
 
+    def _is_essential(self, finding: Finding) -> bool:
+        if finding.code == "places-searched":  # an undecided verdict names what to read first
+            return self.verdict.kind != model.UNDECIDED
+        return finding_groups.is_essential(finding)
+
     def _shorten(self, findings: Sequence[Finding], omit: _Detail) -> list[Finding]:
         # Without a source, the path of a missing file may show that the wrong directory was read.
         damage = finding_groups.file_damage(self.survey, findings, with_missing=bool(self.verdict.sources))
-        damaged = {finding.subject for finding in damage}  # their last exits only repeat that
-        others = [
-            it for it in findings if it not in damage and not (it.code == "etcd-failed" and it.subject in damaged)
-        ]
+        exits = finding_groups.exits_from_damage(self.survey, findings)
+        others = [finding for finding in findings if finding not in damage and finding not in exits]
         if _Detail.WARNING_TEXT in omit:
             others = finding_groups.shorten(others, only_routine=self.question_rows > 0)
         states = {member.name: _file_state(self.survey, member) for member in self.survey.members}
