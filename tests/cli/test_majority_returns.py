@@ -35,11 +35,11 @@ def test_members_that_return_one_at_a_time_are_replaced(requorum, rebuilt):
     undecided = []
     for member in rebuilt.members[1:]:
         rebuilt.launch(member)
+        plan = requorum("member", "replace", member.name, *options, "--dry-run", code=0).out
+        undecided.append("verdict: undecided" in plan)
+        assert undecided[-1] == ("This replacement keeps the data that is served by m1" in plan)
         name = requorum.json("survey", *options)["verdict"]["cluster"]
-        ended = requorum("member", "replace", member.name, *options, "--yes", "--confirm", name, code=(0, 3))
-        said = " ".join((ended.out + ended.err).split())
-        undecided.append("verdict: undecided" in said)
-        assert undecided[-1] == ("This replacement keeps the data that is served by m1" in said)
+        requorum("member", "replace", member.name, *options, "--yes", "--confirm", name, code=(0, 3))
     assert any(undecided)
     assert requorum.json("survey", *options)["verdict"]["kind"] == "healthy"
 
