@@ -175,6 +175,9 @@ def test_container_without_a_unit_resumes_after_a_reboot(up: Callable[..., World
     child.kill()
     world.lab.cut("node2")
     world.lab.boot("node2")
+    if engine == "podman":  # it starts etcd again and again; catch one start before it exits on the fence file
+        catch = "until pkill -STOP -x etcd && sleep 1 && pgrep -r T -x etcd; do :; done"
+        world.lab.ssh("node2", f"timeout 100 sh -c '{catch}'", timeout=120)
     world.end(world.resume_elsewhere(world.run_name(), yes))
     world.audit_writes()
     for host in world.hosts:

@@ -259,6 +259,12 @@ def storage_of(deployment: Deployment | None) -> Storage:
     )
 
 
+def stop_failing_starts(host: Connection, deployment: Deployment, run: str) -> None:
+    """End a restart loop in which etcd exits on the fence of ``run``, before it opens any data."""
+    if isinstance(deployment, ExistingDeployment):
+        _existing.stop_failing_starts(host, deployment, run)
+
+
 def start_hazard(host: Connection, deployment: Deployment) -> str:
     """Return how a fenced member's own start script could erase data if it ran now, or an empty string."""
     if not isinstance(deployment, WorkloadDeployment):

@@ -132,6 +132,15 @@ def stop(host: Connection, deployment: ExistingDeployment, directories: Sequence
     return host.call(processes.stop_holders, list(directories))
 
 
+def stop_failing_starts(host: Connection, deployment: ExistingDeployment, run: str) -> None:
+    """Stop a container that keeps failing on the fence file of ``run``, as after a reboot with older Podman.
+
+    Without that file, etcd may have accepted writes, so the container is left running for the caller to report.
+    """
+    if fenced_by(host, deployment) == run and host.call(files.check_exists, Path(deployment.fence_file)):
+        _stop_containers(host, deployment)
+
+
 def _stop_containers(host: Connection, deployment: ExistingDeployment) -> None:
     for name in (*deployment.duplicates, deployment.name):
         fences.stop(host, deployment.engine, name)

@@ -180,8 +180,10 @@ def is_running(context: Context, member: PlanMember) -> bool:
 
 def require_stopped(context: Context, member: PlanMember) -> None:
     """Raise RequorumError if any process has the member's files open."""
-    running = context.host(member).call(processes.find_holders, member_directories(member))
-    if running:
+    if not is_running(context, member):
+        return
+    kinds.stop_failing_starts(context.host(member), member.deployment, context.plan.run)
+    if running := context.host(member).call(processes.find_holders, member_directories(member)):
         holder = running[0]
         raise RequorumError(
             f"{member.name}: {holder.command!r} (pid {holder.pid}) has the member's files open",
