@@ -121,6 +121,7 @@ def test_spare_host_replaces_a_lost_host(up: Callable[..., World]) -> None:
         assert "--powered-off node3" in refused.err
         declined = world.dialogue([*args[:5], "--powered-off", "node3"], (") to continue", ""))[1]
         assert "requorum member replace etcd3 --with node5 --powered-off node3" in " ".join(declined.split())
+        world.requorum("rollback", world.run_name(), *world.yes)  # A declined run keeps its locks.
         report = world.requorum(*args, "--powered-off", "node3", codes=(0, 3)).answer
     world.assert_recovered(report, "node1", "node2", "node4", "node5")
     current = world.lab.etcdctl("member", "list", hosts=("node1",))["members"]
