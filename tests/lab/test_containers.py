@@ -3,7 +3,7 @@
 import json
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest
@@ -154,10 +154,8 @@ def test_docker_does_not_restart_etcd_during_a_run(up: Callable[..., World]) -> 
     world.assert_recovered(world.end(world.resume_elsewhere(run, yes)).answer)
 
 
-@pytest.mark.parametrize("engine", ENGINES)
-def test_container_without_a_unit_resumes_after_a_reboot(up: Callable[..., World], engine: str) -> None:
-    """The container is found through an Ansible inventory. Docker's publishes its ports, as in etcd's own guide."""
-    world = up(engine=engine)
+def run_without_a_unit(world: World, engine: str) -> None:
+    """Let the engine alone start each etcd container. Docker's publishes its ports, as in etcd's own guide."""
     for host in world.hosts:
         network = "--net=host"
         if engine == "docker":
@@ -168,8 +166,10 @@ def test_container_without_a_unit_resumes_after_a_reboot(up: Callable[..., World
         at_boot = "systemctl enable podman-restart" if engine == "podman" else ":"
         world.lab.ssh(host.name, f"{remove}; {at_boot}; {engine} rm -f {host.etcd_name}\n{script}", timeout=120)
     world.lab.wait_healthy(scaled_timeout(60))
-    break_all_members(world)
-    yes = world.yes
+
+
+def reboot_during_a_recovery(world: World, engine: str, yes: Sequence[str]) -> None:
+    """Kill a recovery after it has set data aside, and reboot one host."""
     child = world.start("recover", *yes)
     child.wait_for_step("set aside", "done")
     child.kill()
@@ -178,14 +178,42 @@ def test_container_without_a_unit_resumes_after_a_reboot(up: Callable[..., World
     if engine == "podman":  # it starts etcd again and again; catch one start before it exits on the fence file
         catch = "until pkill -STOP -x etcd && sleep 1 && pgrep -r T -x etcd; do :; done"
         world.lab.ssh("node2", f"timeout 100 sh -c '{catch}'", timeout=120)
-    world.end(world.resume_elsewhere(world.run_name(), yes))
-    world.audit_writes()
+
+
+def assert_containers_are_unfenced(world: World, engine: str) -> None:
     for host in world.hosts:
         policy = world.lab.ssh(
             host.name, f"{engine} inspect -f '{{{{.HostConfig.RestartPolicy.Name}}}}' {host.etcd_name}"
         )
         assert policy == "always\n"
         assert not (host.root / "var/lib/requorum-fences").exists()
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_container_without_a_unit_resumes_after_a_reboot(up: Callable[..., World], engine: str) -> None:
+    """The container is found through an Ansible inventory."""
+    world = up(engine=engine)
+    run_without_a_unit(world, engine)
+    break_all_members(world)
+    yes = world.yes
+    reboot_during_a_recovery(world, engine, yes)
+    world.end(world.resume_elsewhere(world.run_name(), yes))
+    world.audit_writes()
+    assert_containers_are_unfenced(world, engine)
+
+
+def test_rollback_ends_the_restart_loop_of_a_fenced_container(up: Callable[..., World]) -> None:
+    """A second recovery shows that the rollback has put every acknowledged write back."""
+    world = up(engine="podman")
+    run_without_a_unit(world, "podman")
+    break_all_members(world)
+    yes = world.yes
+    reboot_during_a_recovery(world, "podman", yes)
+    world.requorum("rollback", world.run_name(), *yes)
+    assert world.left_over() == []
+    assert_containers_are_unfenced(world, "podman")
+    world.requorum("recover", *world.yes)
+    world.audit_writes()
 
 
 @pytest.mark.parametrize("engine", ENGINES)
