@@ -34,7 +34,7 @@ def screen_of(world, *words):
 
 
 @pytest.mark.parametrize("harm", [tear_db, disk_damage.wipe])
-def test_a_recovery_from_an_encrypted_store_fits(world, harm):
+def test_last_screen_of_a_recovery_from_an_encrypted_store(world, harm):
     encrypt, _ = new_key(world.folder / "key")
     with world.writing(50):
         for _ in range(3):
