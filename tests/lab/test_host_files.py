@@ -52,6 +52,11 @@ def unless_rejected(function, *args):
         return None
 
 
+def variables_in(output):
+    """Parse the output of ``env -0``."""
+    return dict(pair.split("=", 1) for pair in output.split("\0") if pair)
+
+
 def generated_variables(pairs):
     return dict(pair.split("=", 1) for pair in pairs if re.match(r"ETCD_[A-Z]+=", pair))
 
@@ -78,8 +83,9 @@ def compare_env_files(world, count):
     for number, text in enumerate(texts):
         write(world, f"{WORK}/{number}.env", hostfile.encode(text))
     printed = outputs(world, len(texts), f"systemd-run -qGP -p EnvironmentFile={WORK}/$n.env /usr/bin/env -0")
+    own = variables_in(outputs(world, 1, "systemd-run -qGP /usr/bin/env -0")[0])
     pairs = [
-        dict(pair.split("=", 1) for pair in output.split("\0") if "ETCD_" in pair) if output else None
+        {name: value for name, value in variables_in(output).items() if name not in own} if output else None
         for output in printed
     ]
     assert_same_results("env files", texts, actual, pairs)
