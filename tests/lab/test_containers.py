@@ -202,14 +202,17 @@ def test_container_without_a_unit_resumes_after_a_reboot(up: Callable[..., World
     assert_containers_are_unfenced(world, engine)
 
 
-def test_rollback_ends_the_restart_loop_of_a_fenced_container(up: Callable[..., World]) -> None:
-    """A second recovery shows that the rollback has put every acknowledged write back."""
+def test_rollback_while_podman_restarts_a_fenced_container(up: Callable[..., World]) -> None:
+    """The rollback ends the etcd that started on the fence file, and puts every member's data back."""
     world = up(engine="podman")
     run_without_a_unit(world, "podman")
     break_all_members(world)
     yes = world.yes
+    before = world.fingerprints()
     reboot_during_a_recovery(world, "podman", yes)
     world.requorum("rollback", world.run_name(), *yes)
+    assert world.lab.ssh("node2", "pgrep -r T -x etcd", check=False) == ""
+    assert world.fingerprints() == before
     assert world.left_over() == []
     assert_containers_are_unfenced(world, "podman")
     world.requorum("recover", *world.yes)
