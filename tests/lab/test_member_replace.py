@@ -1,13 +1,17 @@
 """``requorum member replace`` under load loses no acknowledged write, even if it is interrupted."""
 
 import json
+import re
+import shlex
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+from tests import suggested
+
 from . import disk_damage
-from .world import World, work_directory
+from .world import Ended, World, work_directory
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
@@ -22,6 +26,13 @@ def break_one_member(world: World) -> None:
     disk_damage.corrupt_applied_entry(world.disk("node3"))
     world.lab.boot()
     world.wait(lambda: world.lab.healthy() == {"node1": True, "node2": True, "node3": False}, "two members are serving")
+
+
+def run_printed(world: World, screen: str, command: str, *extra_args: str) -> Ended:
+    """Run the last such command on a terminal's screen, as it is printed."""
+    lines = re.sub(r" \\\n +", " ", screen.replace("\r\n", "\n")).splitlines()
+    *_, printed = (it for line in lines for it in suggested.commands(line) if it.startswith(f"requorum {command} "))
+    return world.end(world.start(*shlex.split(printed)[1:], *extra_args, inventory=False))
 
 
 def count_requests(path: Path) -> dict[str, int]:
@@ -120,8 +131,8 @@ def test_spare_host_replaces_a_lost_host(up: Callable[..., World]) -> None:
         refused = world.requorum(*args, codes=(REFUSED,))
         assert "--powered-off node3" in refused.err
         declined = world.dialogue([*args[:5], "--powered-off", "node3"], (") to continue", ""))[1]
-        assert "requorum member replace etcd3 --with node5 --powered-off node3" in " ".join(declined.split())
-        world.requorum("rollback", world.run_name(), *world.yes)  # A declined run keeps its locks.
+        run_printed(world, declined, "rollback", *world.yes)  # A declined run keeps its locks.
+        assert "node5" in run_printed(world, declined, "member replace").out
         report = world.requorum(*args, "--powered-off", "node3", codes=(0, 3)).answer
     world.assert_recovered(report, "node1", "node2", "node4", "node5")
     current = world.lab.etcdctl("member", "list", hosts=("node1",))["members"]
