@@ -35,6 +35,16 @@ def commands(message):
     return [message[span.start : span.end] for span in wrapping.find_commands(message) if span.program == "requorum"]
 
 
+def unwrapped(screen):
+    """Return a terminal's text with each wrapped command on one line."""
+    return re.sub(r" \\\n +", " ", screen.replace("\r\n", "\n"))
+
+
+def on_screen(screen):
+    """Return the requorum commands in a terminal's text."""
+    return [command for line in unwrapped(screen).splitlines() for command in commands(line)]
+
+
 def faults(message):
     """Return what is wrong with each command in one message."""
     if "requorum " not in message:
@@ -120,7 +130,7 @@ def _messages(output):
     if output.startswith("<!doctype html>"):
         output = html.unescape(re.sub(r"<[^>]*>", "", re.sub(r"</?kbd>", "`", output)))
     output = _ANSI.sub("", output).replace("\r\n", "\n").replace("\r", "\n")
-    output = re.sub(r"\\\n", "", re.sub(r" \\\n +", " ", output))
+    output = re.sub(r"\\\n", "", unwrapped(output))
     output = re.sub(r"(?m)^(Usage:|complete) .*", "", output)  # a synopsis, and a line of a completion script
     if "\nOptions:\n" in output:  # click wraps help anywhere, except in the examples, which follow a comment
         output = re.sub(r"(?m)^  # .*", "", output)

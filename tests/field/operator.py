@@ -117,7 +117,7 @@ class Operator:
         """Run ``on-call``, then the first new command that each error suggests, until one succeeds."""
         results = [self.type("on-call", *self.hosts, watch=watch)]
         # requorum leaves the start of an intact member to the operator while the others serve.
-        start = re.search(r"^next: (.+?) +# on (\S+)$", re.sub(r" \\\n +", " ", results[0].screen), re.MULTILINE)
+        start = re.search(r"^next: (.+?) +# on (\S+)$", suggested.unwrapped(results[0].screen), re.MULTILINE)
         if results[0].code not in SUCCESS and start and not self.run_on(start[2], start[1]):
             self.site.wait_healthy()
             results = [self.type("on-call", *self.hosts, watch=watch)]
@@ -183,6 +183,5 @@ def host_commands(fix: str, hosts: Sequence[str]) -> list[tuple[str, str]]:
 def printed_commands(screen: str) -> list[tuple[str, ...]]:
     """Return the arguments of the commands after the last error that can be run exactly as printed."""
     _, found, message = screen.rpartition("error: ")
-    lines = re.sub(r" \\\n +", " ", message).splitlines() if found else []
-    commands = [tuple(shlex.split(command)[1:]) for line in lines for command in suggested.commands(line)]
+    commands = [tuple(shlex.split(command)[1:]) for command in suggested.on_screen(message if found else "")]
     return [words for words in commands if not any(word.rstrip("…") in wrapping.PLACEHOLDERS for word in words)]

@@ -1,7 +1,6 @@
 """``requorum member replace`` under load loses no acknowledged write, even if it is interrupted."""
 
 import json
-import re
 import shlex
 from collections.abc import Callable
 from pathlib import Path
@@ -30,8 +29,7 @@ def break_one_member(world: World) -> None:
 
 def run_printed(world: World, screen: str, command: str, *extra_args: str) -> Ended:
     """Run the last such command on a terminal's screen, as it is printed."""
-    lines = re.sub(r" \\\n +", " ", screen.replace("\r\n", "\n")).splitlines()
-    *_, printed = (it for line in lines for it in suggested.commands(line) if it.startswith(f"requorum {command} "))
+    *_, printed = (it for it in suggested.on_screen(screen) if it.startswith(f"requorum {command} "))
     return world.end(world.start(*shlex.split(printed)[1:], *extra_args, inventory=False))
 
 
