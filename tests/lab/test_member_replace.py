@@ -129,6 +129,7 @@ def test_spare_host_replaces_a_lost_host(up: Callable[..., World]) -> None:
         refused = world.requorum(*args, codes=(REFUSED,))
         assert "--powered-off node3" in refused.err
         declined = world.dialogue([*args[:5], "--powered-off", "node3"], (") to continue", ""))[1]
+        assert "requorum member replace etcd3 --with node5 --powered-off node3" in suggested.unwrapped(declined)
         run_printed(world, declined, "rollback", *world.yes)  # A declined run keeps its locks.
         assert "node5" in run_printed(world, declined, "member replace").out
         report = world.requorum(*args, "--powered-off", "node3", codes=(0, 3)).answer
