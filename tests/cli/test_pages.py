@@ -1,5 +1,7 @@
 """The documentation pages that were recorded from real runs match the current output."""
 
+import re
+
 import pytest
 
 from lab import etcds
@@ -41,7 +43,8 @@ def test_disaster_page_matches_a_real_run(name: str) -> None:
 
 
 def test_readme_demo_matches_a_real_run() -> None:
-    generated, committed = map(
-        demo.svg_text, (demo.record_svg(etcds.directory_for(pages.ETCD_VERSION)), (DOCS / "demo.svg").read_text())
-    )
+    recorded = demo.svg_text(demo.record_svg(etcds.directory_for(pages.ETCD_VERSION)))
+    # The rehearsal starts again if the kill left no WAL entry to damage, and prints the reason.
+    generated = re.sub(r"inconclusive:.*?(?=killed\sthe\scluster)", "", recorded, flags=re.DOTALL)
+    committed = demo.svg_text((DOCS / "demo.svg").read_text())
     assert stable_words(generated) ^ stable_words(committed) <= VARIABLE_WORDS, f"./dev docs demo\n{generated}"
