@@ -52,7 +52,7 @@ def _lacks_code(call):
     if "dangers" in keywords and "danger_findings" not in keywords:
         return True
     callees = [call.func.body, call.func.orelse] if isinstance(call.func, ast.IfExp) else [call.func]
-    for name in {ast.unparse(callee).rpartition(".")[2] for callee in callees} & CODE_KEYWORDS.keys():
+    for name in {getattr(callee, "attr", getattr(callee, "id", "")) for callee in callees} & CODE_KEYWORDS.keys():
         code = keywords.get(CODE_KEYWORDS[name], call.args[0] if name == "Reason" and call.args else None)
         if code is None or (isinstance(code, ast.Constant) and code.value in PLACEHOLDERS):
             return True
