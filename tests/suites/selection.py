@@ -54,7 +54,7 @@ class Lists:
     def faults(self, tests: dict[str, Collection[str]]) -> list[str]:
         """Check the lists against the markers of every test, by id. A renamed test must not leave CI unnoticed."""
         patterns = (*self.quick, *self.integration, *self.reseeded)
-        stale = [pattern for pattern in patterns if not any(listed(test, [pattern]) for test in tests)]
+        stale = [pattern for pattern in patterns if not any(map(_compiled(pattern).match, tests))]
         demanding = [
             test
             for test, markers in tests.items()
@@ -78,7 +78,7 @@ def function_of(test: str) -> str:
 
 def listed(test: str, patterns: Sequence[str]) -> bool:
     """Return whether a pattern names the test, its function, its file or its directory. ``*`` matches anything."""
-    return any(_compiled(pattern).match(test) for pattern in patterns)
+    return bool(patterns and _compiled(*patterns).match(test))
 
 
 def contains(test: str, text: str) -> bool:
@@ -87,5 +87,6 @@ def contains(test: str, text: str) -> bool:
 
 
 @cache
-def _compiled(pattern: str) -> re.Pattern[str]:
-    return re.compile(".*".join(map(re.escape, pattern.split("*"))) + r"(?:$|/|::|\[)")
+def _compiled(*patterns: str) -> re.Pattern[str]:
+    alternatives = "|".join(".*".join(map(re.escape, pattern.split("*"))) for pattern in patterns)
+    return re.compile(rf"(?:{alternatives})(?:$|/|::|\[)")
