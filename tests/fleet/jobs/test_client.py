@@ -92,6 +92,24 @@ def test_outage_points_to_the_local_engine(server, answer):
     assert "--engine local" in raised.value.hint
 
 
+def test_forbidden_request_is_repeated_only_after_an_outage(server):
+    server.answers = [(403, "{}"), (503, "{}"), (403, "{}"), (200, '{"a": 1}')]
+    with Api(Target(), "a", patience=600) as api:
+        with pytest.raises(Rejected):
+            api.get("Job", "a")
+        assert api.get("Job", "a") == {"a": 1}
+
+
+def test_missing_permission_is_reported_after_an_outage(server):
+    server.answers = [(503, "{}"), (403, "{}")]
+    with Api(Target(), "a", patience=0) as api:
+        with pytest.raises(Unreachable):
+            api.get("Job", "a")
+        with pytest.raises(Rejected) as raised:
+            api.get("Job", "a")
+    assert "administrator" in raised.value.hint
+
+
 def test_throttled_request_is_repeated(server):
     server.answers.insert(0, (429, "{}"))
     assert get(patience=60) == {}

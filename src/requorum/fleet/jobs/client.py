@@ -25,6 +25,9 @@ if TYPE_CHECKING:
 CONCURRENT_REQUESTS = 16
 PAGE_SIZE = 500
 _MAX_BUSY_SECONDS = 120
+_STARTUP_SECONDS = 30
+"""How long after an outage a forbidden request is repeated. A restarted API server forbids requests until it has loaded
+the RBAC rules, and its answer is the same as for a missing permission."""
 _RBAC = "apis/rbac.authorization.k8s.io/v1"
 _GROUPS = {
     "Job": "apis/batch/v1",
@@ -73,6 +76,7 @@ class Api:
         self.patience = patience
         self.on_outage: Callable[[], None] = lambda: None
         self._target = target
+        self._starting_until = 0.0
         self._http = kubeconfig.connect(target.kubeconfig, target.context)
 
     def __enter__(self) -> Self:
@@ -162,7 +166,7 @@ class Api:
 
         scope = "" if kind in _CLUSTER_SCOPED else f"namespaces/{self.namespace}"
         path = "/".join(filter(None, (_GROUPS.get(kind, "api/v1"), scope, f"{kind.lower()}s", name)))
-        for repeated, _ in enumerate(attempts(self.patience, 1.0)):
+        for repeated, seconds_left in enumerate(attempts(self.patience, 1.0)):
             if repeated:
                 self.on_outage()
             try:
@@ -172,6 +176,7 @@ class Api:
                 raise RequorumError(message, hint=_HINTS[HTTPStatus.UNAUTHORIZED]) from None
             except httpx2.HTTPError as err:
                 reason = str(err) or "timed out"
+                self._starting_until = time.monotonic() + _STARTUP_SECONDS
                 continue
             except kubeconfig.CREDENTIAL_ERRORS as err:
                 message = f"cannot get credentials for the management cluster: {err}"
@@ -180,6 +185,11 @@ class Api:
             if response.is_success and objects is not None:
                 return objects
             reason = (objects and objects[0].get("message")) or f"unexpected response (HTTP {response.status_code})"
+            may_be_starting = time.monotonic() < self._starting_until
+            if response.status_code == HTTPStatus.FORBIDDEN and may_be_starting and seconds_left:
+                continue
+            if response.is_server_error:  # a load balancer reports an outage this way
+                self._starting_until = time.monotonic() + _STARTUP_SECONDS
             if response.is_client_error and response.status_code != HTTPStatus.TOO_MANY_REQUESTS:
                 raise Rejected(response.status_code, reason)
         raise Unreachable(
