@@ -4,20 +4,27 @@ import json
 import socket
 import ssl
 import threading
+import time
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
 from lab import certificates
 from requorum.errors import RequorumError, Unreachable, UsageError
+from requorum.fleet.jobs import client
 from requorum.fleet.jobs.client import Api, Rejected, Target
+
+HANG_UP = None
 
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         self.server.token = self.headers["Authorization"]
         self.server.connection = self.headers["Connection"]
-        status, body, *retry_after = self.server.answers.pop(0)
+        answer = self.server.answers.pop(0)
+        if answer is HANG_UP:
+            return
+        status, body, *retry_after = answer() if callable(answer) else answer
         self.send_response(status)
         for seconds in retry_after:
             self.send_header("Retry-After", seconds)
@@ -92,19 +99,28 @@ def test_outage_points_to_the_local_engine(server, answer):
     assert "--engine local" in raised.value.hint
 
 
-def test_forbidden_request_is_repeated_only_after_an_outage(server):
-    server.answers = [(403, "{}"), (503, "{}"), (403, "{}"), (200, '{"a": 1}')]
+@pytest.mark.parametrize("outage", [(503, "{}"), HANG_UP])
+def test_forbidden_request_is_repeated_only_after_an_outage(server, monkeypatch, outage):
+    monkeypatch.setattr(client, "_STARTUP_SECONDS", 600)
+    server.answers = [(403, "{}"), outage, (403, "{}"), (200, '{"a": 1}')]
     with Api(Target(), "a", patience=600) as api:
         with pytest.raises(Rejected):
             api.get("Job", "a")
         assert api.get("Job", "a") == {"a": 1}
 
 
-def test_missing_permission_is_reported_after_an_outage(server):
-    server.answers = [(503, "{}"), (403, "{}")]
+@pytest.mark.parametrize(("startup", "patience"), [(600, 0.5), (0.5, 600)])
+def test_missing_permission_is_reported_when_either_wait_ends(server, monkeypatch, startup, patience):
+    def late_refusal():
+        time.sleep(0.5)
+        return 403, "{}"
+
+    monkeypatch.setattr(client, "_STARTUP_SECONDS", startup)
+    server.answers = [(503, "{}"), late_refusal, (200, "{}")]
     with Api(Target(), "a", patience=0) as api:
         with pytest.raises(Unreachable):
             api.get("Job", "a")
+        api.patience = patience
         with pytest.raises(Rejected) as raised:
             api.get("Job", "a")
     assert "administrator" in raised.value.hint
@@ -179,7 +195,7 @@ def test_busy_server_is_asked_again_although_there_is_no_patience_for_an_outage(
 
 
 def test_exceeded_quota_is_not_taken_for_a_missing_permission(server):
-    server.answers = [(403, '{"message": "jobs.batch is forbidden: exceeded quota: jobs"}')]
+    server.answers = [(503, "{}"), (403, '{"message": "jobs.batch is forbidden: exceeded quota: jobs"}'), (200, "{}")]
     with pytest.raises(Rejected) as raised:
-        get()
+        get(patience=600)
     assert (raised.value.over_quota, "quota" in raised.value.hint) == (True, True)

@@ -166,7 +166,8 @@ class Api:
 
         scope = "" if kind in _CLUSTER_SCOPED else f"namespaces/{self.namespace}"
         path = "/".join(filter(None, (_GROUPS.get(kind, "api/v1"), scope, f"{kind.lower()}s", name)))
-        for repeated, seconds_left in enumerate(attempts(self.patience, 1.0)):
+        for repeated, _ in enumerate(attempts(self.patience, 1.0)):
+            rejection = None
             if repeated:
                 self.on_outage()
             try:
@@ -185,14 +186,15 @@ class Api:
             if response.is_success and objects is not None:
                 return objects
             reason = (objects and objects[0].get("message")) or f"unexpected response (HTTP {response.status_code})"
-            may_be_starting = time.monotonic() < self._starting_until
-            if response.status_code == HTTPStatus.FORBIDDEN and may_be_starting and seconds_left:
-                continue
             if response.is_server_error:  # a load balancer reports an outage this way
                 self._starting_until = time.monotonic() + _STARTUP_SECONDS
             if response.is_client_error and response.status_code != HTTPStatus.TOO_MANY_REQUESTS:
-                raise Rejected(response.status_code, reason)
-        raise Unreachable(
+                rejection = Rejected(response.status_code, reason)
+                lacks_permission = rejection.status == HTTPStatus.FORBIDDEN and not rejection.over_quota
+                may_be_starting = time.monotonic() < self._starting_until
+                if not (lacks_permission and may_be_starting):
+                    break
+        raise rejection or Unreachable(
             f"cannot reach the management cluster at {self._http.base_url.netloc.decode()}: {reason}",
             hint="run the command again when it is back, or use `--engine local` to work from this machine",
         )
