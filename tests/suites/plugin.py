@@ -20,6 +20,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--suite", choices=selection.SUITES, help="run this suite only")
     parser.addoption("--matching", default="", help="with --suite: only tests whose id contains this text")
     parser.addoption("--suite-shard", type=Shard.parse, metavar="K/N", help="with --suite: only part K of N")
+    parser.addoption("--long", action="store_true", help="with --suite quick: add the tests that need only time")
     parser.addoption("--order", action="store_true", help="with --suite soak: list the tests instead of running them")
     parser.addoption("--once", action="store_true", help="with --suite soak: one variant of each function not in CI")
     parser.addoption("--since", type=float, default=math.inf, help="with --suite soak: omit tests passed since then")
@@ -65,8 +66,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     markers = {item.nodeid: _markers(item) for item in items}
     if config.args_source == config.ArgsSource.TESTPATHS and (faults := lists.faults(markers)):
         pytest.exit("fix tests/suites/lists.toml: " + "; ".join(faults), returncode=pytest.ExitCode.USAGE_ERROR)
+    added = lists.long if config.getoption("--long") else ()
     chosen = {
-        test for test in markers if selection.contains(test, text) and suite in lists.suites_of(test, markers[test])
+        test
+        for test in markers
+        if selection.contains(test, text)
+        and (suite in lists.suites_of(test, markers[test]) or selection.listed(test, added))
     }
     if suite == SOAK and config.getoption("--once"):
         in_ci = {selection.function_of(test) for test in markers if lists.suites_of(test, markers[test]) != {SOAK}}

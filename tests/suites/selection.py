@@ -31,6 +31,7 @@ class Lists:
     """The id patterns of ``lists.toml``."""
 
     quick: Sequence[str]
+    long: Sequence[str]
     integration: Sequence[str]
     reseeded: Sequence[str]
 
@@ -43,7 +44,7 @@ class Lists:
         """Return the suites that run a test: exactly one, plus the soak if the soak reseeds it."""
         if listed(test, self.quick):
             suite = QUICK
-        elif listed(test, self.integration):
+        elif listed(test, self.long) or listed(test, self.integration):
             suite = INTEGRATION
         elif COSTLY & {*markers}:
             suite = SOAK
@@ -53,7 +54,7 @@ class Lists:
 
     def faults(self, tests: dict[str, Collection[str]]) -> list[str]:
         """Check the lists against the markers of every test, by id. A renamed test must not leave CI unnoticed."""
-        patterns = (*self.quick, *self.integration, *self.reseeded)
+        patterns = (*self.quick, *self.long, *self.integration, *self.reseeded)
         stale = [pattern for pattern in patterns if not any(map(_compiled(pattern).match, tests))]
         demanding = [
             test

@@ -12,7 +12,7 @@ from tests.suites.history import History
 from tests.suites.selection import INTEGRATION, QUICK, SOAK, Lists
 from tests.suites.shards import Shard
 
-LISTS = Lists(quick=["a.py::recovery"], integration=["b.py::table[*-up]", "c.py"], reseeded=["drawn"])
+LISTS = Lists(quick=["a.py::recovery"], long=["c.py"], integration=["b.py::table[*-up]"], reseeded=["drawn"])
 SAMPLE = """
 import pytest
 
