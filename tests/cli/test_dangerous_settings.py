@@ -1,6 +1,8 @@
 """A hazardous setting is reported with its file and line, and blocks a recovery before anything is fenced."""
 
 import json
+import re
+import subprocess
 
 import pytest
 
@@ -18,12 +20,12 @@ def test_force_new_cluster_blocks_recovery(requorum: Requorum, three: Cluster) -
     before, configs = three.disks(), three.configs()
     ended = requorum.fails("hazardous-setting", "recover", "-i", three.inventory, *three.yes)
     assert f"{victim.config}:{line} has force-new-cluster: true" in ended.err
-    assert f"remove the setting ({victim.config}:{line})" in ended.hint
     assert (three.disks(), three.configs()) == (before, configs)
     report = json.loads(requorum("survey", "-i", three.inventory, "-o", "json", code=0).out)
     (hazard,) = report["survey"]["members"][1]["config"]["hazards"]
     assert (hazard["kind"], hazard["refuses"]) == ("force-new-cluster", True)
-    victim.config.write_text(victim.config.read_text().replace("force-new-cluster: true", "force-new-cluster: false"))
+    (fix,) = re.findall("`(sed [^`]+)`", ended.hint)
+    subprocess.run(fix, shell=True, check=True)
     requorum("plan", "-i", three.inventory, code=0)
 
 

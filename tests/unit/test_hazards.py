@@ -2,6 +2,8 @@
 
 import dataclasses
 import json
+import re
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -77,6 +79,33 @@ class TestForceNewCluster:
         assert [(hazard.kind, hazard.where) for hazard in member_config.hazards] == [
             ("force-new-cluster", f"{path}:10")
         ]
+
+    @pytest.mark.parametrize(
+        ("before", "after"),
+        [
+            ("ETCD_FORCE_NEW_CLUSTER=true", "ETCD_FORCE_NEW_CLUSTER=false"),
+            ("export ETCD_FORCE_NEW_CLUSTER='1'", "export ETCD_FORCE_NEW_CLUSTER='false'"),
+            ('Environment="A=true" "ETCD_FORCE_NEW_CLUSTER=T"', 'Environment="A=true" "ETCD_FORCE_NEW_CLUSTER=false"'),
+            ("    - --force-new-cluster", "    - --force-new-cluster=false"),
+            ('OPTS="-force-new-cluster --pre-vote"', 'OPTS="-force-new-cluster=false --pre-vote"'),
+            ('  --force-new-cluster="true" \\', '  --force-new-cluster="false" \\'),
+            ("--force-new-cluster=$FORCE", "--force-new-cluster=$FORCE"),
+        ],
+    )
+    def test_printed_fix_changes_only_the_value(self, tmp_path: Path, before: str, after: str) -> None:
+        path, link = tmp_path / "settings", tmp_path / "link"
+        path.write_text(f"{before}\n")
+        link.symlink_to(path)
+        if "ETCD_" in before:
+            entry = hazards.from_variable("ETCD_FORCE_NEW_CLUSTER", "true", f"{link}:1")
+        else:
+            entry = hazards.from_flag(settings.parse_flags(["etcd", "--force-new-cluster"])[0], f"{link}:1 (OPTS)")
+        forced = dataclasses.replace(sound(1), config=hazards.with_hazards(sound(1).config, [entry]))
+        surveyed = survey(forced, sound(2), sound(3))
+        with pytest.raises(Refused) as err:
+            make_plan(surveyed, decide(surveyed), run="r1", bin_dir="/opt/etcd")
+        subprocess.run(err.value.hint.split("`")[1], shell=True, check=True)
+        assert path.read_text() == f"{after}\n"
 
     @pytest.mark.parametrize("line", ["--force-new-cluster=false", "--force-new-cluster=0"])
     def test_false_value_is_not_a_hazard(self, unit: FakeUnit, line: str) -> None:
@@ -177,7 +206,7 @@ class TestVerdict:
         with pytest.raises(Refused) as err:
             make_plan(surveyed, verdict, run="r1", bin_dir="/opt/etcd")
         assert "m2: /unit:7 has --force-new-cluster=true" in err.value.message
-        assert "on host2, remove the setting (/unit:7)" in err.value.hint
+        assert re.fullmatch("on host2, turn the setting off with `sed .* /unit`", err.value.hint)
         live_members = [dataclasses.replace(member, live=alive(int(member.name[1]))) for member in surveyed.members]
         assert decide(survey(*live_members)).refusal == ""
 

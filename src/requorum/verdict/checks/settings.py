@@ -4,11 +4,13 @@ Some settings are always harmful (see :class:`~requorum.deployments.config.Hazar
 version, on the db size, or on the data dir being empty while other members have data.
 """
 
+import re
 from collections.abc import Sequence
 from dataclasses import replace
 from urllib.parse import urlsplit
 
 from requorum.etcd.versions import minor_of, parse
+from requorum.evidence.advice import advice_for
 from requorum.evidence.model import (
     Hazard,
     MemberConfig,
@@ -17,7 +19,8 @@ from requorum.evidence.model import (
     Survey,
 )
 from requorum.messages.hint import Hint
-from requorum.shell.shellwords import Syntax, join
+from requorum.messages.suggestion import on_host
+from requorum.shell.shellwords import AND, Syntax, join
 from requorum.verdict.checks.versions import binary_version
 from requorum.verdict.codes import Refusal
 from requorum.verdict.model import Finding
@@ -27,6 +30,14 @@ KNOWN_MINORS = ("3.4", "3.5", "3.6", "3.7")
 NEARLY_FULL_RATIO = 0.95
 """The fraction of the quota at which a db is reported as nearly full."""
 _MIB = 1 << 20
+_FILE_LOCATION = re.compile(r"(/\S+?)(:\d+)?( \(\w+\))?")
+"""The location of a setting that is in a file: its path, and perhaps a line and the variable that holds the flag."""
+_UNFORCE = {
+    "flag": r's/(-force-new-cluster)(=("?)\w+|([^=]|$))/\1=\3false\4/',
+    "variable": r's/(ETCD_FORCE_NEW_CLUSTER=["\x27]?)\w+/\1false/',
+    "key": r"s/(force-new-cluster\W+)\w+/\1false/",
+}
+"""The sed script for each way to set force-new-cluster. It deletes nothing, because the line may have other settings."""
 
 
 def findings(survey: Survey) -> list[Finding]:
@@ -109,10 +120,25 @@ def refusal(survey: Survey, members: Sequence[MemberEvidence]) -> tuple[str, str
     return (blocker.text, blocker.hint) if blocker else ("", "")
 
 
-def _hazard_hint(host: str, remedy: Hint, where: str) -> str:
-    hint = Hint(f"on {host}, {remedy} ({where}), then rerun the command")
+def _hazard_hint(member: MemberEvidence, config: MemberConfig, hazard: Hazard) -> str:
+    host, remedy = member.host, hazard.advice
+    if hazard.kind == "force-new-cluster" and advice_for(member).has_host and (line := _unforce(config, hazard)):
+        command = on_host(host, line, purpose="turn force-new-cluster off", can_lose_data=False)
+        return Hint(f"on {host}, turn the setting off with ", command)
+    hint = Hint(f"on {host}, {remedy} ({hazard.where}), then rerun the command")
     hint.commands = tuple(command if command.args else replace(command, host=host) for command in remedy.commands)
     return hint
+
+
+def _unforce(config: MemberConfig, hazard: Hazard) -> str:
+    """Return the shell line that sets force-new-cluster to false, or an empty string if no file has the setting."""
+    setting = next((it for it in config.settings if (it.name, it.where) == (hazard.kind, hazard.where)), None)
+    location = _FILE_LOCATION.fullmatch(hazard.where)
+    if setting is None or location is None:
+        return ""
+    path = location[1]
+    reload = (AND, "systemctl", "daemon-reload") if "/systemd/" in path else ()
+    return join(["sed", "-i", "--follow-symlinks", "-E", _UNFORCE[setting.by], path, *reload])
 
 
 def coded_refusal(survey: Survey, members: Sequence[MemberEvidence]) -> Refusal | None:
@@ -123,7 +149,7 @@ def coded_refusal(survey: Survey, members: Sequence[MemberEvidence]) -> Refusal 
             continue
         for hazard in _drop_irrelevant_hazards(config, binary_version(member, survey)).hazards:
             if hazard.refuses:
-                hint = _hazard_hint(member.host, hazard.advice, hazard.where)
+                hint = _hazard_hint(member, config, hazard)
                 text = f"{member.name}: {hazard.where} has {hazard.setting}: {hazard.effect}"
                 return Refusal(code="hazardous-setting", text=text, hint=hint)
         version = binary_version(member, survey)
