@@ -7,6 +7,7 @@ import pytest
 from requorum.errors import RequorumError
 from requorum.procedures.replace import replace_plan
 from requorum.procedures.skip_host import skip_blocker, skip_hosts
+from requorum.proof import health
 from requorum.verdict.decide import decide
 
 from .clusters import (
@@ -152,6 +153,20 @@ def test_no_other_member_is_removed_or_set_aside(listed, up, down, new_host):
     with pytest.raises(RequorumError) as caught:
         plan_for(*(serving(n, peers(*listed)) for n in up), *down, new_host=new_host)
     assert (caught.value.code, caught.value.exit_code) == ("target-is-member", 4)
+
+
+@pytest.mark.parametrize("size", [3, 5])
+def test_name_published_by_a_copied_disk_does_not_remove_the_original(size):
+    listed = tuple(replace(peer, name="m3") if peer.id == 2 else peer for peer in peers(*range(1, size + 1)))
+    plan = plan_for(*(damaged(3) if peer.id == 3 else serving(peer.id, listed) for peer in listed))
+    assert plan.replaces == 3
+    assert sorted(plan.initial_cluster.split(",")) == [f"m{peer.id}={url(peer.id)}" for peer in listed]
+
+
+def test_check_reports_a_name_published_by_a_copied_disk():
+    listed = tuple(replace(peer, name="m3") if peer.id == 2 else peer for peer in peers(1, 2, 3))
+    found = health.findings(cluster(*(serving(n, listed) for n in (1, 2, 3))))
+    assert [finding.subject for finding in found if finding.code == "unlisted-member"] == ["m2"]
 
 
 def test_member_list_comes_from_any_member_that_reports_it():

@@ -289,9 +289,15 @@ def restart_blocker(member: MemberEvidence) -> str:
 
 
 def _member_list(live: Sequence[MemberEvidence]) -> tuple[Peer, ...]:
+    """Return the member list, in which each of the ``live`` members has its own name.
+
+    A member's entry has the name that was last published under its ID. An etcd that starts on a copy of its data dir
+    publishes another one, which would make a serving member look like the one to replace.
+    """
+    own = {it.status.member_id: it.known_config.name for it in live if it.status and it.known_config}
     for member in live:
         if member.status and member.status.members:
-            return member.status.members
+            return tuple(replace(peer, name=own.get(peer.id, peer.name)) for peer in member.status.members)
     raise Refused(
         "cannot get the member list from any serving member",
         code="members-unknown",

@@ -141,8 +141,8 @@ def _tolerance_finding(listed: Sequence[Peer], serving: set[int], not_checked: s
 def _membership_mismatch(member: MemberEvidence, listed: Sequence[Peer]) -> str:
     """Describe a mismatch between the member's IDs and the cluster's member list, or return an empty string.
 
-    Three cases are detected: a different etcd responds at the member's endpoint, the member was removed but is still
-    running, or its db still lists a removed member.
+    Four cases are detected: a different etcd responds at the member's endpoint, the member was removed but is still
+    running, it is listed under another member's name, or its db still lists a removed member.
     """
     ids = {peer.id for peer in listed}
     status, disk_id = member.status, member.wal.member_id if member.wal else 0
@@ -155,6 +155,12 @@ def _membership_mismatch(member: MemberEvidence, listed: Sequence[Peer]) -> str:
         return (
             f"etcd is running as member {disk_id:x}, which is not in the cluster's member list; run "
             "`requorum survey` to see whether to replace it"
+        )
+    own = next((peer for peer in listed if status and status.leader and peer.id == status.member_id), None)
+    if own and own.name != member.name and [peer.name for peer in listed].count(own.name) > 1:
+        return (
+            f"the cluster lists this member as {own.name}, whose etcd has probably started on a copy of its data dir; "
+            f"restart {member.name} while all other members serve"
         )
     in_db = member.readable_db.peers if member.readable_db and not stale_members(member) else ()
     removed = [f"{peer.name} ({peer.id:x})" for peer in in_db if peer.id not in ids]
