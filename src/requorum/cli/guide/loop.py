@@ -80,7 +80,7 @@ class _Guide:
             screens.print_other_failure(self.answers, action)
             if isinstance(action, Done):
                 return self._finish(look)
-            screens.print_proposal(self.where, look, action, self.used_rows)
+            screens.print_proposal(self.where, look, action, lambda: self.used_rows)
             self.used_rows = 0
             following = self._take(action, look)
             if following is None:

@@ -1,6 +1,6 @@
 """Show what the guide has found, and what it proposes."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from requorum import errors
@@ -19,8 +19,11 @@ from requorum.verdict import model
 from requorum.verdict.model import Source
 
 
-def print_proposal(where: HostSelection, look: Look, action: Action, used_rows: int) -> None:
-    """Print what is new about the cluster, and what the operator must know to answer the prompt for ``action``."""
+def print_proposal(where: HostSelection, look: Look, action: Action, used_rows: Callable[[], int]) -> None:
+    """Print what is new about the cluster, and what the operator must know to answer the prompt for ``action``.
+
+    ``used_rows`` returns the rows that the screen already has. Reading a fork can add a note to them.
+    """
     screen, now = console.console(), look.now
     fork = _find_fork(where, look, action)
 
@@ -46,7 +49,7 @@ def print_proposal(where: HostSelection, look: Look, action: Action, used_rows: 
         with_fix=not repairs and not _has_own_fix(action, look),
         with_state=_topic(action) != "powered off",
     )
-    guided.print_overview(screen, overview, print_action, used_rows)
+    guided.print_overview(screen, overview, print_action, used_rows())
 
 
 def print_other_failure(answers: Answers, action: Action) -> None:
