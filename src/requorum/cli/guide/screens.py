@@ -42,7 +42,7 @@ def print_proposal(where: HostSelection, look: Look, action: Action, used_rows: 
     repairs = now.choices.renew_certificates or now.choices.change_address or _topic(action) in ("address", "renewal")
     overview = guided.Overview(
         survey=look.judged.survey,
-        verdict=replace(now.verdict, cause=look.judged.verdict.cause),
+        verdict=replace(now.verdict, cause=_cause_to_show(look, action)),
         named=named,
         kept=_describe_kept(where, look, named) if is_recovery else "",
         to_fix=action.findings if isinstance(action, Fix) else (),
@@ -63,6 +63,13 @@ def print_other_failure(answers: Answers, action: Action) -> None:
 
 def _topic(action: Action) -> str:
     return action.topic if isinstance(action, Ask) else ""
+
+
+def _cause_to_show(look: Look, action: Action) -> model.Cause | None:
+    """Return the cause. After a fix, etcd's last exit stays on record as an unknown cause, which no command needs."""
+    cause = look.judged.verdict.cause
+    is_stale = cause and cause.code == "unknown" and isinstance(action, Run) and shown.has("overview")
+    return None if is_stale else cause
 
 
 def _has_own_fix(action: Action, look: Look) -> bool:
@@ -132,8 +139,9 @@ def _print_fix(screen: console.Screen, look: Look, fix: Fix) -> None:
     if not shown.is_new("fix", (problems, fix.problem, fix.remedy)):
         screen.print("The problem remains.")
         return
-    guided.print_fixes(screen, fix.findings, look.judged.verdict.cause)
-    if fix.problem:
+    cause = look.judged.verdict.cause
+    guided.print_fixes(screen, fix.findings, cause)
+    if fix.problem and not (cause and fix.problem.endswith(cause.text)):
         screen.print(console.styled(("blocked: ", "yellow"), fix.problem))
     if fix.refusal and fix.refusal.exit_code == errors.StoppedMidway.exit_code and fix.refusal.changed:
         screen.print(*f"changed: {fix.refusal.changed}".split("\n"), sep="\n")

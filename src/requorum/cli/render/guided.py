@@ -147,6 +147,8 @@ def _repeats(finding: Finding, cause: model.Cause) -> bool:
     """Return whether a finding only adds a detail to the cause, such as the offset of the damage or a restart count."""
     if cause.code in FILE_DAMAGE and finding.code == "restart-loop":
         return True
+    if finding.code == "etcd-failed" and finding.subject == cause.subject and cause.code not in FILE_DAMAGE:
+        return bool(cause.evidence)  # which is the log line of that exit
     return (
         finding.code == cause.code and finding.code in (*FILE_DAMAGE, "host-unreachable") and finding.level != "danger"
     )

@@ -35,8 +35,8 @@ def findings(survey: Survey) -> list[Finding]:
         results += _unfamiliar_volume(member)
         # Without data, new owners would only let etcd start an empty cluster. A run sets the owners of what it writes.
         if member.denied_paths and not member.has_no_files:
-            text = f"{_describe_denied(member)}; to correct the owners, run `{_chown_command(member)}` on {member.host}"
-            results.append(Finding(code="files-denied", level="danger", subject=member.name, text=text))
+            text, fix = _describe_denied(member), _correct_owners(member)
+            results.append(Finding(code="files-denied", level="danger", subject=member.name, text=text, fix=fix))
         if _has_v2_data(member) and _rejects_v2(member, survey):
             results.append(
                 Finding(code="v2-data-rejected", level="danger", subject=member.name, text=_describe_v2(member, survey))
@@ -132,7 +132,7 @@ def refusal(survey: Survey, started: Sequence[str], sources: Sequence[Source]) -
     """Return why the members in ``started`` cannot start from their own files, or None."""
     members = [member for member in survey.members if member.name in started]
     if denied := [member for member in members if member.denied_paths]:
-        commands = "; ".join(f"on {member.host}, run `{_chown_command(member)}`" for member in denied)
+        commands = "; ".join(map(_correct_owners, denied))
         text = f"{denied[0].name}: {_describe_denied(denied[0])}"
         return Refusal(code="files-denied", text=text, hint=f"{commands}; then rerun the command")
     for member in members:
@@ -147,11 +147,12 @@ def _describe_denied(member: MemberEvidence) -> str:
     return f"etcd runs as user {user}, which is denied access to {abridged(member.denied_paths)}, so it cannot start"
 
 
-def _chown_command(member: MemberEvidence) -> str:
+def _correct_owners(member: MemberEvidence) -> str:
     user = member.known_deployment.user if member.known_deployment else ""
     inside = member.wal_dir.startswith(f"{member.data_dir}/")
     trees = [f"{directory}/" for directory in ([member.data_dir] if inside else [member.data_dir, member.wal_dir])]
-    return shellwords.join(["chown", "-R", user, *trees, AND, "chmod", "-R", "u+rwX", *trees])
+    command = shellwords.join(["chown", "-R", user, *trees, AND, "chmod", "-R", "u+rwX", *trees])
+    return f"on {member.host}, run `{command}`"
 
 
 def _has_v2_data(member: MemberEvidence) -> bool:
