@@ -333,4 +333,5 @@ def assert_kubernetes_works(world: World, objects: dict[str, object], servers: S
     kubectl(world, "wait", "--for=condition=Ready", "nodes", "--all", "--timeout=50s")
     kubectl(world, "delete", name, "--wait=false")
     now = _objects(world)
-    assert {key: now.get(key) for key in objects} == objects
+    changed = [key for key in objects if now.get(key) != objects[key]]
+    assert not changed, changed

@@ -139,6 +139,7 @@ def test_reinstalled_master(up):
     transcript = on_call(world, lost={"node3": "reinstalled"})
     assert_serving(world)
     del objects["Node/None/node3"]  # the join registers a new one
+    del objects["Secret/kube-system/kubeadm-certs"]  # the join uploads the CAs again, and then deletes them
     faults.assert_kubernetes_works(world, objects)
     assert_short(transcript)
 
@@ -148,18 +149,21 @@ def test_data_dirs_emptied_under_running_members(world):
     write(world)
     snapshot = save_snapshot(world)
     write(world, 20)
-    world.operations.pop()  # no disk and no backup has these writes
     for disk in world.disks.values():
         disk_damage.wipe(disk)
     world.lab.ssh("node2", "systemctl kill -s KILL etcd; systemctl restart --no-block etcd")
     world.wait(world.disk("node2").db.exists, "node2 creates a db")
     world.wait(lambda: all(disk.db.exists() for disk in world.disks.values()), "every etcd restarts", seconds=120)
+    # The leader sometimes sends node2 its open db before it exits. The recovery must then keep every write.
+    is_gone = all(member["db"].get("revision", 0) <= 1 for member in world.survey()["survey"]["members"])
+    if is_gone:
+        world.operations.pop()  # no disk and no backup has the last writes
 
     transcript = on_call(world, backup=str(snapshot))
     assert_serving(world)
     assert asked_for_backup(transcript)
-    assert re.search(r"data is gone", transcript.text.partition("Your newest backup")[0]), transcript.screen
-    assert not NO_LOSS.search(transcript.text), transcript.screen
+    assert ("data is gone" in transcript.text.partition("Your newest backup")[0]) == is_gone, transcript.screen
+    assert not (is_gone and NO_LOSS.search(transcript.text)), transcript.screen
     assert_short(transcript)
 
 
