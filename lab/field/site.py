@@ -27,8 +27,8 @@ from requorum.rehearsal.load import KEY_PREFIX, Operation
 from requorum.runtime.polling import attempts
 
 LAYOUT_FILE = "layout.json"
-ADD_SECONDS = 20.0
-"""How long to try adding a member. etcd refuses until its peers have been connected for 5 s."""
+CHANGE_SECONDS = 20.0
+"""How long to try adding or removing a member. etcd refuses until its peers have been connected for 5 s."""
 DOCKER = {"storage-driver": "overlay2", "iptables": False, "exec-opts": ["native.cgroupdriver=cgroupfs"]}
 
 
@@ -197,17 +197,29 @@ class Site(Cluster[Member]):
 
     def _add_member(self, member: Member) -> str:
         """Add a member, and return its ``initial-cluster``. Only RKE removes the old member itself."""
-        serving = next(filter(self.serves, self.members))
-        for old in self._member_list(serving)["members"]:
-            if member.peer_url in old["peerURLs"] and self.layout.image.startswith("rancher/"):
-                self.etcdctl(serving, "member", "remove", f"{old['ID']:x}")
-        for _ in attempts(ADD_SECONDS, 1):
+        if self.layout.image.startswith("rancher/"):
+            self.remove_member(member)
+        output = self._change_members(member, "add", member.name, f"--peer-urls={member.peer_url}")
+        return output.partition('ETCD_INITIAL_CLUSTER="')[2].partition('"')[0]
+
+    def remove_member(self, member: Member) -> None:
+        """Remove a member from the cluster with etcdctl, if it is listed."""
+        for old in self._member_list(self._other_serving(member))["members"]:
+            if member.peer_url in old["peerURLs"]:
+                self._change_members(member, "remove", f"{old['ID']:x}")
+
+    def _other_serving(self, member: Member) -> Member:
+        others = [other for other in self.members if other.name != member.name]
+        self.wait("no other member serves", lambda: any(map(self.serves, others)))
+        return next(filter(self.serves, others))
+
+    def _change_members(self, member: Member, *args: str) -> str:
+        """Run ``etcdctl member`` against another member until etcd accepts the change."""
+        for _ in attempts(CHANGE_SECONDS, 1):
             try:
-                output = self.etcdctl(serving, "member", "add", member.name, f"--peer-urls={member.peer_url}")
+                return self.etcdctl(self._other_serving(member), "member", *args)
             except LabError as err:
                 failure = err
-            else:
-                return output.partition('ETCD_INITIAL_CLUSTER="')[2].partition('"')[0]
         raise failure
 
     def restart(self, member: Member, command: str) -> None:

@@ -40,11 +40,13 @@ EVENT_CODES = {
     "off": {"host-unreachable"},
     "gone": {"host-unreachable"},
     "blank": NO_DATA,
+    "uninstalled": NO_DATA,
     "remove-wal": {"wal-missing"},
     "remove-member": NO_DATA,
     "kubeadm-reset": NO_DATA,
     "restore-one": {"other-cluster"},
     "force-one": set(),
+    "force-and-leave": set(),
     "copy-data": {"copied-disk"},
 }
 """The codes that are true of a host after an event, in place of those of its damage."""
@@ -59,9 +61,11 @@ def true_causes(case: Case, members: Sequence[Member]) -> dict[str, set[str]]:
     order = outage.damage_order(members, Random(case.seed))
     codes = _damage_codes(case.damage, len(members), wiped=case.layout.after_bootstrap == "existing")
     truth = {member.host.name: found for member, found in zip(order, codes, strict=False)}
-    if case.event == "force-one":  # the forced member drops the others from its cluster
+    if case.event in ("force-one", "force-and-leave"):  # the forced member drops the others from its cluster
         truth = {member.host.name: {"member-removed", *truth.get(member.host.name, ())} for member in members}
     struck = [member.host.name for member in case.struck(members)]
+    if case.event == "etcdctl-remove":
+        return truth | {host: {"member-removed", *truth.get(host, ())} for host in struck}
     if case.event == "kubeadm-reset" and case.layout.separate_wal:  # it empties only the data dir
         return truth | {host: {"db-missing"} | (truth.get(host, set()) & BAD_WAL) for host in struck}
     return truth | {member.host.name: EVENT_CODES[case.event] for member in case.struck(members)}

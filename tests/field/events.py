@@ -7,6 +7,7 @@ import os
 import shutil
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path, PurePosixPath
 
 from lab.field import install, plane
@@ -141,17 +142,27 @@ def _wait_until_it_serves(site: Site, member: Member) -> None:
     site.wait(f"{member.name} does not serve by itself", lambda: site.serves(member))
 
 
-def _force(site: Site, member: Member) -> list[Operation]:
-    """Start a member once with ``force-new-cluster``, remove the setting again, and let clients write to the member."""
+def _uninstall(site: Site, member: Member, _last: Member) -> None:
+    """Leave a host with its data dir, but without etcd's programs, settings or unit."""
+    data_dir, saved = disk_of(member).data_dir, site.lab.directory / f"data-{member.host.name}"
+    run(["cp", "-a", data_dir, saved])
+    site.reinstall_system(member)
+    data_dir.parent.mkdir(parents=True, exist_ok=True)
+    run(["cp", "-aT", saved, data_dir])
+
+
+def _force(site: Site, member: Member, *, leave: bool = False) -> list[Operation]:
+    """Start a member with ``force-new-cluster``, and let clients write to it. Without ``leave``, it restarts without."""
     layout = site.layout
     forced = replace(member, layout=replace(layout, extra=(*layout.extra, ("force-new-cluster", "true"))))
-    for settings in (forced, member):
+    for settings in (forced,) if leave else (forced, member):
         site.restart(member, install.configure(settings, layout.after_bootstrap, QUOTA))
         _wait_until_it_serves(site, member)
     return site.write(10, [member])
 
 
 _EMPTIED: Places = {**SPARE, "all-disks": [(0,), EVERYONE]}
+_INTACT: Places = {"majority": [(2,)], "one-member": [(2,)]}
 LOST_HOSTS: Mapping[str, Event] = {
     "off": Event(
         of_three={**LOSABLE, "holes": [(0,), (2,)], "majority": [(0,), (2,)]},  # even the host with the only copy
@@ -162,6 +173,7 @@ LOST_HOSTS: Mapping[str, Event] = {
         of_three=LOSABLE, inject=lambda site, member, _last: site.gone.add(member.host.name), stays_off=True, weight=2
     ),
     "blank": Event(of_three=LOSABLE, inject=lambda site, member, _last: site.reinstall_system(member), weight=2),
+    "uninstalled": Event(of_three=SPARE, inject=_uninstall),
 }
 """The ways in which hosts are lost, by their names for ``--lost-host``."""
 ATTEMPTS: Mapping[str, Event] = {
@@ -179,12 +191,16 @@ ATTEMPTS: Mapping[str, Event] = {
     "restore-one": Event(
         of_three=SPARE, prepare=_save_snapshot, inject=_restore, settle=_wait_until_it_serves, weight=2
     ),
-    "force-one": Event(of_three={"majority": [(2,)], "one-member": [(2,)]}, settle=_force, weight=12),
+    "force-one": Event(of_three=_INTACT, settle=_force, weight=12),
+    "force-and-leave": Event(
+        of_three=_INTACT, fits=lambda layout: not layout.in_container, settle=partial(_force, leave=True), weight=24
+    ),
+    "etcdctl-remove": Event(of_three={"none": [(0,)], "one-member": [(0,)]}, settle=Site.remove_member, weight=30),
     "copy-data": Event(
-        of_three={"majority": [(0,)], "one-member": [(0,)]}, inject=_copy_data, settle=_let_start, weight=12
+        of_three={"majority": [(0,)], "one-member": [(0,)]}, inject=_copy_data, settle=_let_start, weight=24
     ),
     "kubeadm-reset": Event(
-        of_three=_EMPTIED, of_one=("all-disks",), fits=_can_reset, inject=_reset, settle=_let_start, weight=8
+        of_three=_EMPTIED, of_one=("all-disks",), fits=_can_reset, inject=_reset, settle=_let_start, weight=12
     ),
 }
 """The operator's first attempts, by their names for ``--attempt``."""

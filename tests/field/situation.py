@@ -12,7 +12,7 @@ from . import screens
 from .cases import Case
 from .operator import GivesUp, Operator, Situation
 
-ANSWERS = {"off": "off", "gone": "gone", "blank": "reinstalled"}
+ANSWERS = {"off": "off", "gone": "gone", "blank": "reinstalled", "uninstalled": "reinstalled"}
 """The operator's answer about a host that was lost in each way."""
 
 
@@ -27,7 +27,7 @@ class HostSituation(Situation):
         self._case, self._operator = case, operator
         self._faulty = case.faulty(members)
         self._off = struck if case.event == "off" else []
-        self._blank = struck if case.event == "blank" else []
+        self._blank = struck if ANSWERS.get(case.event) == "reinstalled" else []
 
     def prepare(self, lines: Sequence[str], commands: Sequence[tuple[str, str]]) -> bool:
         """Power on the hosts that are off, install etcd on a blank host, or undo a fault that no command can fix."""

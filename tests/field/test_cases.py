@@ -64,7 +64,7 @@ def test_events_are_common_and_leave_the_other_draws_unchanged():
         assert not (case.event and case.fault)
 
 
-@pytest.mark.parametrize("event", sorted(EVENTS.keys() - {"off", "force-one"}))
+@pytest.mark.parametrize("event", sorted(EVENTS.keys() - {"off", "force-one", "force-and-leave"}))
 def test_no_event_destroys_the_last_copy_of_a_write(event):
     def survives(damage, left):
         """Return whether the members at the places ``left``, and whatever the event spares, hold every write."""
