@@ -379,9 +379,9 @@ def down_reason(survey: Survey, name: str) -> str:
     if not member.reachable:
         return member.config.unknown if isinstance(member.config, Unknown) else "the host is unreachable"
     if isinstance(member.log, Unknown):
-        return f"the WAL cannot be read: {member.log.unknown}"
+        return "the WAL cannot be read"
     if isinstance(member.db, Unknown):
-        return f"the db cannot be read: {member.db.unknown}"
+        return "the db cannot be read"
     if member.log.refusals:
         return "the WAL is damaged" if "wal-damaged" in member.log.refusal_codes else member.log.refusals[0]
     if member.db.faults:
