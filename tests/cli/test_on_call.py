@@ -246,6 +246,20 @@ def test_a_copied_data_dir_is_replaced_after_the_recovery(requorum, three):
     assert lost_writes(three) == []
 
 
+def test_a_copy_that_serves_in_place_of_its_original_is_fenced(requorum, three):
+    copy, original = three.members[1:]
+    shutil.rmtree(copy.data_dir)
+    shutil.copytree(original.data_dir, copy.data_dir)
+    three.running += cluster.start(three.members[:2], three.etcd_dir)
+    etcdctl = [three.etcd_dir / "etcdctl", f"--endpoints={three.first.client_url}"]
+    run([*etcdctl, "put", "late", "kept"])
+    followed = follow(requorum, three)
+    assert run([*etcdctl, "get", "late"]).stdout.split() == ["late", "kept"]
+    assert followed.commands[:3] == ["survey", "fence", "recover"], followed
+    assert "cause: m2: the disk is a copy" in str(followed)
+    assert lost_writes(three) == []
+
+
 def test_a_rollback_is_followed_by_a_new_recovery(requorum, one):
     clusters.corrupt_wal(one.first)
     requorum.killed_at("done", "set-aside", 1, "recover", "-i", one.inventory, *one.yes)

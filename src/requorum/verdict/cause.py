@@ -85,6 +85,7 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
     damage = [finding for finding in about_down if _stops_its_member(finding, down)]
     damage += _damage_in_logs([member for member in down if crashed_on_unread_files(member)])
     damage += _blank_hosts(survey)
+    damage += serving_copies(survey, findings)
     broken = {finding.subject for finding in damage}
     intact = [member for member in down if member.reachable and member.name not in broken]
     # etcd starts with a server certificate for the wrong names, but then no client accepts it.
@@ -103,6 +104,17 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
         or _without_known_fault(survey, intact, about_down)
         or _first(_DAMAGE_WHILE_SERVING, [*_damage_while_serving(survey)])
     )
+
+
+def serving_copies(survey: Survey, findings: Sequence[Finding]) -> list[Finding]:
+    """Return the findings on copied disks that serve in place of their originals, which then cannot start."""
+    misplaced = []
+    for member in survey.members:
+        status, config = member.status, member.known_config
+        if status and status.leader and config:
+            registered = [url for peer in status.members if peer.id == status.member_id for url in peer.peer_urls]
+            misplaced += [member.name] if set(registered).isdisjoint(config.peer_urls) else []
+    return [finding for finding in findings if finding.code == "copied-disk" and finding.subject in misplaced]
 
 
 def _damage_while_serving(survey: Survey) -> Iterator[Finding]:

@@ -25,6 +25,7 @@ from requorum.proof.rules.proposals import (
     survey_again,
 )
 from requorum.verdict import model
+from requorum.verdict.cause import serving_copies
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.recovery import stores
 
@@ -88,7 +89,9 @@ def one_member_serves_other_data(now: Situation) -> Action | None:
 def live_data_is_in_doubt(now: Situation) -> Action | None:
     """Stop members whose data is wrong or incomplete. A leader proves nothing: a lone member always elects itself."""
     serving = gates.members_with_leader(now.survey)
-    if not serving or (now.verdict.has_quorum and not _disks_to_keep(now.survey)):
+    # Raft is safe only while one process votes for each member, and no replacement can give a copy its own ID.
+    in_doubt = _disks_to_keep(now.survey) or serving_copies(now.survey, now.verdict.findings)
+    if not serving or (now.verdict.has_quorum and not in_doubt):
         return None
     if action := missing.members_are_not_examined(now) or missing.silent_hosts(now):
         return action
