@@ -13,6 +13,7 @@ from requorum.proof.actions import ENTER, NO_ANSWERS, YES, Done, Fix, Leftover, 
 
 from .clusters import POD, action_for, changed, cluster, damaged, host, serving, stopped, unreachable
 from .evidence import TOOLS, config, empty, lost, peers
+from .test_hazards import with_settings
 from .test_start_checks import ALL, PANIC, PORT_TAKEN, TIMED_OUT, leaderless, third
 
 LOOPING = replace(PANIC, looping=True, restarts=5, at=100.0)
@@ -166,6 +167,13 @@ def test_an_unlisted_voter_that_was_called_off_can_be_removed_once_the_others_se
     offer = action_for(cluster(serving(1), serving(2)), answers=told)
     assert runs(offer) == ("member", "replace", "m3", "--powered-off", "m3")
     assert isinstance(action_for(cluster(serving(1), serving(2)), answers=offer.declined), Done)
+
+
+def test_a_leftover_force_new_cluster_is_turned_off_before_members_return():
+    survey = cluster(with_settings(serving(1), flags="--force-new-cluster"), serving(2), damaged(3))
+    fix = action_for(survey)
+    assert [finding.advice.commands[0].host for finding in fix.findings] == ["host1"]
+    assert runs(action_for(survey, answers=way(fix, "skip"))) == ("member", "replace", "m3")
 
 
 def test_a_blank_host_gets_the_steps_that_install_etcd():

@@ -105,6 +105,7 @@ _RULES: tuple[Callable[[Situation], Action | None], ...] = (
     serving.live_data_is_in_doubt,
     # While a quorum serves sound data
     serving.fence_or_lock_is_left,
+    serving.restart_would_split_the_cluster,
     returning.members_are_missing,
     serving.serving_member_is_damaged,
     serving.cluster_is_empty_or_drops_writes,

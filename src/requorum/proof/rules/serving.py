@@ -10,7 +10,7 @@ from requorum.procedures import gates
 from requorum.procedures.planning import is_at_quota
 from requorum.procedures.replace import is_serving_voter
 from requorum.proof import member_commands, quorum
-from requorum.proof.actions import Action, Done, Run, Situation, Wait
+from requorum.proof.actions import Action, Done, Run, Situation, Wait, Way
 from requorum.proof.rules import missing
 from requorum.proof.rules.proposals import (
     after_fix,
@@ -123,6 +123,15 @@ def fence_or_lock_is_left(now: Situation) -> Action | None:
             if action := offer_once(now, item.command, f"Remove the {item.kind}?", note):
                 return action
     return None
+
+
+def restart_would_split_the_cluster(now: Situation) -> Action | None:
+    """Have a leftover force-new-cluster turned off before members return. The next restart would drop them again."""
+    forced = [it for it in problems(now, "hazardous-setting") if it.name == "force-new-cluster"]
+    if not (forced and now.verdict.has_quorum) or now.answers.has("declined", "force-new-cluster"):
+        return None
+    skip = Way(word="skip", effect="leave the setting for now", answers=now.answers.settle("declined", forced[0].name))
+    return replace(fix_by_hand(now, findings=forced), ways=(skip,))
 
 
 def serving_member_is_damaged(now: Situation) -> Action | None:

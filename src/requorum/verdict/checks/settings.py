@@ -48,7 +48,7 @@ def findings(survey: Survey) -> list[Finding]:
         if config is None:
             continue
         for hazard in _drop_irrelevant_hazards(config, binary_version(member, survey)).hazards:
-            results.append(_hazard_finding(member, hazard))
+            results.append(_hazard_finding(member, config, hazard))
         results += [
             *_check_unknown_settings(member, config, survey),
             *_check_quota(member, config),
@@ -71,12 +71,12 @@ def findings(survey: Survey) -> list[Finding]:
     return results
 
 
-def _hazard_finding(member: MemberEvidence, hazard: Hazard) -> Finding:
+def _hazard_finding(member: MemberEvidence, config: MemberConfig, hazard: Hazard) -> Finding:
     place, text = f"{hazard.where}: {hazard.setting}", f"{hazard.effect}; {hazard.remedy}"
     finding = Finding(code="hazardous-setting", level=hazard.level, subject=member.name, text=text, name=hazard.kind)
     if hazard.kind == "no-volume":  # every member usually has it, and only equal texts are printed as one
         return replace(finding, evidence=place)
-    return replace(finding, text=f"{place}: {text}")
+    return replace(finding, text=f"{place}: {text}", fix=_unforce(member, config, hazard))
 
 
 def _resolution_fix(survey: Survey, member: MemberEvidence, names: Sequence[str]) -> str:
@@ -122,23 +122,26 @@ def refusal(survey: Survey, members: Sequence[MemberEvidence]) -> tuple[str, str
 
 def _hazard_hint(member: MemberEvidence, config: MemberConfig, hazard: Hazard) -> str:
     host, remedy = member.host, hazard.advice
-    if hazard.kind == "force-new-cluster" and advice_for(member).has_host and (line := _unforce(config, hazard)):
-        command = on_host(host, line, purpose="turn force-new-cluster off", can_lose_data=False)
-        return Hint(f"on {host}, turn the setting off with ", command)
+    if fix := _unforce(member, config, hazard):
+        return fix
     hint = Hint(f"on {host}, {remedy} ({hazard.where}), then rerun the command")
     hint.commands = tuple(command if command.args else replace(command, host=host) for command in remedy.commands)
     return hint
 
 
-def _unforce(config: MemberConfig, hazard: Hazard) -> str:
-    """Return the shell line that sets force-new-cluster to false, or an empty string if no file has the setting."""
+def _unforce(member: MemberEvidence, config: MemberConfig, hazard: Hazard) -> str:
+    """Return the fix that sets force-new-cluster to false, or an empty string if no file on a host has the setting."""
+    if hazard.kind != "force-new-cluster" or not advice_for(member).has_host:
+        return ""
     setting = next((it for it in config.settings if (it.name, it.where) == (hazard.kind, hazard.where)), None)
     location = _FILE_LOCATION.fullmatch(hazard.where)
     if setting is None or location is None:
         return ""
     path = location[1]
     reload = (AND, "systemctl", "daemon-reload") if "/systemd/" in path else ()
-    return join(["sed", "-i", "--follow-symlinks", "-E", _UNFORCE[setting.by], path, *reload])
+    line = join(["sed", "-i", "--follow-symlinks", "-E", _UNFORCE[setting.by], path, *reload])
+    command = on_host(member.host, line, purpose="turn force-new-cluster off", can_lose_data=False)
+    return Hint(f"on {member.host}, turn the setting off with ", command)
 
 
 def coded_refusal(survey: Survey, members: Sequence[MemberEvidence]) -> Refusal | None:
