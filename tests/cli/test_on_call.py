@@ -3,13 +3,16 @@
 import re
 import shutil
 import socket
+import subprocess
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 import pytest
+import yaml
 
 from lab.programs import run
 from requorum.rehearsal import cluster
+from requorum.runtime.polling import attempts
 from tests.fleet.recovery_site import lost_writes
 from tests.limits import scaled_timeout
 
@@ -235,6 +238,18 @@ def test_a_host_that_is_gone_loses_its_member(requorum, three):
     listed = run([three.etcd_dir / "etcdctl", f"--endpoints={three.first.client_url}", "member", "list"]).stdout
     assert len(listed.splitlines()) == 2
     assert_short(followed)
+
+
+def test_only_silent_members_without_a_listed_host_are_removed(requorum, three):
+    three.running += cluster.start(three.members, three.etcd_dir)
+    etcdctl = [three.etcd_dir / "etcdctl", f"--endpoints={three.first.client_url}", "member"]
+    add = [*etcdctl, "add", "m4", "--learner", "--peer-urls=http://127.0.0.1:1"]
+    assert any(subprocess.run(add, capture_output=True).returncode == 0 for _ in attempts(30, 0.5))
+    listed = yaml.safe_load(three.inventory.read_text())
+    del listed["hosts"]["m3"]
+    three.inventory.write_text(yaml.safe_dump(listed))
+    assert follow(requorum, three).commands == ["survey", "member", "check"]
+    assert len(run([*etcdctl, "list"]).stdout.splitlines()) == 3
 
 
 def test_a_copied_data_dir_is_replaced_after_the_recovery(requorum, three):

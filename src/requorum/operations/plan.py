@@ -354,7 +354,7 @@ def expand_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequen
         return ()
     nodes = surveys.resolve_powered_off(world, survey, powered_off)
     verbatim = [name for name in powered_off if name not in nodes or nodes[name].reachable]
-    off = [name for node in nodes.values() if not node.reachable for name in (node.host, *node.members, *node.voters)]
+    off = [name for node in nodes.values() if not node.reachable for name in node.off_names]
     return tuple(dict.fromkeys(filter(None, [*off, *verbatim])))
 
 

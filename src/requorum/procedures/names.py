@@ -52,6 +52,11 @@ class Node:
             return f"{self.ids[0]:x}"
         return self.host
 
+    @property
+    def off_names(self) -> tuple[str, ...]:
+        """The names by which a plan knows that this node is powered off. A member that never started has only an ID."""
+        return _distinct([self.host, *self.members, *self.voters]) or (self.member,)
+
     def is_called(self, name: str) -> bool:
         """Return whether ``name`` refers to this node. An ID may be uppercase, zero-padded or prefixed with ``0x``."""
         digits = name.lower().removeprefix("0x")
@@ -114,7 +119,7 @@ class NameResolver:
         found: list[str] = []
         for name in powered_off:
             silent = [node for node in self.nodes if node.is_called(name) and not node.reachable]
-            found += [other for node in silent for other in (node.host, *node.members, *node.voters)] or [name]
+            found += [other for node in silent for other in node.off_names] or [name]
         return _distinct(found)
 
     def label(self, voter: str) -> str:
@@ -211,6 +216,19 @@ def voters_at(survey: Survey, members: Sequence[PlanMember]) -> list[str]:
         return []
     nodes = from_survey(survey).nodes
     return [voter for node in nodes if urls & set(node.peer_urls) for voter in node.voters]
+
+
+def peers_without_host(survey: Survey, listed: Sequence[Peer]) -> list[Peer]:
+    """Return the entries of a member list that belong to no host of the inventory.
+
+    The result is empty if the peer URL of an etcd host is unknown, because any member could be running on that host.
+    """
+    nodes = from_survey(survey).nodes
+    etcd_hosts = {*(member.host for member in survey.members), *(host.name for host in survey.powered_off)}
+    if any(node.host in etcd_hosts and not node.peer_urls for node in nodes):
+        return []
+    hosted = {peer_id for node in nodes if node.host in etcd_hosts for peer_id in node.ids}
+    return [peer for peer in listed if peer.id not in hosted]
 
 
 def peers_of(members: Iterable[MemberEvidence]) -> list[Peer]:

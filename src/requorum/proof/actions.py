@@ -124,6 +124,7 @@ class Situation:
     - ``has_key``: whether the operator has given a backup's private key, with which a run can put certificates back.
     - ``needs_password``: whether etcd's authentication is enabled, and no credentials were given.
     - ``expired``: whether Kubernetes' certificates have expired. A survey skips them while all members serve.
+    - ``silent_unlisted``: the members of a serving cluster that have no listed host, and accept no connection.
     """
 
     survey: Survey
@@ -136,6 +137,7 @@ class Situation:
     has_key: bool = False
     needs_password: bool = False
     expired: bool = False
+    silent_unlisted: tuple[str, ...] = ()
 
     @property
     def choices(self) -> Choices:

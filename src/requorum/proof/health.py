@@ -99,16 +99,8 @@ def _not_checked(survey: Survey, listed: Sequence[Peer]) -> list[Peer]:
 
 
 def _not_in_inventory(survey: Survey, listed: Sequence[Peer]) -> list[Peer]:
-    """Return the cluster members that have no host in the inventory, except members that have never started.
-
-    The result is empty if the peer URL of an etcd host is unknown, because any member could be running on that host.
-    """
-    nodes = names.from_survey(survey).nodes
-    etcd_hosts = {*(member.host for member in survey.members), *(host.name for host in survey.powered_off)}
-    if any(node.host in etcd_hosts and not node.peer_urls for node in nodes):
-        return []
-    hosted = {peer_id for node in nodes if node.host in etcd_hosts for peer_id in node.ids}
-    return [peer for peer in listed if peer.name and peer.id not in hosted]
+    """Return the cluster members that have no host in the inventory, except members that have never started."""
+    return [peer for peer in names.peers_without_host(survey, listed) if peer.name]
 
 
 def _cluster_finding(code: FindingCode, level: Level, name: str, text: str) -> Finding:

@@ -38,11 +38,12 @@ def members_are_missing(now: Situation) -> Action | None:
         return None
     absent = _absent_hosts(now.survey)
     down = [member for member in now.survey.members if not _has_leader(member) and member.host not in absent]
+    called_off = [it for it in map(now.resolver.label, now.verdict.unsurveyed) if now.answers.has("powered off", it)]
     actions = [
         *(_return_member(now, member) for member in down if now.verdict.kind == model.REPLACE_MEMBERS),
         *(_return_host(now, host) for host in absent),
         *(_settle_off(now, host.name) for host in now.survey.powered_off),
-        *(_remove_unlisted_voter(now, now.resolver.label(voter)) for voter in now.verdict.unsurveyed),
+        *(_remove_unlisted_member(now, name) for name in (*called_off, *now.silent_unlisted)),
     ]
     return min((action for action in actions if action), key=_order, default=None)
 
@@ -142,16 +143,15 @@ def _settle_off(now: Situation, host: str) -> Action | None:
     return None
 
 
-def _remove_unlisted_voter(now: Situation, name: str) -> Action | None:
-    """Offer to remove an unlisted voter that the operator has declared powered off. It still counts toward the quorum."""
-    if not now.answers.has("powered off", name):
-        return None
+def _remove_unlisted_member(now: Situation, name: str) -> Action | None:
+    """Offer to remove a dead member that has no listed host. While it is in the cluster, etcd may add no other."""
     without = replace(now, answers=now.answers.power_off(name))
     if replacement_refusal(without, name):
         return None
     command = member_commands.replacement(name).with_options(*powered_off_args(without))
     question = f"Is {name} gone, so that it can be removed? That cannot be undone."
-    return offer_once(now, replace(command, purpose=f"remove {name} from the cluster"), question)
+    note = f"The member {name} does not answer, and its host is not listed. If that host exists, add it instead."
+    return offer_once(now, replace(command, purpose=f"remove {name} from the cluster"), question, note)
 
 
 def _ask_for_fate(now: Situation, host: str, command: Suggestion) -> Ask:
