@@ -400,8 +400,10 @@ def shared(group: OptionGroup, *decorators: Callable[[Any], Any]) -> Callable[[F
 def _tell(text: str) -> None:
     """Print an operation's note. The guide runs several commands, but prints each note once."""
     from requorum.cli.terminal import console, shown
+    from requorum.datafiles import workspace
 
-    if shown.is_new(text):
+    copies = workspace.copies_note("")  # its purpose varies, but the place and the warning do not
+    if shown.is_new(copies if text.endswith(copies) else text):
         console.print_lines(text, err=True)
 
 
