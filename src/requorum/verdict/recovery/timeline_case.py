@@ -239,10 +239,11 @@ def _findings(cluster: ClusterView, baseline: LossBaseline, facts: LossFacts) ->
     rivals = {rival.name for rival in cluster.rivals}
     for divergent in baseline.other_timelines:
         if rivals.intersection(divergent.names):
+            count = f"at most {divergent.writes}" if divergent.writes else "no"
             text = (
                 f"diverged from {cluster.head.name if cluster.head else 'the other members'} at entry "
-                f"{divergent.fork} (possibly after --force-new-cluster or a re-bootstrap) and has at most "
-                f"{divergent.writes} divergent writes"
+                f"{divergent.fork} (possibly after --force-new-cluster or a re-bootstrap) and has {count} "
+                "divergent writes"
             )
             subject = " and ".join(divergent.names)
             findings.append(Finding(code="divergent-timeline", level="danger", subject=subject, text=text))
