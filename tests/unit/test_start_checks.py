@@ -20,7 +20,8 @@ from requorum.verdict.decide import decide
 from requorum.verdict.start_checks import START_CHECKS
 
 from .clusters import EXPIRED, POD, RUNNING, changed, cluster, damaged, host, serving, stopped, unreachable
-from .evidence import alive, db, lost
+from .evidence import alive, db, log, lost, voters
+from .test_verdict import forced_member
 
 ALL = (1, 2, 3)
 FOREVER = 1e11
@@ -234,6 +235,7 @@ WRONG_DISK = changed(
 CRASHED = stopped(3, ending=replace(PANIC, last_fatal_line="page 3 already freed"))
 CRASHED_ON_DB = cluster(serving(1), serving(2), CRASHED)
 PARTLY_READ = cluster(serving(1), serving(2), changed(CRASHED, db={"checked": Unknown(code="skipped", unknown="")}))
+DIVERGED = stopped(2, 101, log=log(2, 101, terms=[(1, 2), (101, 3)]), ending=PANIC)
 CAUSES = {
     "healthy": (None, "", cluster(*map(serving, ALL))),
     "power cut": ("stopped", "m1, m2, m3", cluster(*map(stopped, ALL))),
@@ -249,6 +251,16 @@ CAUSES = {
         "quorum-lost",
         "m1",
         replace(cluster(leaderless(1)), powered_off=(OffHost(name="a", address="a"), OffHost(name="b", address="b"))),
+    ),
+    "no quorum without an unstarted voter": (
+        "quorum-lost",
+        "m1, m2",
+        cluster(*(changed(leaderless(n), log={"voter_sets": voters((0, (*ALL, 4)))}) for n in (1, 2)), unreachable(3)),
+    ),
+    "dropped by a forced member": (
+        "member-removed",
+        "m2",
+        cluster(changed(forced_member(1), process=RUNNING, live=alive(1)), DIVERGED, damaged(3)),
     ),
     "obstacle before damage": ("port-in-use", "m3", cluster(damaged(1), damaged(2), stopped(3, start=PORT_TAKEN))),
     "timeout": ("start-timed-out", "m1, m2, m3", cluster(*(stopped(number, ending=TIMED_OUT) for number in ALL))),

@@ -17,6 +17,7 @@ from requorum.messages.phrases import join_names
 from requorum.shell import shellwords
 from requorum.verdict.checks.live_cluster import crashed_on_unread_files, own_disk_conflict
 from requorum.verdict.cluster import shutdown_record
+from requorum.verdict.cluster.force_new_cluster import find_forced_removals
 from requorum.verdict.cluster.wal_checks import is_running, majority, original_of_cut_wal
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Cause, Finding
@@ -99,6 +100,7 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
         or _stopped_on_purpose(survey, down)
         or (_lost_or_damaged(down, about_down, damage) if too_few_left or not intact else None)
         or _scaled_away(intact, about_down)
+        or _dropped(survey, intact)
         or _first((*_SUPERVISOR, *_ENDINGS), about_down)
         or _first(("certificate-name-mismatch",), [it for it in about_down if it.subject in unanswered])
         or _without_known_fault(survey, intact, about_down)
@@ -216,6 +218,20 @@ def _scaled_away(intact: Sequence[MemberEvidence], findings: Sequence[Finding]) 
     return replace(cause, code="stopped") if cause else None
 
 
+def _dropped(survey: Survey, intact: Sequence[MemberEvidence]) -> Cause | None:
+    """Return the cause if a serving member has removed the intact ones, as ``--force-new-cluster`` does.
+
+    Their disks still count as sources then, so no finding calls them removed.
+    """
+    for other in survey.members:
+        if other.wal and state_of(other).state == "serving":
+            _, former = find_forced_removals(other.wal)
+            if names := [it.name for it in intact if it.wal and it.wal.member_id in former]:
+                text = f"dropped from the cluster by {other.name}, as `--force-new-cluster` does"
+                return Cause(code="member-removed", subject=", ".join(names), text=text)
+    return None
+
+
 def _lost_or_damaged(
     down: Sequence[MemberEvidence], findings: Sequence[Finding], damage: Sequence[Finding]
 ) -> Cause | None:
@@ -281,8 +297,8 @@ def _without_known_fault(survey: Survey, intact: Sequence[MemberEvidence], findi
         (len(member.wal.voter_sets[-1].voters) for member in examined if member.wal and member.wal.voter_sets),
         default=0,
     )
-    if len(survey.members) < majority(voters):
-        text = f"etcd runs, but too few of the {voters} voters are among these hosts to elect a leader"
+    if sum(member.reachable for member in survey.members) < majority(voters):
+        text = f"etcd runs, but too few of the {voters} voters are among the reachable hosts to elect a leader"
         return Cause(code="quorum-lost", subject=subject, text=text)
     return Cause(code="unknown", subject=subject, text=f"{UNKNOWN}etcd runs, but has no leader")
 
