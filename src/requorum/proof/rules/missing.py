@@ -5,6 +5,7 @@ from requorum.evidence.member_state import describe_not_examined, is_examined, m
 from requorum.messages.phrases import join_names
 from requorum.messages.suggestion import Suggestion, suggest
 from requorum.procedures import gates
+from requorum.procedures.names import Node
 from requorum.proof.actions import ENTER, YES, Action, Ask, Situation, Wait, Way
 from requorum.proof.rules.proposals import fix_by_hand, recovery_refusal, survey_again
 
@@ -75,22 +76,27 @@ def _unlisted_voters(now: Situation) -> Action | None:
     name = now.resolver.label(unlisted[0])
     command = suggest("recover", *now.choices.args).blocked()
     off = {YES: now.answers.power_off(name)}
+    node = next((node for node in now.resolver.nodes if unlisted[0] in node.voters), Node())
+    voter = f"{name} ({node.peer_urls[0]})" if node.peer_urls else name
     # A host that was not read cannot always be matched to its voter, and the resolver never guesses.
     off_hosts = {host.name for host in now.survey.powered_off}
     unmatched = [node.host for node in now.resolver.nodes if node.host in off_hosts and not node.voters]
     if unmatched and not now.answers.has("declined", name):
-        question = f"{name} is still a voting member. Did it run on {' or '.join(unmatched)}?"
+        question = f"{voter} is still a voting member. Did it run on {' or '.join(unmatched)}?"
         replies = {**off, ENTER: now.answers.settle("declined", name)}
         return Ask(command=command, topic="powered off", subject=name, question=question, replies=replies)
     advice = (
         f"add the host of {name} to `--hosts` or the inventory; members that share a host each need an inventory "
         "entry with their own `unit`; see `requorum help inventory`"
     )
+    note = f"{voter} is a voting member, but is not listed. Add it if you can: its disk may have the newest writes."
+    if not node.members:  # a member publishes its name when it first starts
+        note = f"{voter} was added as a voter, but no disk shows that it has started. If it has, add its host."
     return Ask(
         command=command,
         topic="powered off",
         subject=name,
-        note=f"{name} is a voting member, but is not listed. Add it if you can: its disk may have the newest writes.",
+        note=note,
         question=f"Are you sure that {name} is powered off and will stay off?",
         replies={YES: off[YES].settle("powered off", name)},
         refusal=Refused(f"{name} was not surveyed", code="not-confirmed", hint=advice),
