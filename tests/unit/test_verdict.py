@@ -768,6 +768,10 @@ class TestRefusal:
         assert decide(survey(*members)).rebuild_refusal_code == "version-mismatch"
         assert decide(dataclasses.replace(survey(*members), etcd_version="")).refusal == ""
 
+    def test_new_dbs_do_not_outvote_the_only_one_with_data(self) -> None:
+        new = [member(number, db(0, revision=1, version=""), GONE) for number in (2, 3)]
+        assert "db-contradicted" not in finding_codes(decide(survey(sound(1), *new)), "m1")
+
     def test_placeholder_cluster_version_is_ignored(self) -> None:
         """etcd records version 3.0.0 in a cluster's first seconds, until the members agree on a version."""
         young = dataclasses.replace(db(90), cluster_version="3.0.0")
