@@ -379,9 +379,9 @@ def down_reason(survey: Survey, name: str) -> str:
     if not member.reachable:
         return member.config.unknown if isinstance(member.config, Unknown) else "the host is unreachable"
     if isinstance(member.log, Unknown):
-        return "the WAL cannot be read"
+        return "no usable WAL"
     if isinstance(member.db, Unknown):
-        return "the db cannot be read"
+        return "no usable db"
     if member.log.refusals:
         return "the WAL is damaged" if "wal-damaged" in member.log.refusal_codes else member.log.refusals[0]
     if member.db.faults:
