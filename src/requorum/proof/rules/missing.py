@@ -29,6 +29,10 @@ def _blank_hosts(now: Situation) -> Action | None:
         return None
     host, best = member.host, now.verdict.source
     answers = now.answers.with_fate(host, "reinstalled").power_off(host)
+    for node in now.resolver.nodes:  # the next survey skips the host, and may not match it to its voter
+        if node.host == host and host not in node.members:
+            for voter in node.voters:
+                answers = answers.power_off(voter)
     note = f"{host} answers, but looks as if it was reset or reinstalled."
     left = [f"{host}:{path}" for path in member.found_data_dirs]
     if left and not (best and best.loss.proven_none):
