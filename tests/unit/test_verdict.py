@@ -433,6 +433,14 @@ class TestMembership:
         assert verdict.kind == model.UNDECIDED
         assert verdict.rule_code == "lone-member"
 
+    @pytest.mark.parametrize(("token", "restored_at"), [("requorum-r1", 1), ("requorum-r1", None), ("other", 1)])
+    def test_one_member_cluster_is_expected_only_if_a_recovery_made_it(self, token, restored_at) -> None:
+        config = dataclasses.replace(sound(1).config, token=token)
+        wal = log(config.founder_id, 9, cluster=FOREIGN, sets=voters((0, (config.founder_id,))))
+        alone = member(1, db(9), dataclasses.replace(wal, restored_at=restored_at))
+        verdict = decide(survey(dataclasses.replace(alone, config=config), lost(2), lost(3)))
+        assert (verdict.rule_code == "lone-member") == (token == "other" or not restored_at)
+
     def test_disk_of_a_removed_member_is_excluded(self) -> None:
         sets = voters((0, (1, 2, 3)), (50, (1, 2)))
         members = [member(n, db(90), log(n, 100, sets=sets)) for n in (1, 2)]

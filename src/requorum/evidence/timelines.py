@@ -14,6 +14,9 @@ from requorum.evidence.ranges import count, union, within
 
 _WEEK_SECONDS = 7 * 24 * 3600
 
+TOKEN_PREFIX = "requorum-"  # noqa: S105
+"""The beginning of the cluster token that a rebuild gives its members. The run ID follows."""
+
 
 def known_commit(member: MemberEvidence) -> int:
     """Return the last index that the member's disk proves to be committed.

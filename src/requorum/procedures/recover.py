@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from requorum.etcd.versions import parse
 from requorum.evidence.model import Deployment, DiskLayout, MemberEvidence, Survey, Unknown, held_by
+from requorum.evidence.timelines import TOKEN_PREFIX
 from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.procedures import authentication, gates, names, stored_backups
 from requorum.procedures.model import Plan, PlanMember
@@ -314,7 +315,7 @@ def _rebuild_plan(
         source=source,
         source_on=builder.name,
         auth_enabled=auth_enabled,
-        token=f"requorum-{run}",
+        token=f"{TOKEN_PREFIX}{run}",
         bump=bump,
         least_revision=_min_revision(survey, source, bump),
         loss_at_most=source.loss.at_most,

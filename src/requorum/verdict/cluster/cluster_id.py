@@ -16,7 +16,7 @@ from requorum.evidence.model import (
     Peer,
     Survey,
 )
-from requorum.evidence.timelines import highest_revision, member_restore_revision
+from requorum.evidence.timelines import TOKEN_PREFIX, highest_revision, member_restore_revision
 from requorum.messages.phrases import join_names
 from requorum.verdict.codes import Reason
 from requorum.verdict.model import Finding
@@ -59,7 +59,7 @@ def choose_cluster(
             return chosen, ambiguity, (rival,)
         return chosen, ambiguity, ()
     # The only WAL left may be that of a wiped member, which has none of the real cluster's data.
-    if chosen in lone_clusters:
+    if chosen in lone_clusters and not any(map(_was_rebuilt_alone, members)):
         findings.append(_lone_member_finding(wals, chosen, expected))
         return chosen, _lone_member_ambiguity(chosen, expected), ()
     return chosen, None, ()
@@ -238,6 +238,14 @@ def _peers_on_disk(member: MemberEvidence) -> tuple[Peer, ...]:
 
 def _was_restored(member: MemberEvidence) -> bool:
     return member.wal is not None and bool(member.wal.restored_at)
+
+
+def _was_rebuilt_alone(member: MemberEvidence) -> bool:
+    """Return whether a recovery made this member its cluster's only one. Its ID then derives from the run's token."""
+    config, wal = member.known_config, member.wal
+    if config is None or wal is None or not config.token.startswith(TOKEN_PREFIX):
+        return False
+    return _was_restored(member) and _was_always_alone(wal) and wal.member_id == config.founder_id
 
 
 def _peer_urls(member: MemberEvidence, cluster: int) -> set[str]:
