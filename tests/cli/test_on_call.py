@@ -283,6 +283,14 @@ def test_a_rollback_is_followed_by_a_new_recovery(requorum, one):
     assert one.revision() > 100
 
 
+def test_a_run_without_a_powered_off_host_is_resumed(requorum, three):
+    clusters.corrupt_wal(three.first)
+    three.inventory.write_text(f"{three.inventory.read_text()}    address: 127.0.0.1\n    port: 1\n")
+    requorum.killed_at("done", "set-aside", 1, "recover", "-i", three.inventory, "--powered-off", "m3", *three.yes)
+    followed = follow(requorum, three, replies={"gone or reinstalled": "off"})
+    assert followed.commands == ["survey", "resume", "check"], followed
+
+
 def test_a_run_that_fails_is_resumed_after_the_fix(requorum, one):
     """The guide still holds the run's locks, but must not wait for itself."""
     address = urlsplit(one.first.client_url)

@@ -280,9 +280,12 @@ def exclude_hosts(journal: Journal, without: Sequence[str]) -> dict[str, str]:
 
 
 def resolve_hosts(plan: Plan, names: Sequence[str]) -> tuple[str, ...]:
-    """Resolve the ``--without`` arguments to a plan's hosts. Raises UsageError for an unknown or ambiguous name."""
+    """Resolve the ``--without`` arguments to a plan's hosts. Raises UsageError for an unknown or ambiguous name.
+
+    A host that the plan has as powered off is already left out, and may be named again.
+    """
     known = from_plan(plan)
-    return tuple(known.host(name, "--without") for name in names)
+    return tuple(known.host(name, "--without") for name in names if known.knows(name) or name not in plan.powered_off)
 
 
 @contextlib.contextmanager

@@ -55,7 +55,8 @@ def _finish_run(now: Situation, run: str, command: Suggestion, note: str) -> Act
     if name == "resume" and not now.answers.has("declined", command.command):
         silent = [host.name for host in now.survey.hosts if host.unreachable]
         if silent:
-            return missing.ask_if_powered_off(now, silent[0], command)
+            ask = missing.ask_if_powered_off(now, silent[0], command)
+            return replace(ask, note=note) if isinstance(ask, Ask) else ask
         without = shellwords.repeated("--without", (host.name for host in now.survey.powered_off))
         declined = now.answers.settle("declined", command.command)
         return Run(command=command.with_options(*without), question="Resume the run?", note=note, declined=declined)
