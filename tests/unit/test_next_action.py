@@ -176,6 +176,12 @@ def test_a_leftover_force_new_cluster_is_turned_off_before_members_return():
     assert runs(action_for(survey, answers=way(fix, "skip"))) == ("member", "replace", "m3")
 
 
+def test_no_fence_is_offered_while_an_unlisted_host_must_be_serving():
+    rebuilt = serving(1, peers(1, 2), live={"cluster_id": 7}, log={"cluster_id": 7})
+    fix = action_for(cluster(rebuilt, stopped(3)))
+    assert (type(fix), fix.command.needs, "m2" in fix.problem) == (Fix, "host", True)
+
+
 def test_a_blank_host_gets_the_steps_that_install_etcd():
     survey = with_third(blank(3))
     fix = action_for(survey, answers=action_for(survey).replies["reinstalled"])

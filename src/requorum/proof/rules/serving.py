@@ -6,7 +6,7 @@ from requorum.evidence.model import MemberEvidence, Survey
 from requorum.messages.hint import Hint
 from requorum.messages.phrases import join_names
 from requorum.messages.suggestion import suggest
-from requorum.procedures import gates
+from requorum.procedures import gates, names
 from requorum.procedures.planning import is_at_quota
 from requorum.procedures.replace import is_serving_voter
 from requorum.proof import member_commands, quorum
@@ -27,7 +27,10 @@ from requorum.proof.rules.proposals import (
 from requorum.verdict import model
 from requorum.verdict.cause import serving_copies
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
+from requorum.verdict.cluster.wal_checks import majority
 from requorum.verdict.recovery import stores
+
+_LIST_EVERY_HOST = "list every member's host in `--hosts` or the inventory, and make sure that each accepts your login"
 
 
 def cluster_lacks_a_backups_writes(now: Situation) -> Action | None:
@@ -59,8 +62,7 @@ def quorum_is_unconfirmed(now: Situation) -> Action | None:
     silent = [member.host for member in now.survey.members if not member.reachable]
     if unasked := silent or [now.resolver.label(voter) for voter in now.verdict.unsurveyed]:
         problem = f"the cluster is probably serving, but {join_names(unasked)} could not be asked"
-        remedy = "list every member's host in `--hosts` or the inventory, and make sure that each accepts your login"
-        return fix_by_hand(now, problem=problem, remedy=remedy, command=survey_again(now, "host"))
+        return fix_by_hand(now, problem=problem, remedy=_LIST_EVERY_HOST, command=survey_again(now, "host"))
     if now.answers.has("waited", "leader"):
         return None
     return Wait(
@@ -93,11 +95,24 @@ def live_data_is_in_doubt(now: Situation) -> Action | None:
     in_doubt = _disks_to_keep(now.survey) or serving_copies(now.survey, now.verdict.findings)
     if not serving or (now.verdict.has_quorum and not in_doubt):
         return None
-    if action := missing.members_are_not_examined(now) or missing.silent_hosts(now):
+    if action := missing.members_are_not_examined(now) or missing.silent_hosts(now) or _unlisted_quorum(now):
         return action
     if now.verdict.refusal_code == "distribution-managed":
         return fix_by_hand(now, problem=now.verdict.refusal, remedy=now.verdict.advice)
     return _offer_fence(now)
+
+
+def _unlisted_quorum(now: Situation) -> Action | None:
+    """Have the hosts listed without which a member could not have its leader. They serve, and a fence would miss them."""
+    serving = [member.status for member in now.survey.members if member.status and member.status.leader]
+    for status in serving:
+        voters = [peer for peer in status.members if not peer.learner]
+        seen = {other.member_id for other in serving if other.cluster_id == status.cluster_id}
+        unlisted = [it.name for it in names.peers_without_host(now.survey, voters) if it.name not in now.powered_off]
+        if unlisted and len(seen) < majority(len(voters)):
+            problem = f"the cluster is probably serving, but {join_names(unlisted)} could not be asked"
+            return fix_by_hand(now, problem=problem, remedy=_LIST_EVERY_HOST, command=survey_again(now, "host"))
+    return None
 
 
 def _offer_fence(now: Situation) -> Run:

@@ -170,7 +170,7 @@ def _describe_other_cluster(foreign: Sequence[MemberEvidence], cluster: ClusterV
     size = max(1, *(len(_status_of(member).members) for member in foreign))
     return (
         f"{join_names(names)} {'is' if len(names) == 1 else 'are'} serving cluster "
-        f"{_status_of(foreign[0]).cluster_id:x} ({size} {'member' if size == 1 else 'members'}), but most disks "
+        f"{_status_of(foreign[0]).cluster_id:x} ({size} {'member' if size == 1 else 'members'}), but other disks "
         f"belong to cluster {cluster.cluster_id:x}; the serving cluster was restored or bootstrapped separately"
     )
 
