@@ -7,6 +7,7 @@ import subprocess
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
+import pyrage
 import pytest
 import yaml
 
@@ -166,6 +167,20 @@ def test_asks_for_a_backup_if_no_disk_has_data(requorum: Requorum, one: Cluster)
     assert "the rebuilt members had no data to set aside" in " ".join(shown.split())
     assert lacks(shown, "is still on disk:")
     assert one.revision() > 100
+
+
+def test_a_key_that_opens_no_backup_is_rejected_and_forgotten(requorum, one):
+    shutil.rmtree(one.data)
+    right, wrong = (pyrage.x25519.Identity.generate() for _ in range(2))
+    backup = one.root / "backup.db.age"
+    backup.write_bytes(pyrage.encrypt(one.saved.read_bytes(), [right.to_public()]))
+    for name, key in (("right.key", right), ("wrong.key", wrong)):
+        (one.root / name).write_text(f"{key}\n")
+    keys = (str(one.root / name) for name in ("typo.key", "wrong.key", "right.key"))
+    followed = follow(requorum, one, replies={"newest backup": str(backup), "private key": lambda: next(keys)})
+    assert followed.commands == ["survey", "recover", "check"], followed
+    asked, _, ran = str(followed).partition("$ requorum recover")
+    assert (asked.count("that file opens no backup"), "typo.key" in ran, "wrong.key" in ran) == (2, False, False)
 
 
 def test_offers_to_resume_an_unfinished_run(requorum: Requorum, one: Cluster) -> None:

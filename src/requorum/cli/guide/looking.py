@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.errors import Refused, RequorumError
+from requorum.errors import Refused, RequorumError, UsageError
 from requorum.evidence.model import Survey
 from requorum.operations import check, hosts, join, plan
 from requorum.operations import replace as replacement
@@ -20,6 +20,7 @@ from requorum.proof import access
 from requorum.proof.actions import Answers, Run, Situation
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import precheck
+from requorum.verdict.checks import packing
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,6 +82,13 @@ def run_check(where: HostSelection, answers: Answers) -> Look:
         checked, now = check.examine(cluster, answers)
         now = replace(now, silent_unlisted=_find_silent_unlisted(cluster, now.survey))
     return Look(judged=checked.judged, now=now, checked=checked)
+
+
+def require_opened_backup(before: Look, after: Look) -> None:
+    """Raise UsageError if a new key has opened no backup. Such a key must not become an option of later commands."""
+    locked = packing.describe_locked(after.now.survey)
+    if locked and locked.keys() >= packing.describe_locked(before.now.survey).keys():
+        raise UsageError(f"that file opens no backup: {next(iter(locked.values()))}")
 
 
 def _find_silent_unlisted(cluster: ClusterAccess, survey: Survey) -> tuple[str, ...]:

@@ -146,11 +146,14 @@ class _Guide:
         if not isinstance(action, Fix | Wait) and not looking.changes_the_survey(before, after):
             return look
         try:
-            return self._survey()
+            following = self._survey()
+            if isinstance(action, Ask) and action.topic == "key":
+                looking.require_opened_backup(look, following)
+            return following
         except UsageError as err:
             if not isinstance(action, Ask):
                 raise
-            prompts.say(err.message)  # the reply was a wrong path or address
+            prompts.say(err.message)  # the reply was a wrong path, key or address
             self.answers = before
             return look
 

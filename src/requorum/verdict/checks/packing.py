@@ -36,31 +36,36 @@ def caveats(packing: Packing | None) -> Iterator[tuple[_CaveatCode, str]]:
         yield "archive-entry-skipped", text
 
 
-def _unopened(survey: Survey, codes: Collection[str] = NOT_UNPACKED_CODES) -> list[str]:
-    """Describe each backup that could not be unpacked in full, and so may still contain data."""
-    backups = []
+def _unopened(survey: Survey, codes: Collection[str] = NOT_UNPACKED_CODES) -> dict[str, str]:
+    """Describe each backup that could not be unpacked in full, and so may still contain data, by its path."""
+    backups = {}
     for snapshot in survey.snapshots:
         if isinstance(snapshot.db, Unknown) and snapshot.db.code in codes:
-            backups.append(f"{snapshot.path}: {snapshot.db.unknown}")
+            backups[snapshot.path] = f"{snapshot.path}: {snapshot.db.unknown}"
         elif snapshot.packing and any(code in codes for code in snapshot.packing.skipped_codes):
-            backups.append(f"{snapshot.path}: archive entry {'; '.join(snapshot.packing.skipped)}")
+            backups[snapshot.path] = f"{snapshot.path}: archive entry {'; '.join(snapshot.packing.skipped)}"
     return backups
 
 
 def describe_openable(survey: Survey) -> list[str]:
     """Describe each backup that was not unpacked for a reason that the operator can fix, such as a missing key."""
-    return _unopened(survey, {*NOT_UNPACKED_CODES} - {"archive-truncated", "archive-damaged"})
+    return list(_unopened(survey, {*NOT_UNPACKED_CODES} - {"archive-truncated", "archive-damaged"}).values())
 
 
 def unread_reason(survey: Survey) -> Reason[Literal["not disks"]] | None:
     """Return why a survey without a source must not conclude that the data is gone, or None."""
-    backups = _unopened(survey)
+    backups = _unopened(survey).values()
     return Reason("not disks", f"cannot open the backup {'; '.join(backups)}") if backups else None
+
+
+def describe_locked(survey: Survey) -> dict[str, str]:
+    """Describe each backup for which no private key was given, by its path."""
+    return _unopened(survey, KEY_CODES)
 
 
 def lacks_key(survey: Survey) -> bool:
     """Return whether a backup was not opened because its private key was not given."""
-    return bool(_unopened(survey, KEY_CODES))
+    return bool(describe_locked(survey))
 
 
 def used_key(survey: Survey) -> bool:
