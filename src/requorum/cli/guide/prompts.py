@@ -96,4 +96,5 @@ def _ask_to_look_again(words: Collection[str]) -> str | None:
             return reply
         if reply == _STOP:
             break
+        say(f"Press Enter, or type one of: {', '.join(filter(None, (*words, _STOP)))}.")
     return None

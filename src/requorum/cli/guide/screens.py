@@ -47,7 +47,7 @@ def print_proposal(where: HostSelection, look: Look, action: Action, used_rows: 
         kept=_describe_kept(where, look, named) if is_recovery else "",
         to_fix=action.findings if isinstance(action, Fix) else (),
         with_fix=not repairs and not _has_own_fix(action, look),
-        with_state=_topic(action) != "powered off",
+        with_state=_topic(action) != "powered off" and action.command.needs != "store",
     )
     guided.print_overview(screen, overview, print_action, used_rows())
 

@@ -133,12 +133,13 @@ def fix_stores(now: Situation) -> Fix:
     if now.survey.stores.unsigned and not now.survey.stores.failures:  # waiting for the store would not help
         purpose = "list the objects that have no valid signature"
         command = suggest("backup", "sign", "--all", "--dry-run", purpose=purpose)
-    return fix_unread(now, f"a backup that was not read may have more writes: {stores.unread(now.survey)[0]}", command)
+    fix = fix_unread(now, f"a backup that was not read may have more writes: {stores.unread(now.survey)[0]}", command)
+    return replace(fix, remedy=fix.remedy or "make the store readable; if it has moved, correct the inventory or `--store`")
 
 
 def fix_unread(now: Situation, problem: str, command: Suggestion) -> Fix:
     fix = fix_by_hand(now, problem=problem, remedy="" if command.needs else Hint("run ", command), command=command)
-    if gates.members_with_leader(now.survey) or not now.verdict.sources:
+    if gates.members_with_leader(now.survey):
         return fix
     return replace(fix, ways=(Way(word="skip", effect="do without it", answers=now.answers.settle("unread data")),))
 
