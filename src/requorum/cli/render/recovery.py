@@ -31,6 +31,8 @@ from requorum.verdict.model import UNDECIDED
 
 _UNPROVEN = "the loss is not proven, so more writes may be lost than reported"
 _COVERED_BY_THE_GUIDE = ("loss-unproven", "source-chosen-undecided", "member-removed-only", "member-not-serving")
+_LEFT_TO_DO = ("repair-incomplete", "kubeconfigs-outdated")
+"""The warnings with a step for after the run. The guide repeats them then, because the plan has scrolled off."""
 _REPLACEMENT_PROMPT_ROWS = 6
 """The usual height of the text with which a member replacement asks for confirmation."""
 
@@ -241,7 +243,9 @@ def report_recovery(report: Recovery, output: str) -> int:
 def _print_recovery(report: Recovery, *, wide: bool) -> None:
     screen = console.console()
     if shown.is_guided():  # the guide has named the source, and ends with a check of its own
-        _print_new_warnings(screen, reasons_of(report))
+        _print_new_warnings(screen, (it for it in reasons_of(report) if it.code not in _LEFT_TO_DO))
+        for warning in grouped_warnings(it for it in reasons_of(report) if it.code in _LEFT_TO_DO):
+            screen.print(f"warning: {warning}")
     else:
         _print_verified_result(screen, report, wide=wide)
     replaced = report.verdict == "replace member"
