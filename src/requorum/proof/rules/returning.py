@@ -67,7 +67,7 @@ def _return_member(now: Situation, member: MemberEvidence) -> Action:
     if _needs_replacement(now, member):
         if refusal := replacement_refusal(now, name):
             return fix_refusal(now, refusal, survey_again(now, "repair"))
-        offer = offer_replacement(now, name, f"{name} cannot start from its data.")
+        offer = offer_replacement(now, name, f"{name} cannot rejoin with its data.")
         return _remove_other_dead_voter(now, member) or offer
     failing = obstacles.failing_starts(now.survey, now.verdict, [name], answers.explained)
     if not failing and not is_running(member) and (start := member_commands.start(now.survey, member)):
@@ -95,13 +95,13 @@ def _remove_other_dead_voter(now: Situation, member: MemberEvidence) -> Action |
     if replacement_refusal(now, last.name):
         return None
     if len(voters) == 1:
-        return offer_replacement(now, last.name, f"{last.name} cannot start from its data.")
+        return offer_replacement(now, last.name, f"{last.name} cannot rejoin with its data.")
     # Without its host, the command only removes the member. Its disk was compared in this survey, and stays as it is.
     off = Choices(powered_off=(*now.choices.powered_off, last.host))
     command = member_commands.replacement(last.name).with_options(*off.args)
     return Run(
         command=replace(command, purpose=f"remove {last.name} for now"),
-        note=f"{member.name} and {last.name} cannot start from their data, and etcd adds no member while a voter is down.",
+        note=f"{member.name} and {last.name} cannot rejoin with their data, and etcd adds no member while a voter is down.",
         question=f"Remove {last.name} first? It is added again afterward.",
     )
 

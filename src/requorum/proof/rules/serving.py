@@ -108,7 +108,8 @@ def _unlisted_quorum(now: Situation) -> Action | None:
     for status in serving:
         voters = [peer for peer in status.members if not peer.learner]
         seen = {other.member_id for other in serving if other.cluster_id == status.cluster_id}
-        unlisted = [it.name for it in names.peers_without_host(now.survey, voters) if it.name not in now.powered_off]
+        hostless = [peer.name or f"{peer.id:x}" for peer in names.peers_without_host(now.survey, voters)]
+        unlisted = [name for name in hostless if name not in now.powered_off]
         if unlisted and len(seen) < majority(len(voters)):
             problem = f"the cluster is probably serving, but {join_names(unlisted)} could not be asked"
             return fix_by_hand(now, problem=problem, remedy=_LIST_EVERY_HOST, command=survey_again(now, "host"))
