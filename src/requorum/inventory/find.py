@@ -19,6 +19,7 @@ from requorum.inventory.fields import CONTROL_CHARS, Field, Invalid
 from requorum.inventory.inventory import Host, Inventory
 from requorum.inventory.kubespray import DERIVED_GROUPS, KubesprayHost, kubespray_hosts
 from requorum.inventory.yaml_tree import ListNode, MapNode, Node, ScalarNode
+from requorum.messages.long_lists import abridged
 from requorum.shell.shellwords import quote
 from requorum.user_input import input_files
 from requorum.user_input.input_files import Malformed
@@ -222,9 +223,9 @@ def _from_host_names(hosts: str, user: str, key: str) -> Inventory:
 
 def _select_hosts(inventory: Inventory, hosts: str) -> Inventory:
     names = {name.strip() for name in hosts.split(",") if name.strip()}
-    unknown = names - {host.name for host in (*inventory.hosts, *inventory.workers)}
-    if unknown:
-        raise UsageError(f"hosts not found in {inventory.path}: {', '.join(sorted(unknown))}")
+    known = [host.name for host in (*inventory.hosts, *inventory.workers)]
+    if unknown := sorted(names.difference(known)):
+        raise UsageError(f"hosts not found in {inventory.path}: {', '.join(unknown)}", hint=f"it has {abridged(known)}")
     selected, workers = (
         tuple(host for host in group if host.name in names) for group in (inventory.hosts, inventory.workers)
     )

@@ -134,7 +134,9 @@ def fix_stores(now: Situation) -> Fix:
         purpose = "list the objects that have no valid signature"
         command = suggest("backup", "sign", "--all", "--dry-run", purpose=purpose)
     fix = fix_unread(now, f"a backup that was not read may have more writes: {stores.unread(now.survey)[0]}", command)
-    return replace(fix, remedy=fix.remedy or "make the store readable; if it has moved, correct the inventory or `--store`")
+    return replace(
+        fix, remedy=fix.remedy or "make the store readable; if it has moved, correct the inventory or `--store`"
+    )
 
 
 def fix_unread(now: Situation, problem: str, command: Suggestion) -> Fix:
