@@ -14,7 +14,7 @@ from requorum.proof.actions import ENTER, NO_ANSWERS, YES, Done, Fix, Leftover, 
 from .clusters import POD, action_for, changed, cluster, damaged, host, serving, stopped, unreachable
 from .evidence import TOOLS, config, empty, lost, peers
 from .test_hazards import with_settings
-from .test_start_checks import ALL, PANIC, PORT_TAKEN, TIMED_OUT, leaderless, third
+from .test_start_checks import ALL, PANIC, PORT_TAKEN, STARTED_EARLY, TIMED_OUT, leaderless, third
 
 LOOPING = replace(PANIC, looping=True, restarts=5, at=100.0)
 HOSTS = [host(f"host{number}") for number in ALL]
@@ -180,6 +180,13 @@ def test_no_fence_is_offered_while_an_unlisted_host_must_be_serving():
     rebuilt = serving(1, peers(1, 2), live={"cluster_id": 7}, log={"cluster_id": 7})
     fix = action_for(cluster(rebuilt, stopped(3)))
     assert (type(fix), fix.command.needs, "m2" in fix.problem) == (Fix, "host", True)
+
+
+@pytest.mark.parametrize("others", [(stopped(1), serving(2)), (serving(1), serving(2))], ids=["no quorum", "quorum"])
+def test_a_member_on_the_wrong_urls_gets_only_its_restart(others):
+    silent = changed(STARTED_EARLY, live=Unknown(code="failed", unknown="no answer"))
+    fix = action_for(cluster(*others, silent))
+    assert ([finding.code for finding in fix.findings], fix.remedy) == (["settings-not-in-effect"], "")
 
 
 def test_a_blank_host_gets_the_steps_that_install_etcd():

@@ -1,13 +1,15 @@
 """The rules for members that were not reached, not examined or not listed."""
 
+from dataclasses import replace
+
 from requorum.errors import Refused
 from requorum.evidence.member_state import describe_not_examined, is_examined, members_without_etcd
 from requorum.messages.phrases import join_names
 from requorum.messages.suggestion import Suggestion, suggest
 from requorum.procedures import gates
 from requorum.procedures.names import Node
-from requorum.proof.actions import ENTER, YES, Action, Ask, Situation, Wait, Way
-from requorum.proof.rules.proposals import fix_by_hand, recovery_refusal, survey_again
+from requorum.proof.actions import ENTER, YES, Action, Ask, Fix, Situation, Wait, Way
+from requorum.proof.rules.proposals import fix_by_hand, problems, recovery_refusal, survey_again
 
 
 def members_are_not_examined(now: Situation) -> Action | None:
@@ -15,7 +17,15 @@ def members_are_not_examined(now: Situation) -> Action | None:
     if all(is_examined(it) or not it.reachable or it in blank for it in now.survey.members):
         return None
     command = survey_again(now, "repair", "after the members can be examined")
-    return fix_by_hand(now, problem=describe_not_examined(now.survey), remedy=gates.NOT_EXAMINED_HINT, command=command)
+    fix = fix_by_hand(now, problem=describe_not_examined(now.survey), remedy=gates.NOT_EXAMINED_HINT, command=command)
+    return with_known_cause(now, fix)
+
+
+def with_known_cause(now: Situation, fix: Fix) -> Fix:
+    """Return the fix for members that were not examined, or a better one if they only listen on the wrong URLs."""
+    unexamined = {member.name for member in now.survey.members if not is_examined(member)}
+    causes = tuple(it for it in problems(now, "settings-not-in-effect") if it.subject in unexamined)
+    return replace(fix, findings=causes, problem="", remedy="") if causes else fix
 
 
 def hosts_are_missing(now: Situation) -> Action | None:

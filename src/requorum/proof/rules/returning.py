@@ -11,6 +11,7 @@ from requorum.procedures import gates, obstacles, rejoin
 from requorum.procedures.choices import Choices
 from requorum.proof import member_commands
 from requorum.proof.actions import ENTER, Action, Answers, Ask, Fate, Fix, Run, Situation, Wait, Way
+from requorum.proof.rules import missing
 from requorum.proof.rules.proposals import (
     after_fix,
     check_again,
@@ -61,7 +62,7 @@ def _return_member(now: Situation, member: MemberEvidence) -> Action:
     name, answers = member.name, now.answers
     if not is_examined(member) or is_inaccessible(now.survey, member):
         problem = describe_not_examined(now.survey) if not is_examined(member) else f"{name}'s files were not read"
-        return fix_by_hand(now, problem=problem, remedy=gates.NOT_EXAMINED_HINT)
+        return missing.with_known_cause(now, fix_by_hand(now, problem=problem, remedy=gates.NOT_EXAMINED_HINT))
     if found := obstacles.of_members(now.verdict, [name]):
         return fix_by_hand(now, findings=found)
     if _needs_replacement(now, member):

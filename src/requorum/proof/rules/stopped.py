@@ -50,7 +50,9 @@ def cluster_may_be_serving(now: Situation) -> Action | None:
         return None  # the operator can tell whether etcd was removed there
     command = survey_again(now, "repair", "after the members can be examined")
     refusal = recovery_refusal(now)  # it has a more precise remedy for an unread setting or an expired certificate
-    return fix_refusal(now, refusal, command) if refusal else missing.members_are_not_examined(now)
+    if refusal is None:
+        return missing.members_are_not_examined(now)
+    return missing.with_known_cause(now, fix_refusal(now, refusal, command))
 
 
 def cluster_was_shut_down(now: Situation) -> Action | None:
