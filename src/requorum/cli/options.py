@@ -402,8 +402,7 @@ def _tell(text: str) -> None:
     from requorum.cli.terminal import console, shown
     from requorum.datafiles import workspace
 
-    copies = workspace.copies_note("")  # its purpose varies, but the place and the warning do not
-    if shown.is_new(copies if text.endswith(copies) else text):
+    if shown.is_new(workspace.topic_of(text)):
         console.print_lines(text, err=True)
 
 

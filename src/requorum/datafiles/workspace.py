@@ -41,6 +41,13 @@ def directory() -> Path:
     return state_directory().absolute() / "unpacked"
 
 
+def topic_of(note: str) -> str:
+    """Return a note without its purpose if it comes from :func:`copies_note`, and any other note unchanged."""
+    without_purpose = copies_note("")
+    purpose = note.removesuffix(without_purpose)
+    return note if purpose == note or "." in purpose else without_purpose
+
+
 def copies_note(purpose: str) -> str:
     """Return the notice that says where the cluster's data is copied to. ``purpose`` starts the sentence."""
     return (

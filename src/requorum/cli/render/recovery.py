@@ -11,6 +11,7 @@ from requorum.cli.render import power as render_power
 from requorum.cli.render.contents import describe_kept
 from requorum.cli.render.verdict import print_cause, print_outcome, print_verdict
 from requorum.cli.terminal import console, current_call, shown
+from requorum.datafiles import workspace
 from requorum.history.losses.model import suffix
 from requorum.messages.long_lists import grouped_warnings
 from requorum.messages.phrases import format_count, join_names
@@ -226,7 +227,7 @@ def plan_notes(plan: Plan) -> list[str]:
 
 
 def _print_notes(screen: console.Screen, plan: Plan) -> None:
-    for note in filter(shown.is_new, plan_notes(plan)):
+    for note in (it for it in plan_notes(plan) if shown.is_new(workspace.topic_of(it))):
         screen.print(f"note: {note}", soft_wrap=True)
 
 
