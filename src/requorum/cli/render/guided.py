@@ -37,6 +37,7 @@ class _Cut(enum.IntEnum):
     WARNING_TEXT = enum.auto()
     MEMBER_TABLE = enum.auto()
     EVIDENCE = enum.auto()
+    VERDICT_BEFORE_A_FIX = enum.auto()
     ESSENTIAL_TEXT = enum.auto()
     DANGER_TEXT = enum.auto()
 
@@ -76,7 +77,8 @@ def print_overview(
         if with_table:
             screen.print(member_table(overview.survey, wide=False))
         _print_findings(screen, _new_findings(overview, with_table=with_table), cut)
-        _print_verdict(screen, overview)
+        if cut < _Cut.VERDICT_BEFORE_A_FIX or not overview.to_fix:  # it comes with the next offer instead
+            _print_verdict(screen, overview)
         below()
 
     def fits(cut: _Cut) -> bool:
