@@ -30,6 +30,7 @@ def test_the_printed_way_recovers_the_remaining_member(installed, command):
     writes = site.write(100)
     site.lab.ssh("node3", "systemctl disable --now etcd")  # a lab cannot start with two hosts
     wait_until(lambda: remove(site, third_id), "the third member is removed")
+    writes += site.write(2, [first])  # only a later write makes the disk show that the removal was committed
     site.lab.ssh("node2", RESET.format(site.layout.real_data_dir))
 
     if command == "on-call":
