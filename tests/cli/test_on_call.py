@@ -306,6 +306,14 @@ def test_a_run_without_a_powered_off_host_is_resumed(requorum, three):
     assert followed.commands == ["survey", "resume", "check"], followed
 
 
+def test_a_run_is_undone_if_etcd_starts_before_the_fence(requorum, one):
+    requorum.killed_at("done", "lock", 1, "recover", "-i", one.inventory, *one.yes)
+    one.running += cluster.start(one.members, one.etcd_dir)
+    followed = follow(requorum, one)
+    assert followed.commands == ["survey", "resume", "rollback", "check"], followed
+    assert one.revision() > 100
+
+
 def test_a_run_that_fails_is_resumed_after_the_fix(requorum, one):
     """The guide still holds the run's locks, but must not wait for itself."""
     address = urlsplit(one.first.client_url)

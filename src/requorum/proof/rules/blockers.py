@@ -52,6 +52,10 @@ def _finish_run(now: Situation, run: str, command: Suggestion, note: str) -> Act
         return offer_once(now, command, "A shutdown or startup did not finish. Finish it now?", note)
     if name == "member":
         return offer_once(now, command, "Replace the member?", note)
+    if name == "resume" and now.answers.failure and now.answers.failure.code == "cluster-live":
+        # A run refuses in this way only before it has moved data, and would refuse every resume too.
+        note = "etcd has a leader again, so the run cannot go on. A rollback starts what the run has stopped."
+        return Run(command=suggest("rollback", run), question="Undo the run's first steps?", note=note)
     if name == "resume" and not now.answers.has("declined", command.command):
         silent = [host.name for host in now.survey.hosts if host.unreachable]
         if silent:
