@@ -189,6 +189,12 @@ def test_a_member_on_the_wrong_urls_gets_only_its_restart(others):
     assert ([finding.code for finding in fix.findings], fix.remedy) == (["settings-not-in-effect"], "")
 
 
+def test_a_chosen_repair_explains_why_kubelet_keeps_exiting():
+    survey = cluster(*(stopped(number, deployment=POD, kubelet=FAILING_KUBELET) for number in ALL))
+    assert isinstance(action_for(survey), Fix)
+    assert runs(action_for(survey, answers=NO_ANSWERS.choose(renew_certificates=True)))[0] == "recover"
+
+
 def test_a_blank_host_gets_the_steps_that_install_etcd():
     survey = with_third(blank(3))
     fix = action_for(survey, answers=action_for(survey).replies["reinstalled"])

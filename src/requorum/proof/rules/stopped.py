@@ -139,6 +139,8 @@ def host_cannot_start_etcd(now: Situation) -> Action | None:
             fix, ways=(*way_without(now, {it.subject for it in found}), insist), refusal=recovery_refusal(now)
         )
     failing = obstacles.failing_starts(now.survey, now.verdict, names, now.answers.explained)
+    if now.choices.renew_certificates or now.choices.change_address:  # kubelet and etcd keep failing until the repair
+        failing = [finding for finding in failing if finding.code not in obstacles.UNEXPLAINED_EXITS]
     return fix_failing_start(now, failing) if failing and not now.answers.has("start") else None
 
 
