@@ -195,6 +195,14 @@ def test_a_chosen_repair_explains_why_kubelet_keeps_exiting():
     assert runs(action_for(survey, answers=NO_ANSWERS.choose(renew_certificates=True)))[0] == "recover"
 
 
+def test_members_that_serve_between_two_kills_get_the_fix():
+    killed = replace(TIMED_OUT, looping=True, restarts=5, at=100.0)
+    survey = cluster(*(serving(number, ending=killed) for number in ALL))
+    fix = action_for(survey)
+    assert {finding.code for finding in fix.findings} == {"start-timed-out"}
+    assert isinstance(action_for(survey, answers=fix.done), Done)
+
+
 def test_a_blank_host_gets_the_steps_that_install_etcd():
     survey = with_third(blank(3))
     fix = action_for(survey, answers=action_for(survey).replies["reinstalled"])

@@ -107,6 +107,7 @@ _RULES: tuple[Callable[[Situation], Action | None], ...] = (
     serving.fence_or_lock_is_left,
     serving.restart_would_split_the_cluster,
     returning.members_are_missing,
+    serving.member_keeps_restarting,
     serving.serving_member_is_damaged,
     serving.cluster_is_empty_or_drops_writes,
     serving.db_is_full,

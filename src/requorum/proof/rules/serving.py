@@ -6,7 +6,7 @@ from requorum.evidence.model import MemberEvidence, Survey
 from requorum.messages.hint import Hint
 from requorum.messages.phrases import join_names
 from requorum.messages.suggestion import suggest
-from requorum.procedures import gates, names
+from requorum.procedures import gates, names, obstacles
 from requorum.procedures.planning import is_at_quota
 from requorum.procedures.replace import is_serving_voter
 from requorum.proof import member_commands, quorum
@@ -148,6 +148,18 @@ def restart_would_split_the_cluster(now: Situation) -> Action | None:
         return None
     skip = Way(word="skip", effect="leave the setting for now", answers=now.answers.settle("declined", forced[0].name))
     return replace(fix_by_hand(now, findings=forced), ways=(skip,))
+
+
+def member_keeps_restarting(now: Situation) -> Action | None:
+    """Have a limit or a probe corrected that keeps stopping etcd. A look may catch every member between two exits."""
+    if not now.verdict.has_quorum or now.answers.has("start"):
+        return None
+    looping = [member.name for member in now.survey.members if member.ending and member.ending.looping]
+    failing = obstacles.failing_starts(now.survey, now.verdict, looping, now.answers.explained)
+    if not (failing := [finding for finding in failing if finding.code not in obstacles.UNEXPLAINED_EXITS]):
+        return None
+    skip = Way(word="skip", effect="leave it for now", answers=now.answers.settle("start"))
+    return replace(fix_by_hand(now, findings=failing), ways=(skip,))
 
 
 def serving_member_is_damaged(now: Situation) -> Action | None:
