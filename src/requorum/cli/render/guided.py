@@ -175,9 +175,9 @@ def _take_new(findings: Iterable[Finding]) -> list[Finding]:
         groups.setdefault((finding.code, finding.subject, finding.name, finding.level), []).append(finding)
     new = []
     for kind, group in groups.items():
-        words = sorted(re.sub(r"\d+", "", finding.text) for finding in group if finding.level == "danger")
-        if shown.is_new(kind, words):
-            new += group
+        words = [re.sub(r"\d+", "", finding.text) if finding.level == "danger" else "" for finding in group]
+        fresh = {text for text in words if shown.is_new((kind, text), words.count(text) if text else 0)}
+        new += [finding for finding, text in zip(group, words, strict=True) if text in fresh]
     return new
 
 
