@@ -195,6 +195,17 @@ def test_a_chosen_repair_explains_why_kubelet_keeps_exiting():
     assert runs(action_for(survey, answers=NO_ANSWERS.choose(renew_certificates=True)))[0] == "recover"
 
 
+@pytest.mark.parametrize("listed", [peers(1, 2, 3), ()], ids=["list read", "list not read"])
+@pytest.mark.parametrize("server", [2, 3], ids=["original", "copy"])
+def test_only_a_copy_that_serves_in_place_of_its_original_is_fenced(listed, server):
+    copy = {"log": {"member_id": 2}}
+    if server == 3:
+        pair = stopped(2), changed(serving(3, listed, **copy), live={"member_id": 2})
+    else:
+        pair = serving(2, listed), stopped(3, **copy)
+    assert (action_for(cluster(serving(1, listed), *pair)).command.args[:1] == ("fence",)) == (server == 3)
+
+
 def test_members_that_serve_between_two_kills_get_the_fix():
     killed = replace(TIMED_OUT, looping=True, restarts=5, at=100.0)
     survey = cluster(*(serving(number, ending=killed) for number in ALL))

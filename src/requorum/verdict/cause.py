@@ -18,6 +18,7 @@ from requorum.shell import shellwords
 from requorum.verdict.checks.live_cluster import crashed_on_unread_files, own_disk_conflict
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.force_new_cluster import find_forced_removals
+from requorum.verdict.cluster.identity import recorded_peers
 from requorum.verdict.cluster.wal_checks import is_running, majority, original_of_cut_wal
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Cause, Finding
@@ -110,13 +111,21 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
 
 def serving_copies(survey: Survey, findings: Sequence[Finding]) -> list[Finding]:
     """Return the findings on copied disks that serve in place of their originals, which then cannot start."""
-    misplaced = []
-    for member in survey.members:
-        status, config = member.status, member.known_config
-        if status and status.leader and config:
-            registered = [url for peer in status.members if peer.id == status.member_id for url in peer.peer_urls]
-            misplaced += [member.name] if set(registered).isdisjoint(config.peer_urls) else []
-    return [finding for finding in findings if finding.code == "copied-disk" and finding.subject in misplaced]
+    copies = [finding for finding in findings if finding.code == "copied-disk"]
+    if not copies:
+        return []
+    misplaced = {member.name for member in survey.members if _serves_under_another_id(survey, member)}
+    return [finding for finding in copies if finding.subject in misplaced]
+
+
+def _serves_under_another_id(survey: Survey, member: MemberEvidence) -> bool:
+    """Return whether a member serves under an ID that is known to be registered at other peer URLs."""
+    status, config = member.status, member.known_config
+    if not (status and status.leader and config and config.peer_urls):
+        return False
+    peers = status.members or recorded_peers(survey.members).values()  # with authentication, the list needs a login
+    registered = {url for peer in peers if peer.id == status.member_id for url in peer.peer_urls}
+    return bool(registered) and registered.isdisjoint(config.peer_urls)
 
 
 def _damage_while_serving(survey: Survey) -> Iterator[Finding]:
