@@ -79,11 +79,6 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
     names = {name for member in down for name in (member.name, member.host)}
     about_down = [finding for finding in findings if finding.subject in names and finding.level != "info"]
     about_down = [finding for finding in about_down if not _restates_an_exit(finding, down)]
-    hidden_data = [finding for finding in findings if check_of(finding.code) == "mount" and finding.level == "danger"]
-    hidden_data += [finding for finding in findings if finding.code == "other-unit-has-data"]
-    obstacles = [finding for finding in about_down if _prevents_start(finding, survey)]
-    # In a container, this is only a warning, because a run corrects the owners itself.
-    obstacles += [replace(finding, code="files-denied") for finding in about_down if finding.name == "wrong-owner"]
     damage = [finding for finding in about_down if _stops_its_member(finding, down)]
     damage += _damage_in_logs([member for member in down if crashed_on_unread_files(member)])
     damage += _blank_hosts(survey)
@@ -93,11 +88,10 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
     # etcd starts with a server certificate for the wrong names, but then no client accepts it.
     unanswered = {member.name for member in intact if is_running(member) and member.status is None}
     # A lost or damaged minority does not explain why the other members are down too.
-    too_few_left = 2 * (len(down) - len(intact) + len(survey.powered_off)) >= len(survey.members) + len(
-        survey.powered_off
-    )
+    lost = len(down) - len(intact) + len(survey.powered_off)
+    too_few_left = 2 * lost >= len(survey.members) + len(survey.powered_off)
     return (
-        _first(_MEASURED, [*hidden_data, *obstacles])
+        _measured_obstacle(survey, findings, about_down)
         or _stopped_on_purpose(survey, down)
         or (_lost_or_damaged(down, about_down, damage) if too_few_left or not intact else None)
         or _scaled_away(intact, about_down)
@@ -107,6 +101,16 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
         or _without_known_fault(survey, intact, about_down)
         or _first(_DAMAGE_WHILE_SERVING, [*_damage_while_serving(survey)])
     )
+
+
+def _measured_obstacle(survey: Survey, findings: Sequence[Finding], about_down: Sequence[Finding]) -> Cause | None:
+    """Return the first fact about a host or its settings that hides a member's data, or keeps it from starting."""
+    hidden_data = [finding for finding in findings if check_of(finding.code) == "mount" and finding.level == "danger"]
+    hidden_data += [finding for finding in findings if finding.code == "other-unit-has-data"]
+    obstacles = [finding for finding in about_down if _prevents_start(finding, survey)]
+    # In a container, this is only a warning, because a run corrects the owners itself.
+    obstacles += [replace(finding, code="files-denied") for finding in about_down if finding.name == "wrong-owner"]
+    return _first(_MEASURED, [*hidden_data, *obstacles])
 
 
 def serving_copies(survey: Survey, findings: Sequence[Finding]) -> list[Finding]:
@@ -287,25 +291,27 @@ def _without_known_fault(survey: Survey, intact: Sequence[MemberEvidence], findi
         return replace(failed, code="unknown", text=f"{UNKNOWN}{failed.text}", evidence=evidence)
     examined = [member for member in intact if state_of(member).state == "down"]
     if stopped := [member for member in examined if not is_running(member)]:
-        disabled = [*_not_started_at_boot(stopped)]
-        record = "no failure is recorded" if all(member.ending for member in stopped) else "its last exit was not read"
-        return Cause(
-            code="stopped",
-            subject=", ".join(member.name for member in stopped),
-            text=f"etcd is not running, and {record}",
-            evidence="; ".join(
-                f"{reason} on {hosts}, so a boot does not start it"
-                for hosts, reason in group_subjects((host, reason) for host, reason, _ in disabled)
-            ),
-            fix="; ".join(fix for _, _, fix in disabled),
-        )
-    if not examined:
-        return None
-    subject = ", ".join(member.name for member in examined)
-    voters = max(
-        (len(member.wal.voter_sets[-1].voters) for member in examined if member.wal and member.wal.voter_sets),
-        default=0,
+        return _merely_stopped(stopped)
+    return _without_leader(survey, examined) if examined else None
+
+
+def _merely_stopped(stopped: Sequence[MemberEvidence]) -> Cause:
+    disabled = [*_not_started_at_boot(stopped)]
+    record = "no failure is recorded" if all(member.ending for member in stopped) else "its last exit was not read"
+    reasons = group_subjects((host, reason) for host, reason, _ in disabled)
+    return Cause(
+        code="stopped",
+        subject=", ".join(member.name for member in stopped),
+        text=f"etcd is not running, and {record}",
+        evidence="; ".join(f"{reason} on {hosts}, so a boot does not start it" for hosts, reason in reasons),
+        fix="; ".join(fix for _, _, fix in disabled),
     )
+
+
+def _without_leader(survey: Survey, running: Sequence[MemberEvidence]) -> Cause:
+    subject = ", ".join(member.name for member in running)
+    voter_sets = [member.wal.voter_sets[-1] for member in running if member.wal and member.wal.voter_sets]
+    voters = max((len(latest.voters) for latest in voter_sets), default=0)
     if sum(member.reachable for member in survey.members) < majority(voters):
         text = f"etcd runs, but too few of the {voters} voters are among the reachable hosts to elect a leader"
         return Cause(code="quorum-lost", subject=subject, text=text)
