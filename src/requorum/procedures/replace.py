@@ -27,7 +27,7 @@ from requorum.procedures.planning import new_plan, planned_member
 from requorum.shell.shellwords import quote
 from requorum.verdict.checks import leftovers, settings
 from requorum.verdict.checks.leftovers import displaced_refusal
-from requorum.verdict.checks.members import NOT_COMPARED_WARNING
+from requorum.verdict.checks.members import NOT_COMPARED_WARNING, describe_unusable
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster.wal_checks import is_running, majority
 from requorum.verdict.model import Verdict
@@ -379,9 +379,9 @@ def down_reason(survey: Survey, name: str) -> str:
     if not member.reachable:
         return member.config.unknown if isinstance(member.config, Unknown) else "the host is unreachable"
     if isinstance(member.log, Unknown):
-        return "no usable WAL"
+        return describe_unusable("WAL", member.log)
     if isinstance(member.db, Unknown):
-        return "no usable db"
+        return describe_unusable("db", member.db)
     if member.log.refusals:
         return "the WAL is damaged" if "wal-damaged" in member.log.refusal_codes else member.log.refusals[0]
     if member.db.faults:
