@@ -28,3 +28,9 @@ def test_a_later_screen_has_only_the_danger_that_is_new():
         assert "/bak1" not in printed(ahead("/bak1", revision=60))
         screen = printed(ahead("/bak1"), ahead("/bak2"), ahead("/old"))
     assert ("/bak2" in screen, "/old" in screen) == (True, True)
+
+
+def test_a_danger_that_replaces_one_with_a_similar_name_is_printed():
+    with shown.remembering():
+        printed(ahead("/bak1"))
+        assert "/bak2" in printed(ahead("/bak2"))

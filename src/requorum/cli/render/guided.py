@@ -24,6 +24,8 @@ _OWN_DOING = ("fenced", "run-unfinished")
 """The codes that only describe what the guide has done, or is about to offer."""
 _LEFT_TO_THE_SURVEY = ("places-searched", "process-holds-files")
 """The codes that say how the survey went. The guide asks for a backup itself, and a run surveys again after its fence."""
+_QUANTITY = re.compile(r"(?<![^\s(])\d[\d,]*(\.\d+)?%?(?=[,;:.)]*(\s|$))")
+"""A number that is a word of its own."""
 _LONG_SCREEN = 16
 """The rows beyond which ordinary warnings are shortened, so that a whole outage takes about two screens."""
 _MIN_COLUMNS = 25
@@ -167,15 +169,15 @@ def _bears_on_decision(finding: Finding) -> bool:
 def _take_new(findings: Iterable[Finding]) -> list[Finding]:
     """Return the findings that were not printed yet, and record them as printed.
 
-    A member can have several findings of one kind. Their numbers change between surveys, as a restart count does, so
-    dangers are printed again only if their words change or another one appears.
+    A member can have several findings of one kind. Counts and revisions change between surveys, so a danger is printed
+    again only if its words change or another one appears. Digits in a name, a path or an address belong to the words.
     """
     groups: dict[tuple[str, ...], list[Finding]] = {}
     for finding in findings:
         groups.setdefault((finding.code, finding.subject, finding.name, finding.level), []).append(finding)
     new = []
     for kind, group in groups.items():
-        words = [re.sub(r"\d+", "", finding.text) if finding.level == "danger" else "" for finding in group]
+        words = [_QUANTITY.sub("", finding.text) if finding.level == "danger" else "" for finding in group]
         fresh = {text for text in words if shown.is_new((kind, text), words.count(text) if text else 0)}
         new += [finding for finding, text in zip(group, words, strict=True) if text in fresh]
     return new
