@@ -195,6 +195,19 @@ def test_a_chosen_repair_explains_why_kubelet_keeps_exiting():
     assert runs(action_for(survey, answers=NO_ANSWERS.choose(renew_certificates=True)))[0] == "recover"
 
 
+def test_a_new_address_may_explain_why_etcd_exits_with_an_error_but_a_renewal_does_not():
+    survey = cluster(*(stopped(number, ending=replace(PANIC, looping=True)) for number in ALL))
+    assert isinstance(action_for(survey, answers=NO_ANSWERS.choose(renew_certificates=True)), Fix)
+    assert isinstance(action_for(survey, answers=NO_ANSWERS.choose(change_address=("10.0.0.1=10.0.0.9",))), Run)
+
+
+def test_no_repair_explains_why_the_runtime_keeps_exiting():
+    node = replace(FAILING_KUBELET, runtime=FAILING_KUBELET.kubelet)
+    survey = cluster(*(stopped(number, deployment=POD, kubelet=node) for number in ALL))
+    fix = action_for(survey, answers=NO_ANSWERS.choose(renew_certificates=True))
+    assert {finding.code for finding in fix.findings} == {"runtime-down"}
+
+
 @pytest.mark.parametrize("listed", [peers(1, 2, 3), ()], ids=["list read", "list not read"])
 @pytest.mark.parametrize("server", [2, 3], ids=["original", "copy"])
 def test_only_a_copy_that_serves_in_place_of_its_original_is_fenced(listed, server):

@@ -139,9 +139,23 @@ def host_cannot_start_etcd(now: Situation) -> Action | None:
             fix, ways=(*way_without(now, {it.subject for it in found}), insist), refusal=recovery_refusal(now)
         )
     failing = obstacles.failing_starts(now.survey, now.verdict, names, now.answers.explained)
-    if now.choices.renew_certificates or now.choices.change_address:  # kubelet and etcd keep failing until the repair
-        failing = [finding for finding in failing if finding.code not in obstacles.UNEXPLAINED_EXITS]
+    failing = [finding for finding in failing if not _chosen_repair_explains(now, finding)]
     return fix_failing_start(now, failing) if failing and not now.answers.has("start") else None
+
+
+def _chosen_repair_explains(now: Situation, failing: model.Finding) -> bool:
+    """Return whether a program may keep exiting only because the repair has not been made yet.
+
+    kubelet exits on an expired certificate or a lost address. etcd exits on a lost address, but with an expired
+    certificate it only gets killed by its probes. The container runtime depends on neither.
+    """
+    renews, moves = now.choices.renew_certificates, bool(now.choices.change_address)
+    if failing.code == "kubelet-down":
+        return renews or moves
+    if failing.code == "restart-loop":
+        endings = [it.ending for it in now.survey.members if it.name == failing.subject and it.ending]
+        return moves or (renews and not any(ending.last_fatal_line for ending in endings))
+    return False
 
 
 def etcd_would_stay_down_after_a_boot(now: Situation) -> Action | None:
