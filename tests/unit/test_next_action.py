@@ -208,6 +208,14 @@ def test_no_repair_explains_why_the_runtime_keeps_exiting():
     assert {finding.code for finding in fix.findings} == {"runtime-down"}
 
 
+def test_skipping_a_restart_loop_does_not_insist_on_a_later_start():
+    killed = replace(TIMED_OUT, looping=True, restarts=5, at=100.0)
+    survey = cluster(*(serving(number, ending=killed) for number in ALL))
+    skipped = way(action_for(survey), "skip")
+    assert isinstance(action_for(survey, answers=skipped), Done)
+    assert isinstance(action_for(cluster(*(stopped(number, ending=killed) for number in ALL)), answers=skipped), Fix)
+
+
 @pytest.mark.parametrize("listed", [peers(1, 2, 3), ()], ids=["list read", "list not read"])
 @pytest.mark.parametrize("server", [2, 3], ids=["original", "copy"])
 def test_only_a_copy_that_serves_in_place_of_its_original_is_fenced(listed, server):

@@ -152,13 +152,13 @@ def restart_would_split_the_cluster(now: Situation) -> Action | None:
 
 def member_keeps_restarting(now: Situation) -> Action | None:
     """Have a limit or a probe corrected that keeps stopping etcd. A look may catch every member between two exits."""
-    if not now.verdict.has_quorum or now.answers.has("start"):
+    if not now.verdict.has_quorum or now.answers.has("start") or now.answers.has("declined", "restart loop"):
         return None
     looping = [member.name for member in now.survey.members if member.ending and member.ending.looping]
     failing = obstacles.failing_starts(now.survey, now.verdict, looping, now.answers.explained)
     if not (failing := [finding for finding in failing if finding.code not in obstacles.UNEXPLAINED_EXITS]):
         return None
-    skip = Way(word="skip", effect="leave it for now", answers=now.answers.settle("start"))
+    skip = Way(word="skip", effect="leave it for now", answers=now.answers.settle("declined", "restart loop"))
     return replace(fix_by_hand(now, findings=failing), ways=(skip,))
 
 
