@@ -1,5 +1,6 @@
 """The rules for a cluster in which a member has a leader."""
 
+from collections.abc import Sequence
 from dataclasses import replace
 
 from requorum.evidence.model import MemberEvidence, Survey
@@ -30,8 +31,6 @@ from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster.wal_checks import majority
 from requorum.verdict.recovery import stores
 
-_LIST_EVERY_HOST = "list every member's host in `--hosts` or the inventory, and make sure that each accepts your login"
-
 
 def cluster_lacks_a_backups_writes(now: Situation) -> Action | None:
     """Go back to a stored backup if the cluster came back without its writes. Only the newest backup shows them."""
@@ -61,8 +60,7 @@ def quorum_is_unconfirmed(now: Situation) -> Action | None:
     # A member keeps its leader only while a quorum answers, so the voters that were not asked are not off.
     silent = [member.host for member in now.survey.members if not member.reachable]
     if unasked := silent or [now.resolver.label(voter) for voter in now.verdict.unsurveyed]:
-        problem = f"the cluster is probably serving, but {join_names(unasked)} could not be asked"
-        return fix_by_hand(now, problem=problem, remedy=_LIST_EVERY_HOST, command=survey_again(now, "host"))
+        return _reach_serving_members(now, unasked)
     if now.answers.has("waited", "leader"):
         return None
     return Wait(
@@ -111,9 +109,14 @@ def _unlisted_quorum(now: Situation) -> Action | None:
         hostless = [peer.name or f"{peer.id:x}" for peer in names.peers_without_host(now.survey, voters)]
         unlisted = [name for name in hostless if name not in now.powered_off]
         if unlisted and len(seen) < majority(len(voters)):
-            problem = f"the cluster is probably serving, but {join_names(unlisted)} could not be asked"
-            return fix_by_hand(now, problem=problem, remedy=_LIST_EVERY_HOST, command=survey_again(now, "host"))
+            return _reach_serving_members(now, unlisted)
     return None
+
+
+def _reach_serving_members(now: Situation, unasked: Sequence[str]) -> Action:
+    problem = f"the cluster is probably serving, but {join_names(unasked)} could not be asked"
+    remedy = "list every member's host in `--hosts` or the inventory, and make sure that each accepts your login"
+    return fix_by_hand(now, problem=problem, remedy=remedy, command=survey_again(now, "host"))
 
 
 def _offer_fence(now: Situation) -> Run:
