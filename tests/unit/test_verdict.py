@@ -9,7 +9,7 @@ import tracemalloc
 
 import pytest
 
-from requorum.evidence.leftovers import CUT_OFF_LOG, LeftoverFile, Leftovers
+from requorum.evidence.leftovers import CUT_OFF_LOG, LeftoverFile, LeftoverRun, Leftovers
 from requorum.evidence.model import (
     NOT_COMPARED,
     Comparison,
@@ -433,13 +433,23 @@ class TestMembership:
         assert verdict.kind == model.UNDECIDED
         assert verdict.rule_code == "lone-member"
 
-    @pytest.mark.parametrize(("token", "restored_at"), [("requorum-r1", 1), ("requorum-r1", None), ("other", 1)])
+    @pytest.mark.parametrize(
+        ("token", "restored_at"), [("requorum-r1", 1), ("requorum-r1", None), ("requorum-r1", 0), ("other", 1)]
+    )
     def test_one_member_cluster_is_expected_only_if_a_recovery_made_it(self, token, restored_at) -> None:
         config = dataclasses.replace(sound(1).config, token=token)
         wal = log(config.founder_id, 9, cluster=FOREIGN, sets=voters((0, (config.founder_id,))))
         alone = member(1, db(9), dataclasses.replace(wal, restored_at=restored_at))
         verdict = decide(survey(dataclasses.replace(alone, config=config), lost(2), lost(3)))
-        assert (verdict.rule_code == "lone-member") == (token == "other" or not restored_at)
+        assert (verdict.rule_code == "lone-member") == (token == "other" or restored_at == 0)
+
+    @pytest.mark.parametrize("rebuilt", [FOREIGN, FOREIGN + 1])
+    def test_record_of_a_run_shows_that_it_made_the_one_member_cluster(self, rebuilt) -> None:
+        wal = dataclasses.replace(log(71, 9, cluster=FOREIGN, sets=voters((0, (71,)))), restored_at=1)
+        run = LeftoverRun(run="r1", path="/w", cluster="c", state="finished", holds=(), rebuilt_cluster_id=rebuilt)
+        left = Leftovers(runs=(run,))
+        verdict = decide(survey(dataclasses.replace(member(1, db(9), wal), around=left), lost(2), lost(3)))
+        assert (verdict.rule_code == "lone-member") == (rebuilt != FOREIGN)
 
     def test_disk_of_a_removed_member_is_excluded(self) -> None:
         sets = voters((0, (1, 2, 3)), (50, (1, 2)))

@@ -59,7 +59,7 @@ def choose_cluster(
             return chosen, ambiguity, (rival,)
         return chosen, ambiguity, ()
     # The only WAL left may be that of a wiped member, which has none of the real cluster's data.
-    if chosen in lone_clusters and not any(map(_was_rebuilt_alone, members)):
+    if chosen in lone_clusters and not any(_was_rebuilt_as(member, chosen) for member in members):
         findings.append(_lone_member_finding(wals, chosen, expected))
         return chosen, _lone_member_ambiguity(chosen, expected), ()
     return chosen, None, ()
@@ -240,12 +240,18 @@ def _was_restored(member: MemberEvidence) -> bool:
     return member.wal is not None and bool(member.wal.restored_at)
 
 
-def _was_rebuilt_alone(member: MemberEvidence) -> bool:
-    """Return whether a recovery made this member its cluster's only one. Its ID then derives from the run's token."""
+def _was_rebuilt_as(member: MemberEvidence, cluster: int) -> bool:
+    """Return whether a recovery created ``cluster`` with this member.
+
+    The run's record says so until it is cleaned up. Where the run could edit the settings, the member's ID also derives
+    from the run's token. A member that was wiped later bootstraps with the same IDs, so its WAL must not begin empty.
+    """
     config, wal = member.known_config, member.wal
-    if config is None or wal is None or not config.token.startswith(TOKEN_PREFIX):
+    if wal is None or wal.cluster_id != cluster or wal.restored_at == 0:
         return False
-    return _was_restored(member) and _was_always_alone(wal) and wal.member_id == config.founder_id
+    if member.leftovers and any(run.rebuilt_cluster_id == cluster for run in member.leftovers.runs):
+        return True
+    return config is not None and config.token.startswith(TOKEN_PREFIX) and wal.member_id == config.founder_id
 
 
 def _peer_urls(member: MemberEvidence, cluster: int) -> set[str]:
