@@ -604,7 +604,8 @@ example, etcd 3.4 stores no raft configuration, and runs alongside 3.5 during an
 def _metadata_outliers(members: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
     """Return (member name, reason) for each db whose metadata differs from the majority's. Needs at least three dbs."""
     # A db that has applied no entry has no metadata yet. Two such dbs must not outvote the only one with data.
-    dbs = {member.name: db for member in members if (db := member.readable_db) and db.consistent_index}
+    dbs = {member.name: db for member in members if (db := member.readable_db)}
+    dbs = {name: db for name, db in dbs.items() if db.consistent_index or db.revision > 1}
     if len(dbs) < 3 or _metadata_may_have_changed(members):
         return []
     with_extra_members = {member.name for member in members if _lists_extra_members(member, members)}
