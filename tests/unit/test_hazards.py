@@ -89,7 +89,8 @@ class TestForceNewCluster:
             ("    - --force-new-cluster", "    - --force-new-cluster=false"),
             ('OPTS="-force-new-cluster --pre-vote"', 'OPTS="-force-new-cluster=false --pre-vote"'),
             ('  --force-new-cluster="true" \\', '  --force-new-cluster="false" \\'),
-            ("--force-new-cluster=$FORCE", "--force-new-cluster=$FORCE"),
+            ("--force-new-cluster=$FORCE --pre-vote", "--force-new-cluster=false --pre-vote"),
+            ('ETCD_FORCE_NEW_CLUSTER="${FORCE}"', 'ETCD_FORCE_NEW_CLUSTER="false"'),
         ],
     )
     def test_printed_fix_changes_only_the_value(self, tmp_path: Path, before: str, after: str) -> None:

@@ -149,7 +149,7 @@ def _force_new_cluster_hazard(setting: Setting) -> Hazard:
         where=setting.where,
         effect="on startup, etcd would drop all other members and serve as a single-member cluster. Its "
         "history would diverge from theirs, and writes that exist only on those members would be lost",
-        remedy="remove the setting",
+        remedy="turn the setting off",
         level="danger",
         refuses=True,
     )

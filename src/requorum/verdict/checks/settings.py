@@ -33,8 +33,8 @@ _MIB = 1 << 20
 _FILE_LOCATION = re.compile(r"(/\S+?)(:\d+)?( \(\w+\))?")
 """The location of a setting that is in a file: its path, and perhaps a line and the variable that holds the flag."""
 _UNFORCE = {
-    "flag": r's/(-force-new-cluster)(=("?)\w+|([^=]|$))/\1=\3false\4/',
-    "variable": r's/(ETCD_FORCE_NEW_CLUSTER=["\x27]?)\w+/\1false/',
+    "flag": r's/(-force-new-cluster)(=("?)[[:alnum:]_${}]+|([^=]|$))/\1=\3false\4/',
+    "variable": r's/(ETCD_FORCE_NEW_CLUSTER=["\x27]?)[[:alnum:]_${}]+/\1false/',
     "key": r"s/(force-new-cluster\W+)\w+/\1false/",
 }
 """The sed script for each way to set force-new-cluster. It deletes nothing, because the line may have other settings."""
