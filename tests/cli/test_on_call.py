@@ -263,6 +263,9 @@ def test_only_silent_members_without_a_listed_host_are_removed(requorum, three):
     listed = yaml.safe_load(three.inventory.read_text())
     del listed["hosts"]["m3"]
     three.inventory.write_text(yaml.safe_dump(listed))
+    for command in ("survey", "check"):
+        (step, *_) = requorum.json(command, "-i", three.inventory, code=(0, 1, 2, 3))["next"]
+        assert (step["argv"][1:3], step["needs"]) == (["member", "replace"], "host")
     assert follow(requorum, three).commands == ["survey", "member", "check"]
     assert len(run([*etcdctl, "list"]).stdout.splitlines()) == 3
 

@@ -14,8 +14,6 @@ from requorum.errors import Refused, RequorumError, UsageError
 from requorum.evidence import codec
 from requorum.evidence.model import Peer, Survey
 from requorum.evidence.store_search import StoreSearch
-from requorum.hosts.connection import Connection, LocalConnection
-from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
 from requorum.messages.hint import Hint, join_hints
 from requorum.messages.reasons import add_warnings
@@ -25,6 +23,7 @@ from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.support import expected_encryption, unused_snapshots
 from requorum.operations.support.blockers import Blockers
+from requorum.operations.support.probes import first_response
 from requorum.procedures import (
     gates,
     key_files,
@@ -50,7 +49,6 @@ from requorum.run.state import journal as journals
 from requorum.run.steps.common import resurvey
 from requorum.run.support import disk_probe, lease_check, lost_writes
 from requorum.shell.shellwords import quote
-from requorum.survey.member import status
 from requorum.survey.snapshots.disks import Disks
 from requorum.user_input.output_files import exists_error, require_new_file
 from requorum.verdict.model import REBUILD, START_AS_IS
@@ -359,16 +357,11 @@ def expand_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequen
 
 
 def require_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> None:
-    """Raise Refused if a member that was declared powered off responds at any of its URLs.
-
-    Each URL is probed from this machine and from every surveyed host, because a running member may be reachable only
-    from inside the cluster's network.
-    """
+    """Raise Refused if a member that was declared powered off responds at any of its URLs."""
     hosts = {host.name: host for host in world.inventory.hosts}
     peers = [peer for member in survey.members if member.readable_db for peer in member.readable_db.peers]
     nodes = names.from_survey(survey).nodes if powered_off else ()
-    probe_hosts: list[Connection] = [LocalConnection("this machine")]
-    probe_hosts += [world.connections[host.name] for host in survey.hosts if not host.unreachable]
+    surveyed = {member.name for member in survey.members}
     for name in powered_off:
         member = hosts[name].member if name in hosts else ""
         urls = {
@@ -380,19 +373,12 @@ def require_powered_off(world: ClusterAccess, survey: Survey, powered_off: Seque
             for url in (*peer.peer_urls, *peer.client_urls)
         }
         urls |= {url for node in nodes if node.is_called(name) and not node.reachable for url in node.peer_urls}
-        surveyed = {member.name for member in survey.members}
-        probes = (
-            [(connection, url) for url in sorted(urls) for connection in probe_hosts] if name not in surveyed else []
-        )
-        responses = parallel_map(lambda pair: status.is_listening(*pair), probes)
-        for (connection, url), responded in zip(probes, responses, strict=True):
-            if responded:
-                raise Refused(
-                    f"{name} was declared powered off, but {url} is reachable from {connection.name}",
-                    code="member-running",
-                    hint="stop the member or add it to the inventory; if left running, it could form a "
-                    "separate cluster",
-                )
+        if name not in surveyed and (response := first_response(world, survey, urls)):
+            raise Refused(
+                f"{name} was declared powered off, but {response}",
+                code="member-running",
+                hint="stop the member or add it to the inventory; if left running, it could form a separate cluster",
+            )
 
 
 def _has_address(peer: Peer, address: str) -> bool:

@@ -2,19 +2,16 @@
 
 import itertools
 import os
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.errors import Refused, RequorumError, UsageError
-from requorum.evidence.model import Survey
+from requorum.errors import RequorumError, UsageError
 from requorum.operations import check, hosts, join, plan
 from requorum.operations import replace as replacement
 from requorum.operations.check import CheckResult
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.operations.support.blockers import Blockers
-from requorum.procedures import names, rejoin
 from requorum.procedures.choices import Choices
 from requorum.proof import access
 from requorum.proof.actions import Answers, Run, Situation
@@ -71,7 +68,6 @@ def survey(where: HostSelection, answers: Answers) -> Look:
             Blockers(cluster, repaired).situation(answers),
             needs_password=problem is not None and problem.kind == "missing",
             expired=_has_expired_while_serving(cluster, repaired),
-            silent_unlisted=_find_silent_unlisted(cluster, judged.survey),
         )
     return Look(judged=judged, now=now)
 
@@ -80,7 +76,6 @@ def run_check(where: HostSelection, answers: Answers) -> Look:
     """Check a cluster that should be serving. This is quicker than a survey, and compares the members' data."""
     with hosts.open_cluster(where, answers.choices.powered_off) as cluster:
         checked, now = check.examine(cluster, answers)
-        now = replace(now, silent_unlisted=_find_silent_unlisted(cluster, now.survey))
     return Look(judged=checked.judged, now=now, checked=checked)
 
 
@@ -89,18 +84,6 @@ def require_opened_backup(before: Look, after: Look) -> None:
     locked = packing.describe_locked(after.now.survey)
     if locked and locked.keys() >= packing.describe_locked(before.now.survey).keys():
         raise UsageError(f"that file opens no backup: {next(iter(locked.values()))}")
-
-
-def _find_silent_unlisted(cluster: ClusterAccess, survey: Survey) -> tuple[str, ...]:
-    """Return the names of the members without a listed host that neither this machine nor any host can connect to."""
-    lists = (member.status.members for member in rejoin.serving_members(survey) if member.status)
-    silent = []
-    for peer in names.peers_without_host(survey, max(lists, key=len, default=())):
-        name = peer.name or f"{peer.id:x}"
-        with suppress(Refused):
-            plan.require_powered_off(cluster, survey, [name])
-            silent.append(name)
-    return tuple(silent)
 
 
 def _has_expired_while_serving(cluster: ClusterAccess, judged: SurveyAndVerdict) -> bool:

@@ -14,6 +14,8 @@ from requorum.inventory.inventory import other_clusters
 from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
 from requorum.operations.hosts import ClusterAccess
+from requorum.operations.support.probes import first_response
+from requorum.procedures import names
 from requorum.procedures.replace import is_serving_voter
 from requorum.proof import next_step
 from requorum.proof.actions import NO_ANSWERS, Answers, Leftover, Situation
@@ -60,7 +62,19 @@ class Blockers:
         # A run that has lost its fences and locks still blocks a recovery if it has set data aside.
         unlisted = [run for run in unfinished_run_findings(self.survey) if not self.is_holding(run)]
         items += [self.unfinished(run) for run in unlisted if self.is_unfinished(run)]
-        return replace(self._facts(), answers=answers, leftovers=tuple(map(_as_leftover, items)))
+        leftovers = tuple(map(_as_leftover, items))
+        return replace(self._facts(), answers=answers, leftovers=leftovers, silent_unlisted=self._silent_unlisted())
+
+    def _silent_unlisted(self) -> tuple[str, ...]:
+        """Return the members without a listed host that neither this machine nor any host can connect to."""
+        lists = (member.status.members for member in self.survey.members if member.status and member.status.leader)
+        peers = names.peers_without_host(self.survey, max(lists, key=len, default=()))
+        surveyed = {member.name for member in self.survey.members}
+        return tuple(
+            peer.name if peer.name and peer.name not in surveyed else f"{peer.id:x}"
+            for peer in peers
+            if not first_response(self.world, self.survey, (*peer.peer_urls, *peer.client_urls))
+        )
 
     def _facts(self) -> Situation:
         return Situation(

@@ -152,7 +152,7 @@ def _remove_unlisted_member(now: Situation, name: str) -> Action | None:
     command = member_commands.replacement(name).with_options(*powered_off_args(without))
     question = f"Is {name} gone, so that it can be removed? That cannot be undone."
     note = f"The member {name} does not answer, and its host is not listed. If that host exists, add it instead."
-    return offer_once(now, replace(command, purpose=f"remove {name} from the cluster"), question, note)
+    return offer_once(now, command.when(f"if {name} is gone, remove it from the cluster", "host"), question, note)
 
 
 def _ask_for_fate(now: Situation, host: str, command: Suggestion) -> Ask:
