@@ -375,7 +375,7 @@ def require_powered_off(world: ClusterAccess, survey: Survey, powered_off: Seque
         urls |= {url for node in nodes if node.is_called(name) and not node.reachable for url in node.peer_urls}
         if name not in surveyed and (response := first_response(world, survey, urls)):
             raise Refused(
-                f"{name} was declared powered off, but {response}",
+                f"{name} was declared powered off, but {response[0]} is reachable from {response[1]}",
                 code="member-running",
                 hint="stop the member or add it to the inventory; if left running, it could form a separate cluster",
             )

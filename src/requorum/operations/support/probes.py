@@ -9,8 +9,8 @@ from requorum.operations.hosts import ClusterAccess
 from requorum.survey.member import status
 
 
-def first_response(access: ClusterAccess, survey: Survey, urls: Iterable[str]) -> str:
-    """Say which of the URLs accepts a connection, and from where. Return an empty string if none does.
+def first_response(access: ClusterAccess, survey: Survey, urls: Iterable[str]) -> tuple[str, str] | None:
+    """Return the first of the URLs that accepts a connection, and from where. Return None if none does.
 
     Each URL is probed from this machine and from every surveyed host, because a running member may be reachable only
     from inside the cluster's network.
@@ -21,5 +21,5 @@ def first_response(access: ClusterAccess, survey: Survey, urls: Iterable[str]) -
     responses = parallel_map(lambda probe: status.is_listening(*probe), probes)
     for (host, url), responded in zip(probes, responses, strict=True):
         if responded:
-            return f"{url} is reachable from {host.name}"
-    return ""
+            return url, host.name
+    return None
