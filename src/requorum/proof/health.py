@@ -131,29 +131,41 @@ def _tolerance_finding(listed: Sequence[Peer], serving: set[int], not_checked: s
 
 
 def _membership_mismatch(member: MemberEvidence, listed: Sequence[Peer]) -> str:
-    """Describe a mismatch between the member's IDs and the cluster's member list, or return an empty string.
+    """Describe a mismatch between the member's IDs and the cluster's member list, or return an empty string."""
+    return _wrong_process(member, listed) or _wrong_name(member, listed) or _removed_in_db(member, listed)
 
-    Four cases are detected: a different etcd responds at the member's endpoint, the member was removed but is still
-    running, it is listed under another member's name, or its db still lists a removed member.
-    """
-    ids = {peer.id for peer in listed}
+
+def _wrong_process(member: MemberEvidence, listed: Sequence[Peer]) -> str:
+    """Describe a different etcd that responds at the member's endpoint, or a removed member that still runs."""
     status, disk_id = member.status, member.wal.member_id if member.wal else 0
     if status and disk_id and status.member_id != disk_id:
         return (
             f"the data on disk belongs to member {disk_id:x}, but a different member ({status.member_id:x}) "
             "responds at this endpoint; run `ss -tlnp` on the host to see which process is listening"
         )
-    if disk_id and disk_id not in ids and is_running(member):
+    if disk_id and all(peer.id != disk_id for peer in listed) and is_running(member):
         return (
             f"etcd is running as member {disk_id:x}, which is not in the cluster's member list; run "
             "`requorum survey` to see whether to replace it"
         )
+    return ""
+
+
+def _wrong_name(member: MemberEvidence, listed: Sequence[Peer]) -> str:
+    """Describe a member that is listed under another member's name."""
+    status = member.status
     own = next((peer for peer in listed if status and status.leader and peer.id == status.member_id), None)
     if own and own.name != member.name and [peer.name for peer in listed].count(own.name) > 1:
         return (
             f"the cluster lists this member as {own.name}, whose etcd has probably started on a copy of its data dir; "
             f"restart {member.name} while all other members serve"
         )
+    return ""
+
+
+def _removed_in_db(member: MemberEvidence, listed: Sequence[Peer]) -> str:
+    """Describe the removed members that a serving member's db still lists."""
+    status, ids = member.status, {peer.id for peer in listed}
     in_db = member.readable_db.peers if member.readable_db and not stale_members(member) else ()
     removed = [f"{peer.name} ({peer.id:x})" for peer in in_db if peer.id not in ids]
     if status and status.leader and removed:
