@@ -6,7 +6,7 @@ from dataclasses import replace
 from requorum import errors
 from requorum.backups.freshness import BackupFreshness
 from requorum.inventory.inventory import Inventory
-from requorum.messages.suggestion import Suggestion, suggest
+from requorum.messages.suggestion import Suggestion
 from requorum.operations.backup.schedule import archive_health
 from requorum.procedures import gates
 from requorum.proof import next_step
@@ -108,7 +108,5 @@ def with_next(result: ClusterResult, step: Suggestion | None) -> ClusterResult:
 def remedy(now: Situation) -> Suggestion | None:
     """Return the next action's command, or None for a healthy cluster."""
     action = next_step.next_action(now)
-    if isinstance(action, Done) and now.leftovers:
-        return suggest("status")
-    healthy = isinstance(action, Done) and grade(SurveyAndVerdict(survey=now.survey, verdict=now.verdict))[0] == "ok"
-    return None if healthy else action.command
+    state, _ = grade(SurveyAndVerdict(survey=now.survey, verdict=now.verdict))
+    return None if isinstance(action, Done) and state == "ok" and not now.leftovers else action.command

@@ -184,12 +184,10 @@ def _without_plan(
         for choices, plan in drafts.items()
     ]
     given, best = task.choices or NO_CHOICES, next(iter(drafts), None)
-    step = next_step.next_action(blockers.situation(Answers(choices=given))).command
-    if step.args[:1] == ("recover",) and step.needs in ("", "choice"):  # no better data is out of reach
-        if best and best.powered_off == given.powered_off:
-            step = suggest("recover", *(best.args or ["--dry-run"]))
-        else:
-            step = suggest("survey", "--verify", *given.for_survey.args, needs="" if step.needs else "repair")
+    refused = Answers(choices=given).after_command(("recover", *given.args), err)
+    step = next_step.next_action(blockers.situation(refused)).command
+    if step.needs == "choice" and best and best.powered_off == given.powered_off:
+        step = suggest("recover", *(best.args or ["--dry-run"]))  # it only saves a plan; the approval is the choice
     hints = [err.hint, *options[:1]]  # the remedy comes before the way to do without it
     if not step.needs:
         hints = [*options[1:], "" if err.code == "undecided" and options else err.hint]  # it lists the sources again

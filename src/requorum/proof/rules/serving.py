@@ -197,6 +197,8 @@ def db_is_full(now: Situation) -> Action | None:
 def cluster_serves(now: Situation) -> Action | None:
     if not now.verdict.has_quorum:
         return None
+    if now.leftovers:
+        return Done(command=suggest("status"))
     if stores.unread(now.survey) and now.verdict.kind == model.HEALTHY:
         return Done(command=fix_stores(now).command)  # only the newest backup shows whether it came back empty
     return Done(command=check_again(now))
