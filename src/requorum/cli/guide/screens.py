@@ -93,7 +93,10 @@ def _describe_kept(where: HostSelection, look: Look, named: Source | None) -> st
 
 def _find_fork(where: HostSelection, look: Look, action: Action) -> Fork | None:
     """Compare the timelines if the operator is about to stop one or to give it up."""
-    stops = bool(look.now.verdict.outliers) or _is_fence(action)
+    if _is_fence(action):
+        stops = not shown.has("fork points")
+    else:
+        stops = bool(look.now.verdict.outliers) or (isinstance(action, Run) and shown.has("fork points"))
     if _topic(action) != "source" and (not stops or shown.has("fork") or len(look.now.survey.members) == 1):
         return None
     with hosts.open_cluster(where, look.now.choices.powered_off) as cluster:
@@ -114,10 +117,11 @@ def _print_action(screen: console.Screen, look: Look, action: Action, fork: Fork
         print_sources(
             screen, now.survey, now.verdict, now.verdict.options, reasons=fork is None, revisions=fork is None
         )
-    if fork:
+    if fork and _is_fence(action):  # it gives up neither side, so the differences can wait for the choice
+        render_contents.print_fork_points(screen, fork, now.verdict)
+    elif fork:
         shown.is_new("fork")
-        # A fence gives up neither side, so the details can wait for the choice.
-        render_contents.print_fork(screen, fork, now.verdict, commands=not _is_fence(action))
+        render_contents.print_fork(screen, fork, now.verdict)
     if isinstance(action, Run | Ask) and action.note and shown.is_new(action.note):
         screen.print(action.note.strip())
     if isinstance(action, Fix):

@@ -3,10 +3,10 @@
 import datetime
 from collections.abc import Iterator, Sequence
 
-from requorum.cli.terminal import text
+from requorum.cli.terminal import shown, text
 from requorum.cli.terminal.console import Screen
 from requorum.history.losses.reading import printable
-from requorum.history.objects.forks import MAX_EXAMPLES, Divergence, KindCount, OwnChanges
+from requorum.history.objects.forks import MAX_EXAMPLES, Divergence, ForkPoint, KindCount, OwnChanges
 from requorum.history.objects.times import MAX_LEASE_PERIOD_SECONDS
 from requorum.kubernetes.storage import keys
 from requorum.messages.phrases import format_count, join_names
@@ -46,16 +46,30 @@ def describe_kept(kept: Kept) -> str:
     return f"{amount}; {_TIMES[kept.time_of].format(when)}"
 
 
-def print_fork(screen: Screen, fork: Fork, verdict: Verdict, *, commands: bool = True) -> None:
-    """Print where the sides diverge, and what only each has. With ``commands``, add how to list it all."""
+def print_fork_points(screen: Screen, fork: Fork, verdict: Verdict) -> None:
+    """Print only where the sides diverge."""
     for comparison in fork.comparisons:
         screen.item("fork: ", _headline(comparison, verdict))
+    shown.is_new("fork points", _points(fork))
+
+
+def print_fork(screen: Screen, fork: Fork, verdict: Verdict) -> None:
+    """Print where the sides diverge, unless the guide has said so, then what only each has and how to list it all."""
+    is_new = shown.is_new("fork points", _points(fork)) or len(fork.comparisons) > 1
+    for comparison in fork.comparisons:
+        if is_new or comparison.divergence is None:
+            screen.item("fork: ", _headline(comparison, verdict))
+        else:
+            screen.print("differences:")
         for line in _differences(comparison, verdict):
             screen.item("  ", line)
         if fork.omitted and comparison is fork.comparisons[-1]:
             screen.item("  ", f"not compared: {', '.join(map(str, fork.omitted))}")
-        if commands:
-            screen.print(f"  to list them, run `{comparison.command.command}`")
+        screen.print(f"  to list them, run `{comparison.command.command}`")
+
+
+def _points(fork: Fork) -> list[ForkPoint | None]:
+    return [comparison.divergence.point if comparison.divergence else None for comparison in fork.comparisons]
 
 
 def _format_minute(time: str) -> str:
