@@ -5,9 +5,11 @@ from dataclasses import replace
 import pytest
 
 from requorum.deployments import name_resolution
+from requorum.evidence.model import Peer
 from requorum.hosts.connection import LocalConnection
+from requorum.survey.member import peer_urls
 
-from .evidence import config
+from .evidence import config, db, log, lost, member, sound
 
 GUESSED = "http://127.0.0.2:2380"
 UNRESOLVABLE = "x" * 64 + ".invalid"
@@ -45,3 +47,12 @@ USELESS = "http://127.0.0.2:1"
 def test_the_listed_url_is_kept_if_it_is_the_one_that_works(advertised, listed, registered, expected):
     member = replace(config(1), peer_urls=(advertised,), listen_peer_urls=(GUESSED,), initial_cluster=f"m1={listed}")
     assert name_resolution.peer_urls_on_host(LocalConnection(), member, registered) == (expected,)
+
+
+@pytest.mark.parametrize("others", [(), (sound(2),), (lost(2),)], ids=["alone", "listed by another", "all wiped"])
+def test_default_url_of_a_wiped_member_is_kept_only_in_a_cluster_of_one(others):
+    default = (name_resolution.DEFAULT_PEER_URL,)
+    bare = replace(config(1), peer_urls=default, listen_peer_urls=(GUESSED,), initial_cluster="")
+    wiped = replace(member(1, db(4, of=(Peer(id=71, name="m1", peer_urls=default),)), log(71, 4)), config=bare)
+    found = peer_urls.among_others(wiped, [wiped, *others], LocalConnection())
+    assert found.config.peer_urls == ((GUESSED,) if others else default)

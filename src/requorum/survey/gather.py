@@ -49,6 +49,7 @@ from requorum.survey.member import (
     leftovers,
     liveness,
     locating,
+    peer_urls,
     shell_fallback,
     shutdown_record,
     start_facts,
@@ -122,6 +123,7 @@ def survey_hosts(
     etcd_optional = {host.name for host in host_evidence if host.name in assumed and host.has_api_server}
     members = [member for member in members if not (member.absent and member.host in etcd_optional)]
     members = leftovers.drop_member_dirs(members)
+    members = [peer_urls.among_others(member, members, connections[member.host]) for member in members]
     measured = Task(partial(start_facts.measure, members, host_evidence, connections), daemon=True)
     members = status.with_hashes(members, lambda member: connections[member.host])
     members = acknowledged.with_acknowledged(members, connections)
@@ -368,28 +370,19 @@ def _unlocated_member(host: Host, connection: Connection, reason: Unknown) -> Me
 def _with_host_facts(connection: Connection, member: MemberEvidence, config: MemberConfig) -> MemberEvidence:
     """Add a member's shutdown records, certificates, clock and name resolution."""
     # etcd's default peer URL is right if the disk records it, as after a bootstrap without the setting.
-    if not set(config.peer_urls) & set(_recorded_peer_urls(member)):
-        urls = surroundings.of(connection).peer_urls(config, _recorded_peer_urls(member))
+    if not set(config.peer_urls) & set(peer_urls.recorded(member)):
+        urls = surroundings.of(connection).peer_urls(config, peer_urls.recorded(member))
         config = name_resolution.with_peer_urls(member.known_config or config, urls)
         member = dataclasses.replace(member, config=config)
-    of_peers = [url for peer in (member.readable_db.peers if member.readable_db else ()) for url in peer.peer_urls]
-    of_peers += [url for peer in (member.wal.peers if member.wal else ()) for url in peer.peer_urls]
+    of_peers = [url for peer in peer_urls.listed_peers(member) for url in peer.peer_urls]
     return dataclasses.replace(
         shutdown_record.with_records(connection, member),
         checked_revision=checked_revision.read(member.known_config or config),
         certificates=_read_certificates(connection, config),
         clock=connection.call(net.read_clock),
         unresolved=surroundings.of(connection).unresolved_names(config, of_peers),
-        still_at=name_resolution.equivalent_peer_urls(connection, config, _recorded_peer_urls(member)),
+        still_at=name_resolution.equivalent_peer_urls(connection, config, peer_urls.recorded(member)),
     )
-
-
-def _recorded_peer_urls(member: MemberEvidence) -> tuple[str, ...]:
-    """Return the member's own peer URLs, as recorded in its WAL and db."""
-    if member.wal is None:
-        return ()
-    peers = (*member.wal.peers, *(member.readable_db.peers if member.readable_db else ()))
-    return tuple(dict.fromkeys(url for peer in peers if peer.id == member.wal.member_id for url in peer.peer_urls))
 
 
 def _read_certificates(connection: Connection, config: MemberConfig) -> tuple[Certificate, ...]:

@@ -1,0 +1,39 @@
+"""Find the peer URLs of a member whose settings no longer name them."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from requorum.deployments import name_resolution, surroundings
+from requorum.deployments.settings import DEFAULT_PEER_URL
+from requorum.evidence.model import MemberEvidence, Peer
+from requorum.hosts.connection import Connection
+
+
+def recorded(member: MemberEvidence) -> tuple[str, ...]:
+    """Return the member's own peer URLs, as recorded in its WAL and db."""
+    own = (peer for peer in listed_peers(member) if member.wal and peer.id == member.wal.member_id)
+    return tuple(dict.fromkeys(url for peer in own for url in peer.peer_urls))
+
+
+def listed_peers(member: MemberEvidence) -> tuple[Peer, ...]:
+    """Return the members that a member's WAL and db list."""
+    return *(member.wal.peers if member.wal else ()), *(member.readable_db.peers if member.readable_db else ())
+
+
+def among_others(member: MemberEvidence, members: Sequence[MemberEvidence], host: Connection) -> MemberEvidence:
+    """Return a member with the URLs at which the other ``members`` can reach it.
+
+    Without ``initial-advertise-peer-urls``, a wiped member bootstraps alone and records etcd's default, localhost. That
+    is right for a cluster of one, but a rebuild with other hosts must not register it.
+    """
+    config, default = member.known_config, (DEFAULT_PEER_URL,)
+    if config is None or config.peer_urls != default or recorded(member) != default:
+        return member
+    if len({peer.id for peer in listed_peers(member)}) > 1 or all(other.host == member.host for other in members):
+        return member
+    peers = [peer for other in members for peer in listed_peers(other) if peer.name == config.name]
+    registered = dict.fromkeys(url for peer in peers for url in peer.peer_urls if url not in default)
+    urls = surroundings.of(host).peer_urls(config, [*registered])
+    if urls == default:
+        return member
+    return replace(member, config=name_resolution.with_peer_urls(config, urls), still_at=default)
