@@ -21,3 +21,14 @@ def test_files_of_root_refuse_a_start_and_a_restore_gives_them_to_etcd(up):
     world.requorum("restore", f"{backup['host']}:{backup['path']}", *world.yes, codes=(0, 3))
     world.lab.wait_healthy()
     world.audit_writes()
+
+
+def test_replacement_gives_a_data_dir_that_it_creates_to_etcd(up):
+    world = up(user="etcd")
+    world.write_until_cut()
+    world.lab.boot()
+    world.lab.wait_healthy()
+    world.lab.ssh("node3", "systemctl stop etcd && rm -rf /var/lib/etcd")
+    world.requorum("member", "replace", "node3", *world.yes, codes=(0, 3))
+    world.lab.wait_healthy()
+    world.audit_writes()

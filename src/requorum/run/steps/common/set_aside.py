@@ -3,8 +3,9 @@
 from dataclasses import dataclass
 from pathlib import Path
 
+from requorum.deployments import kinds
 from requorum.errors import RequorumError
-from requorum.hosts.system import files, member_files
+from requorum.hosts.system import files, member_files, ownership
 from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan, PlanMember, dir_pairs
@@ -39,6 +40,9 @@ def do(context: Context, member: PlanMember) -> SetAside:
         host.call(files.write_durably, context.work_dir(member) / "made-data-dir", b"")
         host.call(files.make_dir, data_dir)
     moved = move_out(context, member, "old", others=member.role == "replace")
+    # Preflight has checked a data dir that was there. A restored member gets its owner with its new files.
+    if member.role == "replace" and kinds.denied_paths(host, member.deployment, member.config):
+        host.call(ownership.give_to_user, data_dir, Path(member.place.wal_dir), member.deployment.user)
     listings = [
         host.call(member_files.list_sizes, Path(part.kept), wal=part.is_wal) for part in parts(context, member, "old")
     ]
