@@ -76,6 +76,10 @@ StepKind = Literal[
 MemberRole = Literal["restore", "start", "leave fenced", "keep", "replace", "left out"]
 
 
+Purpose = Literal["", "move", "drill"]
+"""Why a restore goes onto other hosts, or an empty string if the operator did not say."""
+
+
 PlanKind = Literal["start as is", "rebuild", "replace member", "shutdown", "startup"]
 
 
@@ -228,6 +232,8 @@ class Restore:
     - ``from_other_cluster``: whether the operator allowed another cluster's snapshot to replace this one's data.
     - ``replace_keys``: whether the operator asked for the backup's CAs and keys in place of the hosts' own.
     - ``selector``: the arguments that chose the data, if its revision is not known exactly.
+    - ``other_hosts``: the peer URLs of the cluster that the data is from, if that cluster is not on these hosts.
+    - ``with_controllers``: whether a drill starts Kubernetes' controllers too.
     """
 
     snapshot: str
@@ -241,6 +247,9 @@ class Restore:
     from_other_cluster: bool = False
     replace_keys: bool = False
     selector: tuple[str, ...] = ()
+    other_hosts: tuple[str, ...] = ()
+    purpose: Purpose = ""
+    with_controllers: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -311,6 +320,11 @@ class Plan:
         return bool(self.restore.serving if self.restore else self.repairs.serving)
 
     @property
+    def is_drill(self) -> bool:
+        """Whether the plan restores a copy for a test, which must not affect the original or its backups."""
+        return self.restore is not None and self.restore.purpose == "drill"
+
+    @property
     def start_over(self) -> str:
         """The shell command of :attr:`fresh_start`."""
         return self.fresh_start.command
@@ -325,7 +339,9 @@ class Plan:
         other = ("--from-other-cluster",) if self.restore.from_other_cluster else ()
         keys = ("--replace-keys",) if self.restore.replace_keys else ()
         selector = self.restore.selector or (*filter(None, [self.restore.snapshot]), *at)
-        return suggest("restore", *selector, *other, *keys, *drop)
+        purpose = (f"--{self.restore.purpose}",) if self.restore.purpose else ()
+        controllers = ("--with-controllers",) if self.restore.with_controllers else ()
+        return suggest("restore", *selector, *purpose, *controllers, *other, *keys, *drop)
 
     @property
     def switches(self) -> bool:
