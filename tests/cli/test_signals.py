@@ -148,3 +148,48 @@ def test_signals_at_random_moments(sites, tmp_path, command, count):
         site.wipe()
         site.json("restore", path, *key, *site.yes)
     assert site.served() == keys
+
+
+@pytest.mark.parametrize("as_json", [False, True])
+def test_signal_while_a_progress_line_is_written(tmp_path, as_json):
+    body = f"""
+    import io
+    from requorum.cli import log
+    from requorum.cli.render.progress import TextProgress
+
+    class Terminal(io.RawIOBase):
+        writable = lambda self: True
+
+        def write(self, data):
+            if bytes(data).startswith(b"phase"):
+                signal.raise_signal(signal.SIGINT)
+            return os.write(1, data)
+
+    if {as_json}:
+        log.use_json()
+    sys.stderr = io.TextIOWrapper(io.BufferedWriter(Terminal()), line_buffering=True)
+    with TextProgress() as progress:
+        print("phase", file=sys.stderr)
+    print(progress.interrupted())
+    """
+    code, output = run_program(tmp_path, body)
+    line, announcement, interrupted = output.splitlines()
+    assert (code, line, interrupted) == (0, "phase", "True")
+    assert "press Ctrl-C again" in announcement
+
+
+def test_error_that_an_interrupt_causes_is_not_reported_as_a_bug(tmp_path):
+    body = """
+    from requorum.cli import main as program
+
+    @program.cli.result_callback()
+    def release_too_early(*_, **__):
+        try:
+            signal.raise_signal(signal.SIGINT)
+        finally:
+            threading.Lock().release()
+
+    sys.argv = ["requorum", "runs"]
+    program.main()
+    """
+    assert run_program(tmp_path, body, env={**os.environ, "REQUORUM_STATE_DIR": str(tmp_path)})[0] == 130

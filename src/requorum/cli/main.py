@@ -116,6 +116,9 @@ def main() -> None:
         _report_interrupt()
         sys.exit(errors.INTERRUPTED)
     except Exception as err:
+        if interrupts.explains(err):
+            _report_interrupt()
+            sys.exit(interrupts.exit_code())
         if isinstance(err, OSError) and err.filename and err.errno in _ENVIRONMENT_ERRNOS:
             print_error("failed", f"{os.fsdecode(err.filename)}: {err.strerror}", "", "")
             sys.exit(RequorumError.exit_code)

@@ -7,6 +7,8 @@ the command then ends:
    that imports a module or starts a program.
 2. A command that still runs after a grace period is forced to exit. Its programs are killed, and its copies of the data
    are removed. This is safe because every run can be killed at any point and resumed.
+
+A handler runs between any two instructions of the main thread, so it neither writes to a stream nor waits for a lock.
 """
 
 import _thread
@@ -80,7 +82,7 @@ def run_program(main: Callable[[], None], report: Callable[[], None]) -> None:
         _state.exit_code = int(exited.code or 0)
         raise
     except KeyboardInterrupt:  # a second signal, while the first was being reported
-        _state.exit_code = _interrupted_code()
+        _state.exit_code = exit_code()
         raise SystemExit(_state.exit_code) from None
     finally:
         if _state.received:
@@ -88,14 +90,31 @@ def run_program(main: Callable[[], None], report: Callable[[], None]) -> None:
 
 
 @contextlib.contextmanager
-def stopping_with(stop_run: Callable[[], None]) -> Iterator[None]:
-    """During the block, the first signal calls ``stop_run``, and only the next raises KeyboardInterrupt."""
+def stopping_with(stop_run: Callable[[], None], announce: Callable[[], None] = lambda: None) -> Iterator[None]:
+    """During the block, the first signal calls ``stop_run``, and only the next raises KeyboardInterrupt.
+
+    ``stop_run`` is called in the signal handler, so it may only set a flag. ``announce`` runs in a thread, and may print.
+    """
+    announcing = threading.Lock()
+
+    def announce_once() -> None:
+        try:
+            announce()
+        finally:
+            announcing.release()
+
+    def stop() -> None:
+        stop_run()
+        if announcing.acquire(blocking=False):
+            _thread.start_new_thread(announce_once, ())
+
     with handling():
-        outer, _state.stop_run, _state.run_began = _state.stop_run, stop_run, True
+        outer, _state.stop_run, _state.run_began = _state.stop_run, stop, True
         try:
             yield
         finally:
             _state.stop_run = outer
+            announcing.acquire(timeout=_REPORT_SECONDS)  # the announcement comes before the command's last message
 
 
 @contextlib.contextmanager
@@ -110,8 +129,26 @@ def prompting() -> Iterator[None]:
 
 def check() -> None:
     """Raise KeyboardInterrupt if a signal has asked the command to end. Call this before optional work."""
-    if _state.depth and _state.received:
+    if received():
         raise KeyboardInterrupt
+
+
+def received() -> bool:
+    """Return whether a signal has asked the command to end."""
+    return bool(_state.depth and _state.received)
+
+
+def explains(err: BaseException) -> bool:
+    """Return whether an unexpected error follows an interrupt, which can leave a lock or a stream in any state."""
+    cause: BaseException | None = err
+    while cause and not isinstance(cause, KeyboardInterrupt):
+        cause = cause.__context__
+    return received() or cause is not None
+
+
+def exit_code() -> int:
+    """Return the exit code of a command that a signal has ended."""
+    return errors.StoppedMidway.exit_code if _state.run_began else errors.INTERRUPTED
 
 
 def _unhandled() -> list[signal.Signals]:
@@ -158,11 +195,7 @@ def _end_after(seconds: float, report: Callable[[], None]) -> None:
             time.sleep(_REPORT_SECONDS)
         _clean_up()
     finally:
-        os._exit(_interrupted_code() if _state.exit_code is None else _state.exit_code)
-
-
-def _interrupted_code() -> int:
-    return errors.StoppedMidway.exit_code if _state.run_began else errors.INTERRUPTED
+        os._exit(exit_code() if _state.exit_code is None else _state.exit_code)
 
 
 def _clean_up() -> None:

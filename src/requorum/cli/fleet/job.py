@@ -1,7 +1,6 @@
 """``requorum fleet job``, the hidden command that a fleet's pods run."""
 
 import signal
-import threading
 from pathlib import Path
 from typing import Any
 
@@ -48,10 +47,12 @@ def job(
     **fields: Any,
 ) -> int:
     """Run one task of a fleet in a pod."""
-    stopping = threading.Event()
+    received: list[int] = []  # an Event has a lock, on which a second signal could deadlock
     # As process 1, the command would ignore SIGTERM without a handler. A recovery first reaches a safe point.
     recovering = fields["operation"] == "recover"
-    signal.signal(signal.SIGTERM, (lambda *_: stopping.set()) if recovering else signal.default_int_handler)
+    signal.signal(
+        signal.SIGTERM, (lambda number, _: received.append(number)) if recovering else signal.default_int_handler
+    )
 
     from requorum.cli.fleet import output
     from requorum.cli.terminal import console
@@ -71,6 +72,8 @@ def job(
         for result in pod.follow(fleet_name, namespace, task, console.print_lines):
             output.print_result(result)
         return protocol.EXIT_RETRY
-    result = pod.run(fleet_name, namespace, task, lambda text: console.print_lines(text, err=True), stopping.is_set)
+    result = pod.run(
+        fleet_name, namespace, task, lambda text: console.print_lines(text, err=True), lambda: bool(received)
+    )
     output.print_result(result)
     return pod.exit_code(result)

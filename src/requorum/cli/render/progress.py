@@ -41,7 +41,7 @@ class TextProgress:
         self._signals = contextlib.ExitStack()
 
     def __enter__(self) -> Self:
-        self._signals.enter_context(interrupts.stopping_with(self._stop))
+        self._signals.enter_context(interrupts.stopping_with(self.asked_to_stop.set, self._announce_stop))
         waiting.DISPLAY.rows = self._lines
         return self
 
@@ -49,10 +49,9 @@ class TextProgress:
         self.pause()
         self._signals.close()
 
-    def _stop(self) -> None:
-        self.asked_to_stop.set()
+    def _announce_stop(self) -> None:
         stream = log.NoteStream() if log.is_json() else sys.stderr
-        print("stopping the running commands; press Ctrl-C again to exit immediately", file=stream)
+        stream.write("stopping the running commands; press Ctrl-C again to exit immediately\n")
 
     def interrupted(self) -> bool:
         """Return whether a signal has asked the run to stop."""
@@ -69,7 +68,7 @@ class TextProgress:
         if first <= last and not self._brief:
             skipped = f"phase {first} is" if first == last else f"phases {first} to {last} are"
             self.console.print(f"{skipped} already done or not needed")
-        self.last_phase = number
+        self.last_phase = number or self.last_phase
         self._results, self._phase_failed = [], False
         heading = f"{number}/{of} {title}" if of else title
         if of and self.console.is_terminal and len(heading) > self.console.width >= _STANDARD_COLUMNS:

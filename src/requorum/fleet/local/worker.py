@@ -6,6 +6,7 @@ A worker has its own session, enforces its own timeout and stores its own result
 fleet command is killed or loses its terminal.
 """
 
+import _thread
 import contextlib
 import functools
 import logging
@@ -168,9 +169,14 @@ class _Worker:
             return
         self._signal = number
         if self._abortable:
-            threading.Timer(GRACE_SECONDS, self._exit_aborted).start()
+            # The threading module takes locks, which the interrupted code may hold.
+            _thread.start_new_thread(self._exit_after_grace, ())
             commands.kill_with_children(os.getpid())  # unblocks the threads that wait for ssh
             raise KeyboardInterrupt
+
+    def _exit_after_grace(self) -> NoReturn:
+        time.sleep(GRACE_SECONDS)
+        self._exit_aborted()
 
     def _exit_aborted(self) -> NoReturn:
         with self._exiting:
