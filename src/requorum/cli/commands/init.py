@@ -70,7 +70,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
             host.name: _host_entry(host, surveyed[host.name], members.get(host.name)) for host in access.inventory.hosts
         }
         hosts |= {host.name: {"roles": [*host.roles], **entries.connection(host)} for host in access.inventory.workers}
-        name = cluster or access.inventory.cluster
+        name, tools = cluster or access.inventory.cluster, access.inventory.tools
         others = {other: entries.deployment(spec) for other, spec in access.inventory.others.items()}
         accepted = entries.accepted(access.inventory)
         after_recovery = [hooks.to_entry(hook) for hook in access.inventory.after_recovery.declared]
@@ -80,6 +80,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
     data = {
         "schema": SCHEMA,
         "cluster": name,
+        **({"tools": str(tools.absolute())} if tools else {}),
         **({"snapshots": [*access.inventory.snapshots]} if access.inventory.snapshots else {}),
         **({"clusters": others} if others else {}),
         **({"accepted": accepted} if accepted else {}),
@@ -138,13 +139,15 @@ def _host_entry(host: Host, surveyed: HostEvidence, member: MemberEvidence | Non
     if host.etcd.in_helper:  # a member that cannot be read now is still a member
         return {"roles": ["etcd"], **entries.connection(host)}
     roles = []
-    runs_etcd = member is not None and member.known_deployment is not None and member.known_deployment.supervised
+    deployment = member.known_deployment if member else None
+    # A plain process has its deployment from the inventory, so only its configuration file shows that it exists.
+    runs_etcd = bool(member and deployment and (deployment.supervised or member.known_config))
     if runs_etcd:
         roles.append("etcd")
     if surveyed.has_api_server or ("control-plane" in host.roles and surveyed.services and not runs_etcd):
         roles.append("control-plane")
     entry: dict[str, Any] = {"roles": roles, **entries.connection(host)}
-    if runs_etcd and member is not None and member.known_deployment:
-        spec = member.known_deployment.named.to_inventory()
+    if runs_etcd and deployment:
+        spec = deployment.named.to_inventory()
         entry.update({"etcd": spec} if spec else {})
     return entry
