@@ -28,6 +28,15 @@ SPELLINGS = {
     "2026-12-29T08:00": "2026-12-29 UTC|2026-12-29Z|2026-12-29T08|2026-12-29T00Z|2026-12-28T19-05:00|08:00|8am",
     "2026-12-29T15:30": "昨天下午3点半|3:30 p.m.|2026-12-29 03:30 PM",
     "2026-12-31T01:00": "Dec 31 01:00:00",
+    "2026-12-25T17:00": "Friday 17:00|fri 5pm|5pm on Friday|last Friday at 17:00|Friday afternoon 5:00|周五下午5点|"
+    "上周五 17:00|Freitag um 17:00 Uhr|Fr 25. Dez 10:00:00 CET 2026|Fr 25 Dez 2026 10:00:00 MEZ|25. Dezember 2026 17:00|"
+    "ven. 25 déc. 2026 10:00:00 CET|2026年 12月 25日 金曜日 18:00:00 JST|1798189200000|@1798189200000|1798189200000000000",
+    "2026-03-03T08:00": "Di 3. Mär 01:00:00 CET 2026|mar. 3 mars 2026 01:00:00 CET|Mar. 3 2026 08:00|3 Mar 2026 08:00",
+    "2026-12-29T12:00": "noon yesterday|yesterday at noon|yesterday 12 noon|noon|Tuesday noon|昨天正午|gestern 12:00",
+    "2026-12-29T23:00": "昨晚11点|昨晚十一点|昨夜11点|last night at 11|last night 11pm|11pm last night|yesterday evening 23:00",
+    "2026-12-30T05:00": "今早5点|this morning at 5|Wednesday 05:00|5:00 this morning",
+    "2026-12-30T00:00": "midnight",
+    "2026-12-23T05:00": "last Wednesday 05:00",
 }
 FORMATS = (
     *("%a %b %e %T %Z %Y", "%a %b %e %I:%M:%S %p %Z %Y", "%a %d %b %Y %I:%M:%S %p %Z", "%a %e %b %T %Z %Y"),
@@ -74,7 +83,7 @@ def test_an_ambiguous_time_shows_its_readings():
     texts = (
         "2026-10-25 02:30|2026-03-29 02:30|2026-11-01 01:30 America/New_York|2026-12-29 03:14 CST|2026-07-01 03:14 CET|"
         "01/02/2026|Mon Dec 29 03:14:07 2026|2026年12月29日 星期一|2026-12-29-05:00|2026-12-29T03-05|yesterday 03:14 JST|"
-        "2026-12-29 03:14 +0800 UTC|20261229-031407-0500"
+        "2026-12-29 03:14 +0800 UTC|20261229-031407-0500|Tuesday 23:30|last Monday 17:00|midnight yesterday|Friday midnight"
     )
     with local_zone("Europe/Berlin"):
         for text in texts.split("|"):
@@ -84,9 +93,12 @@ def test_an_ambiguous_time_shows_its_readings():
 
 def test_other_text_is_refused():
     texts = (
-        "|0314|03.14|+1h|-1h ago|1M|1 month ago|5ms|daily|Tuesday 03:14|2026年|2026-12|2026-02-30|24:00|13:00 am|03:14.5|"
+        "|0314|03.14|+1h|-1h ago|1M|1 month ago|5ms|daily|2026年|2026-12|2026-02-30|24:00|13:00 am|03:14.5|"
         "03:14-03:20|03:14 04:14|yesterday 2026-12-29|[ 1234.567890]|昨天晚上12点|两三分钟前|昨天下午|1²m|03:14 XYZ|1/2/26|"
-        "Dec 29 -1h|Dec 29-03:14|2026-12-29 03:14-15|Dec 29 03 14|yesterday-03:14|yesterday 03:14-03:20|03:00-04:00"
+        "Dec 29 -1h|Dec 29-03:14|2026-12-29 03:14-15|Dec 29 03 14|yesterday-03:14|yesterday 03:14-03:20|03:00-04:00|"
+        "昨晚1点|昨晚12点|last night|last night 1am|last night at 12|this morning 9pm|3 noon|noon 13:00|midnight 03:00|"
+        "Tuesday|Tuesday 03:14 2026|"
+        "last Friday Dec 25|yesterday Friday|next Friday 17:00|Friday night|179818920000|last 17:00"
     )
     for text in texts.split("|"):
         with pytest.raises(ValueError, match="invalid time"):
@@ -95,6 +107,8 @@ def test_other_text_is_refused():
 
 def test_only_a_plain_number_is_a_revision():
     assert [*map(parse_revision, ("314", "1_000", "2026_12_29", "03_14", "007"))] == [314, 1000, None, None, None]
+    numbers = ("1769829247123", "1_769_829_247_123", "1000000000023", "1769829247")
+    assert [*map(parse_revision, numbers)] == [None, 1769829247123, 1000000000023, 1769829247]
     with pytest.raises(AmbiguousTime, match="03:14 for the time or 314 for the revision"):
         parse_revision("０３１４")
 

@@ -20,9 +20,13 @@ DAY_PARTS = {
     "上午": range(1, 12),
     "中午": range(11, 15),
     "下午": range(12, 24),
+    "傍晚": range(16, 20),
     "晚上": range(17, 24),
+    "夜里": range(20, 24),
 }
 """The hours that each word can describe. 上午12点 and 晚上1点 are left out, because people disagree about them."""
+PERIODS = {"morning": range(1, 12), "afternoon": range(12, 19), "evening": range(17, 24), "night": range(19, 24)}
+"""The hours that each word can describe, with or without "am" or "pm". A night's small hours are on another day."""
 
 
 def _names(words: tuple[str, ...]) -> str:
@@ -55,14 +59,16 @@ _PARTS = (
     rf"{_DAY}[-/]{_MONTH_NAME}[-/]{_YEAR}:?",
     rf"{_ORDINAL} {_MONTH_NAME}",
     rf"(?P<days_ago>{'|'.join(DAYS_AGO)})",
-    rf"(?P<weekday>tues|thurs?|{_names(WEEKDAYS)})",
-    rf"(?:星期|周|^)(?P<weekday>[{''.join(CHINESE_WEEKDAYS)}])",
+    rf"(?P<last>last )?(?P<weekday>tues|thurs?|{_names(WEEKDAYS)})",
+    rf"(?:(?P<last>last )?(?:星期|周)|^)(?P<weekday>[{''.join(CHINESE_WEEKDAYS)}])",
     rf"{_HOUR}:{_MINUTE}(?::{_SECOND})?",
     rf"{_HOUR} ?点(?P<half>半)",
     rf"{_HOUR} ?[点时] ?(?P<minute>\d\d?) ?分(?: ?(?P<second>\d\d?) ?秒)?",
     rf"{_HOUR} ?[点时](?:{_MINUTE}|[整钟])?",
     rf"{_HOUR}(?= ?[ap]\.?m)",
     rf"(?P<day_part>[ap]\.m\.|{'|'.join(DAY_PARTS)})",
+    rf"(?P<period>{'|'.join(PERIODS)})(?: at {_HOUR}$)?",
+    r"(?P<midnight>midnight)",
     r"(?<= )(?P<year>(?:19|20)\d\d)",
     r"(?P<offset>(?P<_hours>[-+]\d\d)(?P<_minutes>\d\d)) (?P=_hours)(?P=_minutes)?",  # Go, in a zone without a name
     rf"(?:UTC|GMT)?{_OFFSET}",
@@ -98,4 +104,6 @@ def split(text: str) -> Fields:
         position = separator.end() if separator else end
     if len(fields.keys() & {"day", "either", "week", "days_ago"}) > 1:
         raise ValueError("it has two dates")
+    if "midnight" in fields and "hour" in fields:
+        raise ValueError("it has two times of day")
     return fields

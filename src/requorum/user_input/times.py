@@ -7,7 +7,7 @@ import contextlib
 import re
 from datetime import UTC, date, datetime, time, timedelta
 
-from requorum.user_input import durations, time_grammar, time_zones
+from requorum.user_input import durations, time_grammar, time_words, time_zones
 from requorum.user_input.time_grammar import Fields
 
 BACKUP_ID = re.compile(r"(?:[\w.-]+/)?([0-9]{8})T([0-9]{6})Z-[0-9a-f]{1,6}")
@@ -15,6 +15,8 @@ _RUN_ID = re.compile(r"([0-9]{8})-([0-9]{6})-[0-9a-f]{4}")
 _WESTERN_OFFSET = "(?:0[1-9]|1[0-2])00|0[239]30"
 _FORMS = "use a form such as 30m, 03:14, 'yesterday 03:14' or 2026-01-31T03:14:07Z"
 _MAX_LENGTH = 200
+_FIRST_MILLISECOND = 1_577_836_800_000
+"""The start of 2020. A cluster needs over 1,500 default bumps to reach this revision."""
 
 
 class AmbiguousTime(ValueError):
@@ -49,6 +51,9 @@ def parse_revision(text: str) -> int | None:
     if clock := re.fullmatch(r"(0[0-9])([0-5][0-9])([0-5][0-9])?", plain):
         readings = [f"{':'.join(filter(None, clock.groups()))} for the time", f"{int(plain)} for the revision"]
         raise AmbiguousTime(text, "it could also be a revision", readings)
+    tomorrow = datetime.now(UTC) + timedelta(days=1)
+    if re.fullmatch(r"[0-9]{13}", plain) and _FIRST_MILLISECOND <= int(plain) <= tomorrow.timestamp() * 1000:
+        return None
     # int() alone would also take 2026_01_31.
     if re.fullmatch(r"[-+]?(?:0|[1-9][0-9]{0,30}|[1-9][0-9]{0,2}(?:_[0-9]{3}){1,6})", plain):
         return int(plain)
@@ -60,7 +65,16 @@ def parse_date(text: str) -> date:
     days: list[date] = []
     with contextlib.suppress(ValueError):
         fields = time_grammar.split(_bare(text))
-        if "year" in fields and not fields.keys() & {"hour", "day_part", "zone", "offset", "days_ago"}:
+        if "year" in fields and not fields.keys() & {
+            "hour",
+            "day_part",
+            "period",
+            "midnight",
+            "zone",
+            "offset",
+            "days_ago",
+            "last",
+        }:
             days = _dates(fields, date.min)[0]
     if len(days) != 1:
         readings = f"; it could mean {' or '.join(map(str, days))}" if days else ""
@@ -79,7 +93,8 @@ def _bare(text: str) -> str:
         plain = plain[1:-1]
     if stamp := BACKUP_ID.fullmatch(plain) or _RUN_ID.fullmatch(plain):
         return f"{stamp[1]}T{stamp[2]}Z"
-    return re.sub(r"; [0-9][0-9a-z ]* ago$| m=\+[0-9.]+$", "", plain)  # from `systemctl status`, and from Go
+    plain = re.sub(r"; [0-9][0-9a-z ]* ago$| m=\+[0-9.]+$", "", plain)  # from `systemctl status`, and from Go
+    return time_words.translate(plain)
 
 
 def _counted(text: str, now: float) -> float | None:
@@ -88,6 +103,8 @@ def _counted(text: str, now: float) -> float | None:
         return now
     if re.fullmatch(r"(?:@[0-9]{1,10}|1[0-9]{9})(?:\.[0-9]{1,9})?", text):
         return float(text.removeprefix("@"))
+    if fine := re.fullmatch(r"@?(1[0-9]{9})((?:[0-9]{3}){1,3})", text):  # milliseconds, microseconds or nanoseconds
+        return float(f"{fine[1]}.{fine[2]}")
     duration = re.sub(r"(?i)^(?:now ?)?- ?| ago$| ?[之以]?前$", "", text, count=1)
     if (seconds := durations.seconds_in(duration)) is None:
         return None
@@ -100,13 +117,16 @@ def _moments(fields: Fields, now: datetime) -> tuple[list[datetime], list[str]]:
     """Return every moment that the fields can mean, and the reasons that there are several."""
     moments: list[datetime] = []
     reasons: list[str] = []
-    variants = _variants(fields)
+    variants = _variants({**fields, "hour": "0"} if "midnight" in fields else fields)
     if len(variants) > 1:
         reasons.append("the last hyphen could start an offset from UTC")
     for variant in variants:
         days, reason = _days(variant, now)
         if len(days) > 1:
             reasons.append(reason)
+        if "midnight" in fields and fields.keys() - {"midnight", "zone", "offset"}:
+            days = [*days, *(day + timedelta(days=1) for day in days)]
+            reasons.append("midnight can be the start or the end of that day")
         for day in days:
             found, reason = _on_day(variant, day)
             if len(set(found)) > 1:
@@ -134,12 +154,13 @@ def _on_day(fields: Fields, day: date) -> tuple[list[datetime], str]:
 
 def _clock(fields: Fields) -> time:
     hour = int(fields.get("hour", 0))
-    if word := fields.get("day_part"):
+    if words := [fields[name] for name in ("day_part", "period") if name in fields]:
         # A 24-hour value is never moved, so it must agree with the word.
         hours = {hour % 12, hour % 12 + 12} if 1 <= hour <= 12 else {hour}
-        hours &= set(time_grammar.DAY_PARTS[word.lower().replace(".", "")])
-        if not hours or "hour" not in fields:
-            raise ValueError(f"the hour is unclear with {word!r}, so write it on the 24-hour clock")
+        for word in words:
+            hours &= set((time_grammar.DAY_PARTS | time_grammar.PERIODS)[word.lower().replace(".", "")])
+            if not hours or "hour" not in fields:
+                raise ValueError(f"the hour is unclear with {word!r}, so write it on the 24-hour clock")
         hour = hours.pop()
     minute = 30 if "half" in fields else int(fields.get("minute", 0))
     return time(hour, minute, int(fields.get("second", 0)), int(fields.get("fraction", "")[:6].ljust(6, "0")))
@@ -156,20 +177,44 @@ def _days(fields: Fields, now: datetime) -> tuple[list[date], str]:
     if offset % timedelta(minutes=15) or is_short:
         raise ValueError("it looks like a range of times, so give one time, and write any offset as in -0400")
     today = now.astimezone().date()
+    if fields.keys() & {"day", "either", "week", "days_ago"} and "last" in fields:
+        raise ValueError("it has two dates")
     if fields.keys() & {"day", "either", "week"}:
         return _dates(fields, today)
-    if fields.keys() & {"year", "weekday"} or not fields.keys() & {"hour", "days_ago"}:
+    if fields.keys() >= {"weekday", "days_ago"}:
+        raise ValueError("it has two dates")
+    if "year" in fields or not fields.keys() & {"hour", "days_ago"}:
         raise ValueError("it has no date")
+    todays = {today}
+    if fields.keys() & {"zone", "offset"}:
+        todays |= {now.astimezone(moment.tzinfo).date() for moment in _on_day(fields, today)[0]}
+    if "weekday" in fields:
+        days = {day for current in todays for day in _named_days(fields, current, now)}
+        return sorted(days), "that weekday can be in either of two weeks"
     if "days_ago" in fields:
-        todays = {today}
-        if fields.keys() & {"zone", "offset"}:
-            todays |= {now.astimezone(moment.tzinfo).date() for moment in _on_day(fields, today)[0]}
         back = timedelta(days=time_grammar.DAYS_AGO[fields["days_ago"].lower()])
         return [day - back for day in todays], "that zone and this machine are on different days"
     day = today + timedelta(days=2)  # no zone is further ahead
     while min(_on_day(fields, day)[0]) > now:
         day -= timedelta(days=1)
     return [day], ""
+
+
+def _named_days(fields: Fields, today: date, now: datetime) -> list[date]:
+    """Return the days that a weekday without a date can mean."""
+    back, week = (today.weekday() - _weekday(fields["weekday"])) % 7, timedelta(days=7)
+    day = today - timedelta(days=back)
+    if "last" not in fields:
+        return [day] if max(_on_day(fields, day)[0]) <= now else [day, day - week]
+    if not back:
+        return [day - week]
+    # On a Saturday, "last Friday" is yesterday to some people. A week starts on Monday or on Sunday.
+    in_this_week = back <= max(today.weekday(), today.isoweekday() % 7)
+    return [day, day - week] if in_this_week else [day]
+
+
+def _weekday(name: str) -> int:
+    return _index(time_grammar.WEEKDAYS, name) if name.isascii() else time_grammar.CHINESE_WEEKDAYS[name]
 
 
 def _dates(fields: Fields, today: date) -> tuple[list[date], str]:
@@ -181,7 +226,7 @@ def _dates(fields: Fields, today: date) -> tuple[list[date], str]:
     if not days:
         raise ValueError("there is no such date")
     if name := fields.get("weekday"):
-        weekday = _index(time_grammar.WEEKDAYS, name) if name.isascii() else time_grammar.CHINESE_WEEKDAYS[name]
+        weekday = _weekday(name)
         if all(day.weekday() != weekday for day in days):
             nearest = days[0] + timedelta(days=(weekday - days[0].weekday() + 3) % 7 - 3)
             actual, typed = (time_grammar.WEEKDAYS[number].title() for number in (days[0].weekday(), weekday))
