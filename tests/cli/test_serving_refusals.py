@@ -2,14 +2,17 @@
 
 import contextlib
 import json
+import shlex
 import shutil
 import signal
 
 import pytest
 
 from requorum.hosts.connection import LocalConnection
-from requorum.rehearsal.gateway import b64
+from requorum.rehearsal.cluster import free_ports
+from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
 from requorum.run.state import lock
+from tests import suggested
 
 from . import clusters, history
 from .process import wait_until
@@ -117,3 +120,87 @@ def test_resumed_recovery_does_not_stop_a_member_that_cannot_be_queried(requorum
     one.running[0].send_signal(signal.SIGCONT)
     assert "but cannot be queried" in refused.err
     assert (history.served(one), one.configs()) == (keys, configs)
+
+
+def follow(requorum, live, refused, *more):
+    """Run a hint's rollback and its new restore as they are printed."""
+    rollback, again = (shlex.split(text)[1:] for text in refused.hint.split("`")[1:4:2])
+    requorum(*rollback, *live.yes, code=0)
+    requorum(*again, *more, *live.yes, code=(0, 3))
+
+
+def staged(requorum, live, *words, resumed):
+    """Pause a restore once its data is staged. Return a function that continues it, and expects a refusal."""
+    command = "done", "restore-beside", len(live.members), "restore", *words, "-i", live.inventory, *live.yes
+    if resumed:
+        requorum.killed_at(*command)
+        return lambda: requorum("resume", requorum.run_name(), "-i", live.inventory, *live.yes, code=4)
+    child = requorum.stopped_at(*command)
+    return lambda: child.send_signal(signal.SIGCONT) or requorum.end(child, code=4)
+
+
+@pytest.mark.parametrize("resumed", [False, True])
+def test_restore_stops_nothing_if_a_role_was_added_while_it_staged(requorum, serving, resumed):
+    live = serving()
+    go_on = staged(requorum, live, "--at", 1 + len(OLD), resumed=resumed)
+    live.call("/v3/auth/role/add", name="late")
+    refused = go_on()
+    assert "users or roles have changed" in refused.err
+    assert "requorum resume" not in refused.hint
+    assert_undisturbed(live)
+    follow(requorum, live, refused)
+    assert history.served(live) == OLD
+
+
+@pytest.mark.parametrize("resumed", [False, True])
+def test_restore_stops_nothing_if_a_member_was_added_while_it_staged(requorum, serving, resumed):
+    live = serving(3)
+    go_on = staged(requorum, live, live.saved, resumed=resumed)
+    wait_until(lambda: _add_member(live), "etcd accepts a new member")
+    refused = go_on()
+    assert "not every voting member was surveyed" in refused.err
+    assert_undisturbed(live)
+    follow(requorum, live, refused, *shlex.split(refused.hint.split("`")[5]))
+    assert history.served(live) == OLD
+
+
+def _add_member(live):
+    with contextlib.suppress(RequestFailed), contextlib.closing(Gateway(live.first.client_url)) as gateway:
+        return gateway.call("/v3/cluster/member/add", {"peerURLs": [f"http://127.0.0.1:{free_ports(1)[0]}"]})
+    return None  # the members must have been connected for five seconds
+
+
+def test_restore_stops_nothing_if_the_members_data_was_replaced_before_a_resume(requorum, serving):
+    live = serving()
+    go_on = staged(requorum, live, "--at", 1 + len(OLD), resumed=True)
+    live.kill()
+    shutil.rmtree(live.data)
+    live.start()
+    others = history.write(live, "other", 30)
+    assert "differs from the members' own history" in go_on().err
+    assert history.served(live) == others
+    assert not [*live.root.rglob("served.db*")]
+
+
+def test_restore_stops_nothing_if_a_member_could_not_start_again(requorum, serving):
+    live = serving()
+    go_on = staged(requorum, live, live.saved, resumed=False)
+    (live.data / "proxy").mkdir()
+    refused = go_on()
+    assert_undisturbed(live)
+    (live.data / "proxy").rmdir()
+    (resume,) = [command for command in suggested.commands(refused.hint) if " resume " in command]
+    requorum(*shlex.split(resume)[1:], *live.yes, code=0)
+    assert history.served(live) == OLD
+
+
+def test_staged_revision_is_restored_if_its_member_stops_meanwhile(requorum, serving):
+    live = serving(3)
+    child = requorum.stopped_at("done", "ship", 1, "restore", "--at", 1 + len(OLD), "-i", live.inventory, *live.yes)
+    source = json.loads((requorum.state / "runs" / requorum.run_name() / "plan.json").read_text())["source"]["member"]
+    process = live.running[[member.name for member in live.members].index(source)]
+    process.terminate()
+    process.wait(30)
+    child.send_signal(signal.SIGCONT)
+    requorum.end(child, code=0)
+    assert history.served(live) == OLD

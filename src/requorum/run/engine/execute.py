@@ -21,7 +21,7 @@ from requorum.messages.hint import Hint, join_hints
 from requorum.procedures import configuration
 from requorum.procedures.model import Phase, PlanMember, Step, host_of, target_of
 from requorum.proof.prove import Proof
-from requorum.run.engine import corrections, registry, runbook, staging
+from requorum.run.engine import corrections, outage_check, registry, runbook, staging
 from requorum.run.engine import hints as engine_hints
 from requorum.run.state import journal as journals
 from requorum.run.state import lock
@@ -64,10 +64,11 @@ def execute(context: Context, progress: Progress, until: str = "") -> Proof | No
             continue
         if context.interrupted():
             raise interrupted_error(journal)
+        if outage_check.is_due(journal, steps[0]):
+            _check_before_outage(context, phase, progress)
         progress.phase(number, len(context.plan.phases), phase.title)
         with _interruptible(context):
-            failures = _check_before_outage(context, steps[0]) or _keep_stopped(context, phase)
-            failures = failures or _run_phase(context, steps, progress)
+            failures = _keep_stopped(context, phase) or _run_phase(context, steps, progress)
         if failures and context.interrupted():
             raise interrupted_error(journal)
         if failures:
@@ -191,13 +192,19 @@ def _run_phase(context: Context, steps: list[Step], progress: Progress) -> list[
     return failures
 
 
-def _check_before_outage(context: Context, step: Step) -> list[tuple[Step, Exception]]:
-    if step.kind in staging.STOPPING and staging.is_before_outage(context.journal):
+def _check_before_outage(context: Context, phase: Phase, progress: Progress) -> None:
+    """Raise RequorumError if ``phase`` must not stop the cluster. The check is no step, so that older plans get it too."""
+    progress.phase(0, 0, outage_check.TITLE)
+    failures: list[tuple[Step, Exception]] = []
+    with _interruptible(context):
         try:
-            _retry_on_disconnect(context, partial(staging.require_ready_for_outage, context))
+            _retry_on_disconnect(context, partial(outage_check.require_ready, context))
         except (RequorumError, OSError) as err:
-            return [(step, err)]
-    return []
+            failures.append((replace(phase.steps[0], member="", host=""), err))
+    if context.interrupted():
+        raise interrupted_error(context.journal)
+    if failures:
+        raise _phase_error(context, replace(phase, title=outage_check.TITLE), failures)
 
 
 def _keep_stopped(context: Context, phase: Phase) -> list[tuple[Step, Exception]]:

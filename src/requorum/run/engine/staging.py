@@ -10,7 +10,6 @@ from requorum.procedures.model import Step, stages_early, suppliers_of
 from requorum.run.state.journal import Journal
 from requorum.run.steps.restore import build_snapshot, distribute, stage
 from requorum.run.support import staged_early
-from requorum.run.support.context import Context
 
 STOPPING = ("stop services", "fence")
 
@@ -75,14 +74,12 @@ def is_stale(journal: Journal, step: Step) -> bool:
     return restored is not None and not restored.sha256
 
 
+def has_stopped(journal: Journal) -> bool:
+    """Return whether the journal shows that a run has begun to stop etcd or a service."""
+    steps = (step for phase in journal.plan.phases for step in phase.steps if step.id in journal.begun)
+    return any(step.kind in STOPPING for step in steps)
+
+
 def is_before_outage(journal: Journal) -> bool:
     """Return whether a run stages its data early, and has not begun to stop anything."""
-    steps = (step for phase in journal.plan.phases for step in phase.steps if step.id in journal.begun)
-    return stages_early(journal.plan) and not journal.absent and not any(step.kind in STOPPING for step in steps)
-
-
-def require_ready_for_outage(context: Context) -> None:
-    """Raise Refused if a run would stop a serving cluster, only to find its snapshot or its staged data changed."""
-    build_snapshot.require_same_snapshot(context)
-    if not context.fresh:  # it may have waited for days
-        distribute.require_intact(context)
+    return stages_early(journal.plan) and not journal.absent and not has_stopped(journal)

@@ -15,7 +15,7 @@ from pathlib import Path
 from requorum.errors import Refused, RequorumError, Unreachable
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.hosts.system import files
-from requorum.messages.hint import Hint
+from requorum.messages.hint import Hint, join_hints
 from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan, dir_pairs, stages_early, suppliers_of
 from requorum.run.support.context import Context, save_snapshot
@@ -37,16 +37,26 @@ def start_over(plan: Plan) -> Hint:
     return Hint("run ", suggest("rollback", plan.run), ", and then ", plan.fresh_start.when(_NEXT))
 
 
-def _start_over_or_fence(plan: Plan) -> Hint:
+def start_again(plan: Plan) -> Hint:
+    """Return the way to end the outage of a restore that has stopped a serving cluster, and has moved no data."""
+    return Hint("run ", suggest("rollback", plan.run), " to start the cluster again on its own data")
+
+
+def _or_fence() -> Hint:
     """A stopped cluster's disks are read in full before the data is chosen, and need no snapshot call."""
     fence = suggest("fence").when("if the new restore fails in the same way")
-    return Hint(start_over(plan), "; if that fails in the same way, stop the cluster first with ", fence)
+    return Hint("; if that fails in the same way, stop the cluster first with ", fence)
 
 
-def after_fence(plan: Plan) -> Hint:
-    """Return what to do if the fenced disks do not confirm the staged data, which may be the revision's last copy."""
-    member = plan.started[0]
-    return _start_over_or_fence(plan) + f". Until a cleanup, the staged db stays in {member.host}:{_staged_db(plan)}"
+def after_fence(plan: Plan, otherwise: str = "") -> Hint:
+    """Return what to do if the fenced disks do not confirm the staged data. ``otherwise`` is a second choice."""
+    again = Hint(start_again(plan), ", and then ", plan.fresh_start.when(_NEXT), _or_fence())
+    return join_hints([again, otherwise, staged_note(plan)], ". ")
+
+
+def staged_note(plan: Plan) -> str:
+    """Say where the staged db is. It may be the revision's last copy."""
+    return f"Until a cleanup, the staged db stays in {plan.started[0].host}:{_staged_db(plan)}"
 
 
 def _staged_db(plan: Plan) -> str:
@@ -80,7 +90,9 @@ def _save_with_revision(context: Context, path: Path) -> None:
         raise
     except RequorumError as err:
         resume = suggest("resume", plan.run).blocked()
-        hint = Hint(err.advice or "fix the problem", "; then run ", resume, ". Otherwise, ", _start_over_or_fence(plan))
+        hint = Hint(
+            err.advice or "fix the problem", "; then run ", resume, ". Otherwise, ", start_over(plan), _or_fence()
+        )
         code = err.code if isinstance(err, Denied) else "plan-outdated"
         raise Refused(err.message, code=code, changed=NOTHING_STOPPED, hint=hint) from err
     facts = context.host(member).call(dbfile.read_facts, str(path))

@@ -42,6 +42,13 @@ def do(context: Context, member: PlanMember) -> PreflightResult:
     if member.role == "start":
         copy_aside.verify_copies(context, member)
     pin_images.renew(context, context.plan.host(member.host))
+    require_startable(context, member)
+    return PreflightResult(free=host.call(files.measure_free_space, Path(member.place.data_dir)))
+
+
+def require_startable(context: Context, member: PlanMember) -> None:
+    """Raise RequorumError if a member's host would not let its etcd start. The member need not be fenced."""
+    host = context.host(member)
     if fault := kinds.driver_for(member.deployment).start_blocker(host, member.deployment):
         raise RequorumError(f"{member.name} would fail to start: {fault}", hint="fix the problem, then resume the run")
     if member.role in ("start", "replace") and (denied := kinds.denied_paths(host, member.deployment, member.config)):
@@ -52,7 +59,6 @@ def do(context: Context, member: PlanMember) -> PreflightResult:
         )
     if member.role == "replace":
         _require_writable_wal_parent(host, member)
-    return PreflightResult(free=host.call(files.measure_free_space, Path(member.place.data_dir)))
 
 
 def _require_writable_wal_parent(host: Connection, member: PlanMember) -> None:

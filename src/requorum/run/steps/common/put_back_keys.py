@@ -69,20 +69,31 @@ def do(context: Context, host: PlanHost) -> KeysPutBack:
         if not file.sha256:
             connection.call(files.make_dir, path)
             connection.call(ownership.set_owner, path, file.owner)
-        elif (current := _digest(connection, path)) == file.sha256:
-            continue
-        elif current and not file.replaces:
-            raise RequorumError(
-                f"{path} was missing when the run was planned, and is now another file than the backup's",
-                hint="to use the backup's, move that file away and resume; to keep it, roll back and start again",
-            )
-        else:
+        elif _is_due(connection, file):
             staged = _staged_path(path, run)
             connection.call(files.write_durably, staged, _content(context, file))
             connection.call(ownership.set_owner, staged, file.owner)
             connection.call(files.keep_original, path, run)
             connection.call(files.replace_durably, staged, path)
     return KeysPutBack(paths=tuple(file.path for file in planned if file.sha256))
+
+
+def require_possible(context: Context, host: PlanHost) -> None:
+    """Raise the RequorumError that :func:`do` would raise for a file in the way, or a backup that it cannot open."""
+    for file in _files_of(context.plan, host.name):
+        if file.sha256 and _is_due(context.connections[host.name], file):
+            _content(context, file)
+
+
+def _is_due(connection: Connection, file: KeyFile) -> bool:
+    """Return whether a file is not in place yet. Raises RequorumError if it would replace one that the plan lacks."""
+    current = _digest(connection, Path(file.path))
+    if current not in ("", file.sha256) and not file.replaces:
+        raise RequorumError(
+            f"{file.path} was missing when the run was planned, and is now another file than the backup's",
+            hint="to use the backup's, move that file away and resume; to keep it, roll back and start again",
+        )
+    return current != file.sha256
 
 
 def undo(context: Context, host: PlanHost) -> None:

@@ -24,7 +24,7 @@ from requorum.inventory.inventory import Host, Inventory
 from requorum.messages.hint import Hint
 from requorum.messages.reasons import reasons_of, with_warnings
 from requorum.messages.suggestion import suggest
-from requorum.procedures import discarded, effective_plan, key_files, leased_keys, names, obstacles, restore
+from requorum.procedures import discarded, effective_plan, gates, key_files, leased_keys, names, obstacles, restore
 from requorum.procedures.effective_plan import Decision, ResurveyResult
 from requorum.procedures.model import Plan, Restore, stages_early, suppliers_of
 from requorum.procedures.obstacles import Obstructed
@@ -71,22 +71,16 @@ def do(context: Context, _: None) -> ResurveyResult:
     changed += "; certificates and keys from the backup are in place" if agreed.key_files else ""
     hint = _way_out(agreed, survey, verdict, context.journal.left_out)
     try:
-        current = replan(agreed, survey, verdict, *_retrace(agreed, survey, verdict, files, resumed=not context.fresh))
-        current = _keep_builder(context, staged_early.with_saved_db(agreed, current))
-        _require_same_salvage(context, current)
+        current = updated_plan(context, agreed, survey, verdict, files)
         if context.check_resurvey:
             context.check_resurvey(survey, current)
     except Obstructed as err:  # some checks, such as that of the ports, can be made only while etcd is stopped
         rollback = Hint("run ", suggest("rollback", agreed.run), " to lift the fences, and start over")
-        fixes = err.fixes + _parked_note(context, verdict)
-        hint = Hint(
-            fixes,
-            "; then run ",
-            suggest("resume", agreed.run).blocked(),
-            ". Otherwise, ",
-            rollback,
-            f"; {err.ways_past}",
-        )
+        resume = Hint(err.fixes, _parked_note(context, verdict), "; then run ", suggest("resume", agreed.run).blocked())
+        hint = Hint(resume, ". Otherwise, ", rollback, f"; {err.ways_past}")
+        if agreed.restore and agreed.restore.serving:
+            again = staged_early.start_again(agreed)
+            hint = Hint(again, f", and start over; {err.ways_past}. To continue this run instead, ", resume)
         raise Refused(err.message, code=err.code, changed=changed, hint=hint) from err
     except RequorumError as err:
         raise Refused(
@@ -104,6 +98,20 @@ def do(context: Context, _: None) -> ResurveyResult:
         least_revision=current.least_revision,
         decision=require_acceptable(agreed, current, verdict, yes=context.yes, changed=changed, hint=hint),
     )
+
+
+def updated_plan(
+    context: Context, agreed: Plan, survey: Survey, verdict: Verdict, files: DataFiles, *, fenced: bool = True
+) -> Plan:
+    """Return the plan that continues ``agreed`` after ``survey``. Raises RequorumError if there is none.
+
+    Without ``fenced``, the members may still be serving.
+    """
+    lineage, route = _retrace(agreed, survey, verdict, files, resumed=not context.fresh, fenced=fenced)
+    current = replan(agreed, survey, verdict, lineage, route, fenced=fenced)
+    current = _keep_builder(context, staged_early.with_saved_db(agreed, current))
+    _require_same_salvage(context, current)
+    return current
 
 
 def require_acceptable(
@@ -154,7 +162,9 @@ def _way_out(agreed: Plan, survey: Survey, verdict: Verdict, left_out: Collectio
         again = agreed.fresh_start.with_options(*flags).when("after the previous command")
         return Hint(rollback, ", then ", again, " to start over without the skipped hosts")
     if stages_early(agreed) and agreed.source and suppliers_of(agreed.source):
-        return Hint(resume, ". Otherwise, ", staged_early.after_fence(agreed))
+        return staged_early.after_fence(agreed, Hint("To continue this run instead, ", resume))
+    if agreed.restore and agreed.restore.serving:
+        return Hint(staged_early.start_again(agreed), ", or ", resume)
     if agreed.restore or any(item.failure for item in survey.salvaged):
         return Hint(resume, ", or ", rollback)
     if agreed.without_python:
@@ -237,9 +247,9 @@ def finder_for(
 
 
 def _retrace(
-    agreed: Plan, survey: Survey, verdict: Verdict, files: DataFiles, *, resumed: bool
+    agreed: Plan, survey: Survey, verdict: Verdict, files: DataFiles, *, resumed: bool, fenced: bool
 ) -> tuple[Lineage | None, Route | None]:
-    """Return the lineage and the route of a restore, now that the disks no longer change."""
+    """Return the lineage and the route of a restore, for the current state of the disks."""
     if (before := agreed.restore) is None:
         return None, None
     if before.at is None:
@@ -247,7 +257,7 @@ def _retrace(
             return before.lineage, None
         return trace_snapshot(survey, verdict, before.snapshot, files, before.counted_to), None
     # The disks of a cluster that was serving are its latest data, even if a backup is ahead of them.
-    judged = discarded.judge_disks(survey) if before.counted_to and before.discarded.known else verdict
+    judged = discarded.judge_disks(survey) if fenced and before.counted_to and before.discarded.known else verdict
     finder = finder_for(survey, judged, before.at.revision, files, agreed.stores, before.counted_to)
     if before.at.index:
         route = rewind.require_archived_route(finder, verdict, before.snapshot, before.at.index)[0]
@@ -283,7 +293,13 @@ def decide_again(agreed: Plan, survey: Survey) -> Verdict:
 
 
 def replan(
-    agreed: Plan, survey: Survey, verdict: Verdict, lineage: Lineage | None = None, route: Route | None = None
+    agreed: Plan,
+    survey: Survey,
+    verdict: Verdict,
+    lineage: Lineage | None = None,
+    route: Route | None = None,
+    *,
+    fenced: bool = True,
 ) -> Plan:
     """Return a new plan for the current state of the disks.
 
@@ -291,7 +307,8 @@ def replan(
     source that the operator chose explicitly is kept even if a better one exists. Raises RequorumError if a safety
     check refuses the plan or no source is left.
 
-    A restore keeps its snapshot and its revision bump. ``lineage`` is the result of :func:`trace_snapshot`.
+    A restore keeps its snapshot and its revision bump. ``lineage`` is the result of :func:`trace_snapshot`. Without
+    ``fenced``, its members may still be serving.
     """
     if verdict.cluster_id != agreed.cluster_id:
         raise Refused(
@@ -300,8 +317,7 @@ def replan(
     source_id = agreed.source.id if agreed.source else ""
     source = next((source for source in verdict.sources if source.id == source_id), None)
     keep_source = source is not None and (agreed.named or not _has_better_option(verdict, source))
-    excluded = [name for member in agreed.members if member.role == "left out" for name in (member.name, member.host)]
-    excluded += names.voters_at(survey, [member for member in agreed.members if member.role == "left out"])
+    excluded = _left_out_names(agreed, survey)
     powered_off, without = (*agreed.powered_off, *excluded), [member.name for member in agreed.only_read]
     if agreed.restore:
         current = restore.make_plan(
@@ -318,8 +334,10 @@ def replan(
             # An earlier release did not record its check of a stored backup in the plan.
             from_other_cluster=agreed.restore.from_other_cluster
             or origin_of(agreed.restore.snapshot) == "stored-backup",
-            served=agreed.restore.counted_to if agreed.restore.discarded.known else 0,
+            served=agreed.restore.counted_to if fenced and agreed.restore.discarded.known else 0,
         )
+        if current.restore and not fenced:
+            current = replace(current, restore=replace(current.restore, serving=()))
         current = restore.update(agreed, current, survey)
     else:
         current = make_plan(
@@ -343,6 +361,18 @@ def replan(
         if not (reason.code in ("member-off", "member-dropped") and reason.subject in excluded)
     ]
     return with_warnings(replace(current, seen_revision=agreed.seen_revision, powered_off=agreed.powered_off), warnings)
+
+
+def require_hosts_fit(agreed: Plan, survey: Survey, verdict: Verdict) -> None:
+    """Make those of :func:`replan`'s checks of a restore that do not depend on its data. Raises Refused."""
+    powered_off = (*agreed.powered_off, *_left_out_names(agreed, survey))
+    gates.check_restore(survey, verdict, None, powered_off, [member.name for member in agreed.only_read])
+
+
+def _left_out_names(agreed: Plan, survey: Survey) -> list[str]:
+    """Return every name of the members that a resumed run has left out."""
+    left_out = [member for member in agreed.members if member.role == "left out"]
+    return [*(name for member in left_out for name in (member.name, member.host)), *names.voters_at(survey, left_out)]
 
 
 def _has_better_option(verdict: Verdict, source: Source) -> bool:
