@@ -58,6 +58,9 @@ def make_operator(yes: bool, confirm: str, output: str = "json", *, explain: boo
         ask=ask_name,
         ask_any=ask_any_name,
         agree=ask_to_begin,
+        offer=ask_yes_or_no,
+        tell=_tell,
+        ask_yes_no=ask_yes_no,
         show=(lambda planned: render_recovery.print_plan(planned, wide=wide, explain=explain))
         if show_plan
         else (lambda _planned: None),
@@ -77,6 +80,31 @@ def ask_to_begin(text: str, name: str) -> bool:
         if answer.lower() in ("n", "no"):
             break
     return False
+
+
+def ask_yes_no(question: str) -> bool:
+    """Return whether the operator says yes. Enter means no."""
+    from requorum.cli.terminal import console
+
+    return click.confirm(console.printable(question), err=True)
+
+
+def ask_yes_or_no(text: str, question: str) -> bool:
+    """Print ``text``, and return whether the operator answers ``question`` with yes. Enter and Ctrl-C mean no."""
+    from requorum.cli.terminal import console
+
+    console.console(err=True).print("", *text.split("\n"), sep="\n")
+    try:
+        with interrupts.prompting():
+            return click.confirm(question, err=True)
+    except click.Abort:
+        return False
+
+
+def _tell(text: str) -> None:
+    from requorum.cli.terminal import console
+
+    console.print_lines(text, err=True)
 
 
 def ask_name(text: str, name: str) -> bool:

@@ -75,6 +75,9 @@ class Operator:
     - ``watch``: returns a context manager that provides the progress observer for a run
     - ``ask_any``: like ``ask``, but accepts any of a cluster's names, current name first; if None, ``ask`` is used
     - ``brief``: whether the final confirmation omits the source and the loss if they are still as ``show`` gave them
+    - ``offer``: given a situation and a question, returns whether to take an optional action (default: never)
+    - ``tell``: displays a note during a run
+    - ``ask_yes_no``: given a question, returns whether the user said yes; if None, such questions are not asked
     """
 
     yes: bool = False
@@ -86,6 +89,9 @@ class Operator:
     watch: Callable[[], AbstractContextManager[ProgressObserver]] = lambda: nullcontext(NullObserver())
     ask_any: Callable[[str, Sequence[str]], bool] | None = None
     brief: bool = False
+    offer: Callable[[str, str], bool] = lambda _text, _question: False
+    tell: Callable[[str], object] = lambda _text: None
+    ask_yes_no: Callable[[str], bool] | None = None
 
     def gate_presence(self) -> None:
         """Raise Refused if ``yes`` is not set and no one is available to answer a prompt."""

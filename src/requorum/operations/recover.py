@@ -22,7 +22,7 @@ from requorum.operations import after_recovery, hosts
 from requorum.operations import plan as plans
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
-from requorum.operations.support import restore_run, run_hosts, unused_snapshots
+from requorum.operations.support import restart_offer, restore_run, run_hosts, unused_snapshots
 from requorum.operations.support.blockers import Blockers
 from requorum.procedures import leased_keys, repaired_survey
 from requorum.procedures.model import Plan
@@ -125,9 +125,9 @@ def start_run(planned: PlanReport, world: ClusterAccess, operator: Operator, *, 
             world.where.tell(line)
     operator.gate_name(planned.plan.cluster)
     confirm_outage(planned.plan, world.connections, world.programs, operator)
-    return _require_report(
-        execute_run(create_run(planned, world.connections), world.programs, operator, fresh=True, take_over=take_over)
-    )
+    journal = create_run(planned, world.connections)
+    with translate_errors(journal), restart_offer.on_failure(journal, world.programs, operator, take_over=take_over):
+        return _require_report(execute_run(journal, world.programs, operator, fresh=True, take_over=take_over))
 
 
 def _require_no_unfinished_run(planned: PlanReport, cluster_access: ClusterAccess) -> None:
@@ -218,8 +218,9 @@ def resume(
         context = run_hosts.make_context(journal, at)
         member_api.require_root(context)
         access.warn_if_missing(journal.plan, context.connections, at.tell)
-        restore_run.reconfirm(context, operator)
-        report = _require_report(execute_run(journal, binaries, operator, take_over=take_over, leaving=leaving))
+        with restart_offer.on_failure(journal, binaries, operator, take_over=take_over):
+            restore_run.reconfirm(context, operator)
+            report = _require_report(execute_run(journal, binaries, operator, take_over=take_over, leaving=leaving))
     return after_recovery.run_and_report(report, at, operator)
 
 
@@ -449,6 +450,7 @@ def execute_run(
             take_over=take_over,
             fresh=fresh,
             newly_left_out=leaving or {},
+            tell=operator.tell,
             on_transfer=watch.moved,
             on_catch_up=watch.caught_up,
             interrupted=lambda: watch.interrupted() or time.monotonic() > deadline,

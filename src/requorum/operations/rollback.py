@@ -30,16 +30,13 @@ from requorum.run.state import journal as journals
 from requorum.run.state import lock
 from requorum.run.state.journal import Journal
 from requorum.run.support import member_api
-from requorum.run.support.context import Context, is_running
-from requorum.runtime.polling import wait_until
+from requorum.run.support.context import Context
 from requorum.runtime.state import state_directory
 from requorum.shell import shellwords
 from requorum.survey.readers import leftovers
 from requorum.verdict.checks.leftovers import displaced_refusal
 
 __all__ = ["dry_run", "finish_fenced", "roll_back", "writes_since"]
-
-_POD_START_SECONDS = 15.0
 
 
 def roll_back(
@@ -114,7 +111,7 @@ def finish_fenced(run: str, at: HostSelection, operator: Operator) -> bool:
 
 def _execute(context: Context, operator: Operator, first_revision: int) -> Rollback:
     with operator.watch() as watch:
-        context = replace(context, interrupted=watch.interrupted)
+        context = replace(context, interrupted=watch.interrupted, tell=operator.tell)
         undone, skipped = rollback_run.roll_back(context, watch)
     return _report(context, first_revision, undone, skipped)
 
@@ -325,7 +322,7 @@ def _report(context: Context, first_revision: int, undone: int, skipped: dict[st
         count = Count(writes=journal.discarded, exact=False)
     if count.writes or journal.discarded:
         _record_write_count(journal, count)
-    running = parallel_map(partial(_is_running, context), members)
+    running = parallel_map(partial(rollback_run.runs_again, context), members)
     still_fenced = [member for member in members if skipped and _stays_fenced(context, member)]
     return Rollback(
         run=context.plan.run,
@@ -391,17 +388,6 @@ def _is_unreachable(journal: Journal, member: PlanMember) -> bool:
         return host is None or not host.call(net.read_clock)
     except (RequorumError, OSError):
         return True
-
-
-def _is_running(context: Context, member: PlanMember) -> bool | None:
-    try:
-        deployment = member.deployment
-        was_started = deployment.in_helper and deployment.wanted
-        if was_started and not kinds.driver_for(deployment).fenced_by(context.host(member), deployment):
-            return bool(wait_until(lambda: is_running(context, member), _POD_START_SECONDS, 0.5))
-        return is_running(context, member)
-    except data_extent.READ_ERRORS:
-        return None
 
 
 def _incomplete_hosts(skipped: dict[str, str]) -> tuple[IncompleteHost, ...]:

@@ -16,15 +16,18 @@ from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
 from requorum.procedures.model import Plan, PlanMember, Step, StepKind, host_of, target_of
 from requorum.run.engine import execute, hints, registry, strays
+from requorum.run.history import data_extent
 from requorum.run.state import journal as journals
 from requorum.run.state import lock
 from requorum.run.state.journal import Journal
 from requorum.run.support import live_guard, member_api, mirrors
-from requorum.run.support.context import Context
+from requorum.run.support.context import Context, is_running
 from requorum.run.support.step_type import StepType, nothing_to_undo
+from requorum.runtime.polling import wait_until
 from requorum.survey.member import shutdown_record
 
 CLUSTER = "the cluster"
+_POD_START_SECONDS = 15.0
 
 
 def require_reversible(context: Context) -> None:
@@ -88,6 +91,18 @@ def roll_back(context: Context, progress: execute.Progress) -> tuple[int, dict[s
             hint=hints.hint(journal),
         )
     return undone, skipped
+
+
+def runs_again(context: Context, member: PlanMember) -> bool | None:
+    """Return whether a member that was rolled back is running, or None if its host cannot tell."""
+    try:
+        deployment = member.deployment
+        was_started = deployment.in_helper and deployment.wanted
+        if was_started and not kinds.driver_for(deployment).fenced_by(context.host(member), deployment):
+            return bool(wait_until(lambda: is_running(context, member), _POD_START_SECONDS, 0.5))
+        return is_running(context, member)
+    except data_extent.READ_ERRORS:
+        return None
 
 
 def skipped_hosts(journal: Journal) -> dict[str, str]:

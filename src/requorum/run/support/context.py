@@ -51,6 +51,7 @@ class Context:
     - ``copies``: local copies of files from hosts without Python (:mod:`requorum.run.support.mirrors`).
     - ``blocked_since``: when each etcd thread was first seen blocked on disk I/O.
     - ``check_resurvey``: raises RequorumError to reject the survey and the updated plan that follow fencing.
+    - ``tell``: shows a note to the operator.
     """
 
     journal: Journal
@@ -74,6 +75,7 @@ class Context:
     blocked_since: dict[str, float] = field(default_factory=dict)
     check_resurvey: Callable[[Survey, Plan], None] | None = None
     interrupted: Callable[[], bool] = lambda: False
+    tell: Callable[[str], object] = lambda _text: None
     on_catch_up: Callable[[str, int, int], None] = lambda _member, _applied, _total: None
     on_transfer: Callable[[str, int, int], None] = lambda _host, _done, _total: None
 
