@@ -183,7 +183,8 @@ def selection_args(where: HostSelection, powered_off: Sequence[str] = ()) -> lis
         *(("--powered-off", name) for name in powered_off),
     )
     args += auth_options.credential_args(where.etcd_auth)
-    args += _nonempty_args(*(("--identity", str(path)) for path in where.identities))
+    args += _nonempty_args(*(("--identity", str(path)) for path in where.identities if path != where.kit))
+    args += _nonempty_args(("--kit", str(where.kit or "")))
     return [*args, "-K"] if where.password is prompt_sudo_password else args
 
 
@@ -226,7 +227,9 @@ def _selection(func: F, *, with_credentials: bool) -> F:
         from requorum.datafiles.files import require_file_names
 
         require_file_names(identities)
-        where = replace(where, cluster=cluster, identities=identities)
+        if kit := kwargs.pop("kit"):
+            open_kit(kit)
+        where = replace(where, cluster=cluster, identities=identities, kit=kit)
         if with_credentials:
             where = replace(where, etcd_auth=auth_options.pop_credentials(kwargs))
         evidence: dict[str, Any] = {
@@ -236,7 +239,7 @@ def _selection(func: F, *, with_credentials: bool) -> F:
         current_call.remember([*selection_args(where), *source_args(**evidence)])
         return func(*args, where=where, **kwargs)
 
-    command: Any = identities(wrapped)
+    command: Any = _kit(identities(wrapped))
     if with_credentials:
         command = credentials(command)
     cluster_option = click.option(
@@ -526,6 +529,27 @@ def _unlock_identities(context: click.Context, _: click.Parameter, paths: tuple[
             if not ask_for_passphrase(path, lambda text: str(click.prompt(text, hide_input=True, err=True))):
                 raise click.BadParameter(f"the passphrase does not open {path}")
     return paths
+
+
+def _kit(func: F) -> F:
+    option = click.option(
+        "--kit",
+        type=click.Path(path_type=Path, readable=False),
+        metavar="FILE",
+        help="The recovery kit from `requorum backup setup`. It supplies the stores and the keys and, unless you name "
+        "others, the hosts. Its passphrase is asked for, or read from the file that REQUORUM_KIT_PASSPHRASE_FILE names.",
+    )
+    return shared(OptionGroup.BACKUPS, option)(func)
+
+
+def open_kit(path: Path) -> None:
+    """Read a kit and ask for its passphrase now, because it is next used in a thread. Raises UsageError."""
+    from requorum.inventory import kit_file
+
+    def ask(text: str) -> str:
+        return str(click.prompt(text, hide_input=True, err=True))
+
+    kit_file.load(path, ask if sys.stdin and sys.stdin.isatty() else None)
 
 
 def verify(func: F) -> F:

@@ -11,7 +11,7 @@ from requorum.deployments.staticpod.values import StaticPodSpec
 from requorum.deployments.systemd.values import UnitSpec
 from requorum.errors import UsageError
 from requorum.hosts.ssh.address import Address
-from requorum.inventory import ansible_backups, ansible_hooks, backup_section, hooks, owners, yaml_tree
+from requorum.inventory import ansible_backups, ansible_hooks, backup_section, hooks, kit_file, owners, yaml_tree
 from requorum.inventory import inventory as native
 from requorum.inventory.ansible import files, settings
 from requorum.inventory.ansible import inventory as ansible
@@ -58,6 +58,11 @@ def open_inventory(
         origin_path = str(path.absolute() if path else inventory.path)
         origin = hooks.Origin(path=origin_path, user=user, key=key and os.path.abspath(os.path.expanduser(key)))
         inventory = replace(inventory, after_recovery=replace(inventory.after_recovery, origin=origin))
+    return choose_cluster(inventory, cluster, mention_others=mention_others)
+
+
+def choose_cluster(inventory: Inventory, cluster: str, *, mention_others: bool) -> Inventory:
+    """Return the cluster with this name, or else the main one, with a note about the others if ``mention_others``."""
     if cluster:
         return inventory if cluster == inventory.cluster else native.select_cluster(inventory, cluster)
     cluster_notes = tuple(
@@ -243,6 +248,8 @@ def parse_if_native(path: Path) -> Node | None:
     text = raw.decode(input_files.encoding_of(raw), "replace").removeprefix("\ufeff")
     if not text.strip():
         raise UsageError(f"{path}: the file is empty", hint="specify another inventory with `-i FILE`")
+    if kit_file.looks_like_kit(raw):  # a parser's error could quote its keys
+        raise UsageError(f"{path} is a recovery kit, not an inventory", hint=f"pass it with `--kit {quote(str(path))}`")
     likely = _NATIVE_LINE.search(text)
     if not likely and not ("schema" in text and "requorum" in text):
         return None

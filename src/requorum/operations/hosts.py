@@ -22,13 +22,14 @@ from requorum.hosts.ssh import client, known_hosts
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import capabilities, net
 from requorum.hosts.system.commands import PATH
-from requorum.inventory import find
+from requorum.inventory import find, kit_inventory
 from requorum.inventory.inventory import BACKUPS_ONLY, Inventory
 from requorum.inventory.workloads import WorkloadSelection
 from requorum.messages.long_lists import abridged
 from requorum.operations import recovery_stores
 from requorum.operations.credentials import EtcdAuth, resolve
 from requorum.runtime.polling import attempts
+from requorum.shell.shellwords import quote
 
 if TYPE_CHECKING:  # deferred, so that connecting to the hosts can start sooner
     from requorum.procedures.model import Plan
@@ -76,6 +77,7 @@ class HostSelection:
     - ``for_backups``: whether to accept an inventory that is marked ``backups_only``
     - ``mention_others``: whether to suggest ``--cluster`` for the inventory's other clusters
     - ``workload``: a StatefulSet or containers to use instead of an inventory; ``hosts`` are then the engine's
+    - ``kit``: a recovery kit. It supplies the backup settings, a key in ``identities``, and the hosts if none are named.
     """
 
     inventory_path: Path | None = None
@@ -96,19 +98,31 @@ class HostSelection:
     for_backups: bool = False
     mention_others: bool = True
     workload: WorkloadSelection = field(default_factory=WorkloadSelection)
+    kit: Path | None = None
+
+    def __post_init__(self) -> None:
+        if self.kit and self.kit not in self.identities:
+            object.__setattr__(self, "identities", (*self.identities, self.kit))
 
     @property
     def given(self) -> bool:
-        """Whether an inventory, a list of hosts or a workload was specified."""
+        """Whether an inventory, a list of hosts, a workload or a kit was specified."""
         return bool(self.inventory_path) or self.names_members
 
     @property
     def names_members(self) -> bool:
-        """Whether hosts or a workload were named, so that no inventory file is needed."""
-        return bool(self.hosts or self.workload.given)
+        """Whether hosts, a workload or a kit were named, so that no inventory file is needed."""
+        return bool(self.hosts or self.workload.given or self.kit)
+
+    @property
+    def only_kit(self) -> bool:
+        """Whether a kit was named, but no hosts for it."""
+        return bool(self.kit) and not (self.hosts or self.workload.given or (self.inventory_path and self.typed))
 
     def inventory(self) -> Inventory:
         """Load the selected inventory. If both ``hosts`` and an explicit inventory are given, keep only those hosts."""
+        if self.kit:
+            return self._with_kit(self.kit)
         inventory = self._discover() if self.workload.given else self._load()
         if inventory.backups_only and not self.for_backups:
             raise UsageError(
@@ -122,6 +136,25 @@ class HostSelection:
         with contextlib.suppress(RuntimeError):  # an account without a home directory has no default store
             return file_names.for_reading(inventory, recovery_stores.default_store().url)
         return inventory
+
+    def _with_kit(self, kit: Path) -> Inventory:
+        plain = replace(self, kit=None, cluster="", mention_others=False)
+        own = kit_inventory.open_kit(kit, self.user, self.key)
+        if self.only_kit and not (self.inventory_path or any(map(os.path.isfile, find.DEFAULT_FILES))):
+            hosts = tuple(replace(host, address=self.overridden(host.address)) for host in own.hosts)
+            return find.choose_cluster(replace(own, hosts=hosts), self.cluster, mention_others=self.mention_others)
+        inventory = plain.inventory()
+        if self.only_kit and not (kit_inventory.is_kit_of(kit, inventory) or inventory.hosts == own.hosts):
+            raise UsageError(
+                f"it is unclear which hosts to use: the kit is for {own.backup_name}, but the default inventory "
+                f"{inventory.path} does not have that cluster's backup settings",
+                hint=f"for the inventory's hosts, add `-i {quote(str(inventory.path))}`; for the kit's hosts, run the "
+                "command in another directory, without REQUORUM_INVENTORY and ANSIBLE_INVENTORY",
+            )
+        if any(host.assumed for host in inventory.hosts):  # `--hosts` names no cluster
+            inventory = replace(inventory, cluster=own.cluster, others=own.others)
+        inventory = kit_inventory.with_kit(inventory, kit)
+        return find.choose_cluster(inventory, self.cluster, mention_others=self.mention_others)
 
     def _load(self) -> Inventory:
         path = self.inventory_path if self.typed or not self.hosts else None
@@ -202,6 +235,8 @@ def connect_to_plan_hosts(plan: "Plan", at: HostSelection, without: Sequence[str
     addresses = {host.name: host.address for host in plan.hosts}
     addresses.update({member.host: plan.host(member.host).address for member in plan.members})
     addresses = {name: at.overridden(address) for name, address in addresses.items()}
+    if at.only_kit:
+        _require_kit_has_hosts(plan, at)
     if at.given:
         current = {host.name: host.address for host in at.inventory().hosts}
         addresses.update({name: address for name, address in current.items() if name in addresses})
@@ -214,6 +249,20 @@ def connect_to_plan_hosts(plan: "Plan", at: HostSelection, without: Sequence[str
             named = {reason.subject for reason in plan.warning_reasons if reason.code == "backup-unsigned"}
             files_of(connections).allowed_unsigned = named
         yield connections
+
+
+def _require_kit_has_hosts(plan: "Plan", at: HostSelection) -> None:
+    """Raise UsageError if a run is on other hosts than the kit's. A drill's hosts may have the original's names."""
+    listed = {host.name: host for host in at.inventory().hosts}
+    for member in plan.members:
+        host = listed.get(member.host)
+        same_address = host is not None and host.address.host == plan.host(member.host).address.host
+        if not (host and same_address and (host.etcd.supervised or host.etcd == member.deployment.named)):
+            raise UsageError(
+                f"run {plan.run} is on other hosts than those in the kit",
+                changed="nothing was changed",
+                hint="add the `-i FILE` or `--hosts A,B,C` with which the run was started",
+            )
 
 
 def unavailable_hosts(connections: Connections, without: Sequence[str] = ()) -> dict[str, str]:

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from requorum.backups.stores.base import StoredObject
 from requorum.errors import UsageError
+from requorum.inventory import kit_file
 from requorum.inventory.signers import KEY_PREFIX, KEY_TYPE
 from requorum.user_input import input_files
 
@@ -28,15 +29,18 @@ _NAME = re.compile(r"(.+)\.([A-Za-z0-9_-]{128})\.sig")
 
 
 class SigningKey:
-    """A private key from a file. ``public`` is its public key, as a signer is listed. Raises UsageError."""
+    """A private key from a file or a recovery kit. ``public`` is its public key, as listed. Raises UsageError."""
 
     def __init__(self, path: Path) -> None:
         from cryptography.exceptions import UnsupportedAlgorithm  # these are slow to import
         from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
         from cryptography.hazmat.primitives.serialization import load_ssh_private_key
 
-        with input_files.parsing(path):
-            self.text = input_files.decode(input_files.read(path, _MAX_KEY_BYTES))
+        if kit_file.is_kit(path):
+            self.text = kit_file.load(path).signing_key
+        else:
+            with input_files.parsing(path):
+                self.text = input_files.decode(input_files.read(path, _MAX_KEY_BYTES))
         try:
             key = load_ssh_private_key(self.text.encode(), None)
         except (ValueError, TypeError, UnsupportedAlgorithm):

@@ -105,10 +105,8 @@ class CallOptions:
             unwanted |= _FLEET if "-f" in self.args or call.name in ("shutdown", "startup") else _FLEET - _KUBECTL
         if call.flags & _SELECTORS:
             unwanted |= _HOSTS
-        elif (
-            call.takes_run or "--plan" in call.flags
-        ) and not self.foreign_runs:  # the run's plan has the hosts, but no password
-            unwanted |= _HOSTS - {"-K"}
+        elif (call.takes_run or "--plan" in call.flags) and not self._runs_need_hosts:
+            unwanted |= _HOSTS - {"-K"}  # the run's plan has the hosts, but no password
         if call.flags & {*auth_options.NAMES}:
             unwanted |= {*auth_options.NAMES}
         if call.name not in ("survey", "plan", "recover") or "--plan" in call.flags or self._other_cluster(call):
@@ -121,7 +119,13 @@ class CallOptions:
             unwanted |= {*_EVIDENCE, *auth_options.NAMES}
             if not any(map(_REMOTE_INPUT.match, call.operands)):
                 unwanted |= {*_HOSTS, "--store"} - {"--etcd-dir"}
+                unwanted |= {"--kit"} if call.name == "survey" else set()
         return unwanted
+
+    @property
+    def _runs_need_hosts(self) -> bool:
+        """Whether a run's command repeats the hosts. Without them, a kit would select its own."""
+        return self.foreign_runs or "--kit" in self.args
 
     def _other_cluster(self, call: _Call) -> bool:
         return any(option[0] == "--cluster" and option[1] not in self.args for option in call.options)

@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from requorum.datafiles.failures import CannotUnpack
+from requorum.errors import UsageError
+from requorum.inventory import kit_file
 from requorum.user_input import input_files
 
 MAX_BYTES = 1 << 20
@@ -45,6 +47,8 @@ def load(path: Path) -> Keys:
     raw = _read(path)
     if raw in _UNLOCKED:
         return _UNLOCKED[raw]
+    if kit_file.looks_like_kit(raw):
+        return _keys_in_kit(path, None)
     with contextlib.suppress(_Locked):
         return _parse(path, raw, None)
     if not (source := os.environ.get(PASSPHRASE_VARIABLE)):
@@ -61,7 +65,9 @@ def ask_for_passphrase(path: Path, ask: Callable[[str], str]) -> bool:
     """Unlock a file if it needs that, in up to three tries. Return False if all fail. :func:`load` reports other faults."""
     try:
         raw = _read(path)
-        if not os.environ.get(PASSPHRASE_VARIABLE) and raw not in _UNLOCKED:
+        if kit_file.looks_like_kit(raw):
+            _keys_in_kit(path, ask)
+        elif not os.environ.get(PASSPHRASE_VARIABLE) and raw not in _UNLOCKED:
             _parse(path, raw, None)
     except _Locked:
         with contextlib.suppress(CannotUnpack):
@@ -83,6 +89,16 @@ def read_ahead(paths: Sequence[Path]) -> dict[Path, bytes]:
         with contextlib.suppress(CannotUnpack):
             contents[path] = _read(path)
     return contents
+
+
+def _keys_in_kit(path: Path, ask: Callable[[str], str] | None) -> Keys:
+    import pyrage
+
+    try:
+        kit = kit_file.load(path, ask)
+    except UsageError as err:
+        raise CannotUnpack("wrong-identity", err.message, err.hint) from None
+    return Keys([*map(pyrage.x25519.Identity.from_str, kit.identities)])
 
 
 def _unlock(path: Path, raw: bytes, passphrase: str) -> bool:

@@ -23,6 +23,7 @@ from requorum.operations.backup.schedule.plan import Installation, ScheduleOptio
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.reports.backup_change import BackupProbe
 from requorum.reports.backup_schedule import BackupSchedule, Change, ScheduleFile, Timer
+from requorum.shell import shellwords
 
 __all__ = ["install", "remove", "show"]
 
@@ -38,6 +39,12 @@ _REPORT = re.compile(r"^\{$.*?^\}$", re.MULTILINE | re.DOTALL)
 
 def install(at: HostSelection, options: ScheduleOptions) -> BackupSchedule:
     """Install or update the timers, and run each service once. Every machine is tested before any timer is changed."""
+    if at.kit:
+        raise UsageError(
+            "a timer cannot use a recovery kit, which belongs offline",
+            hint=f"run `{shellwords.requorum('backup', 'setup', '--kit', str(at.kit))}` to copy its settings and "
+            "signing key to this machine, and to install the schedule",
+        )
     with first_key.with_signer(at, dry_run=options.dry_run) if options.sign else contextlib.nullcontext():
         report = _install_all(at, options)
     if options.sign or replace(at, cluster="").inventory().backups.signing:
