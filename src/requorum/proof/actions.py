@@ -36,6 +36,7 @@ Topic = Literal[
     "renewal",
     "source",
     "start",
+    "timeline",
     "unread data",
     "waited",
 ]
@@ -52,7 +53,7 @@ class Answers:
     - ``backup``: the one of the chosen snapshots that the operator has typed. The others were found on the hosts.
     - ``settled``: each topic that needs no further question, with its subject.
     - ``explained``: the members' past exits that a fix by hand has dealt with, each as (member, time).
-    - ``ask_password``, ``identities``, ``etcd_dir``, ``ignored_checks``: further options for every command.
+    - ``ask_password``, ``identities``, ``kit``, ``etcd_dir``, ``ignored_checks``: further options for every command.
     - ``last``: the arguments of the command that has just run or was refused, and ``failure`` its error.
     """
 
@@ -63,6 +64,7 @@ class Answers:
     explained: frozenset[tuple[str, float]] = frozenset()
     ask_password: bool = False
     identities: tuple[str, ...] = ()
+    kit: str = ""
     etcd_dir: str = ""
     ignored_checks: tuple[str, ...] = ()
     last: tuple[str, ...] = ()
@@ -252,6 +254,11 @@ class Done:
 
 
 Action = Run | Ask | Fix | Wait | Done
+
+
+def after_kit(answers: Answers, path: str) -> Answers:
+    """Return the answers after the operator has given a recovery kit, which has both the backups and their key."""
+    return replace(answers, kit=path).settle("backup")
 
 
 def after_text(ask: Ask, answers: Answers, text: str) -> Answers | None:

@@ -36,8 +36,11 @@ class Look:
 
 def with_answers(where: HostSelection, answers: Answers) -> HostSelection:
     """Return the host selection with the options that the operator has given since the start."""
+    if answers.kit and not (where.names_members or (where.inventory_path and where.typed)):
+        where = replace(where, inventory_path=where.inventory().path, typed=True)  # the kit must not change the hosts
     return replace(
         where,
+        kit=Path(answers.kit) if answers.kit else where.kit,
         etcd_auth=replace(where.etcd_auth, ask=True) if answers.ask_password else where.etcd_auth,
         identities=(*where.identities, *(Path(os.path.expanduser(name)) for name in answers.identities)),
         etcd_dir=Path(os.path.expanduser(answers.etcd_dir)) if answers.etcd_dir else where.etcd_dir,
@@ -49,7 +52,7 @@ def changes_the_survey(before: Answers, after: Answers) -> bool:
     """Return whether new answers call for another survey. The choice of a source, for example, does not."""
 
     def inputs(answers: Answers) -> tuple[object, ...]:
-        options = answers.ask_password, answers.identities, answers.etcd_dir, answers.ignored_checks
+        options = answers.ask_password, answers.identities, answers.kit, answers.etcd_dir, answers.ignored_checks
         return replace(answers.choices, source=""), options
 
     return inputs(before) != inputs(after)

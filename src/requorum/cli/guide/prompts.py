@@ -7,12 +7,12 @@ from pathlib import Path
 
 import click
 
-from requorum.cli import confirm
+from requorum.cli import confirm, options
 from requorum.cli.terminal import console
 from requorum.errors import UsageError
-from requorum.inventory import find
+from requorum.inventory import find, kit_file
 from requorum.operations.hosts import HostSelection
-from requorum.proof.actions import ENTER, YES, Answers, Ask, Fix, Wait, after_text
+from requorum.proof.actions import ENTER, YES, Answers, Ask, Fix, Wait, after_kit, after_text
 
 _STOP = "stop"
 
@@ -37,19 +37,23 @@ def ask_for_hosts(where: HostSelection) -> HostSelection:
     if where.given or any(Path(name).is_file() for name in find.DEFAULT_FILES):
         return where
     say(
-        "Where does etcd run? Enter the path to an inventory (Kubespray or requorum), or a list of hosts such as "
-        "cp1,cp2,cp3."
+        "Where does etcd run? Enter the path to an inventory (Kubespray or requorum) or a recovery kit, or a list of "
+        "hosts such as cp1,cp2,cp3."
     )
     for _ in range(confirm.MAX_ATTEMPTS):
         answer = _ask("Inventory or hosts")
         if not answer:
             break
         path = Path(os.path.expanduser(answer))
-        if "/" in answer or path.exists() or path.suffix in (".yaml", ".yml", ".ini"):
+        if _is_kit(path):
+            selection = replace(where, kit=path)
+        elif "/" in answer or path.exists() or path.suffix in (".yaml", ".yml", ".ini"):
             selection = replace(where, inventory_path=path, typed=True)
         else:
             selection = replace(where, hosts=",".join(answer.replace(",", " ").split()))
         try:
+            if selection.kit:
+                options.open_kit(selection.kit)
             selection.inventory()
         except UsageError as err:
             say(err.message)
@@ -71,10 +75,21 @@ def reply_to(ask: Ask, answers: Answers) -> Answers | None:
             return ask.replies.get(reply.lower())
         if reply.lower() == _STOP:
             return None
+        if ask.topic in ("backup", "key") and _is_kit(path := Path(os.path.expanduser(reply))):
+            try:
+                options.open_kit(path)
+            except UsageError as err:
+                say(err.message)
+                continue
+            return after_kit(answers, str(path))
         if after := after_text(ask, answers, os.path.expanduser(reply)):
             return after
         say(f"Type one of: {', '.join(filter(None, ask.replies))}.")
     return None
+
+
+def _is_kit(path: Path) -> bool:
+    return os.path.isfile(path) and kit_file.is_kit(path)
 
 
 def wait_for(action: Fix | Wait) -> Answers | None:
