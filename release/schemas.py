@@ -24,6 +24,7 @@ from requorum.reports.backup_create import BackupCreate
 from requorum.reports.backup_list import BackupList, BackupShow
 from requorum.reports.backup_prune import BackupPrune
 from requorum.reports.backup_schedule import BackupSchedule
+from requorum.reports.backup_setup import BackupSetup
 from requorum.reports.backup_verify import BackupVerify
 from requorum.reports.fleet import FleetReport
 from requorum.reports.hooks import Hooks
@@ -55,6 +56,7 @@ def current_shapes() -> Shapes:
         BackupList,
         BackupPrune,
         BackupSchedule,
+        BackupSetup,
         BackupShow,
         Check,
         BackupVerify,

@@ -33,6 +33,10 @@ _EXAMPLES = {
     "shutdown": {"--dry-run": "Preview the steps", "--poweroff": "Stop the cluster, and power off its hosts"},
     "startup": {"--wait 10m": "Start the cluster once its hosts have booted"},
     "maintain": {"--dry-run": "See what fills the dbs, and change nothing"},
+    "backup setup": {
+        "--hosts cp1,cp2,cp3 --store s3://backups/etcd": "Set backups up, and write requorum.yaml",
+        "--kit prod.kit": "Continue the backups from a new machine",
+    },
     "backup create": {
         "-i hosts.yaml": "Back up to the inventory's stores, or else to this machine",
         "--store s3://backups/etcd --recipient backup.pub": "Encrypt the backup, and upload it to S3",

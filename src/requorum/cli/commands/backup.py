@@ -2,18 +2,19 @@
 
 import click
 
-from requorum.cli.backup import archive, changes, create, get, listing, probe, prune, schedule, verify
+from requorum.cli.backup import archive, changes, create, get, listing, probe, prune, schedule, setup, verify
 
 
 @click.group()
 def backup() -> None:
     """Take backups, prove that they restore, and delete old ones.
 
-    Start with `requorum backup create`, which needs no configuration. To go back to a backup, run `requorum restore
-    latest`.
+    Start with `requorum backup setup`, which does the whole job. For one backup without any configuration, run
+    `requorum backup create`. To go back to a backup, run `requorum restore latest`.
     """
 
 
+backup.add_command(setup.setup)
 backup.add_command(create.create)
 backup.add_command(archive.archive)
 backup.add_command(listing.list_backups)

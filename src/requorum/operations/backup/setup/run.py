@@ -1,0 +1,167 @@
+"""The workflow of ``requorum backup setup``.
+
+Invariants:
+- The cluster and the stores are tested before any key or setting is written.
+- The kit is on disk before the inventory names its key, so no backup is encrypted to a key that was not saved.
+- Each step starts from what it finds, so the command can be repeated after an interruption at any point.
+"""
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from requorum.backups import catalog
+from requorum.backups.create_options import CreateOptions
+from requorum.backups.stores import signatures, signed
+from requorum.backups.stores.base import Store, StoreError
+from requorum.backups.stores.opening import open_stores
+from requorum.errors import Refused, RequorumError
+from requorum.inventory.backups import BackupSettings
+from requorum.inventory.inventory import Inventory
+from requorum.messages.reasons import Reason, with_warnings
+from requorum.operations import hosts
+from requorum.operations.backup import create, members, probe, targets, verify
+from requorum.operations.backup.archive import run as archiving
+from requorum.operations.backup.schedule import manage
+from requorum.operations.backup.setup import keys, settings
+from requorum.operations.backup.setup.options import SetupOptions
+from requorum.operations.hosts import HostSelection
+from requorum.reports.backup_archive import BackupArchive
+from requorum.reports.backup_create import BackupCreate
+from requorum.reports.backup_setup import BackupSetup
+from requorum.reports.backup_verify import BackupVerify
+from requorum.shell import shellwords
+from requorum.survey.member.endpoint import Denied
+
+__all__ = ["setup"]
+
+
+def setup(at: HostSelection, options: SetupOptions) -> BackupSetup:
+    """Set up encrypted, signed and scheduled backups of every cluster in an inventory file. Raises RequorumError.
+
+    ``at.kit`` supplies the keys and settings of an earlier set-up, as on a new machine.
+    """
+    plain = replace(at, kit=None, cluster="", mention_others=False)
+    inventory = plain.inventory()
+    wanted = settings.wanted(inventory, at.kit, options)
+    choice = keys.choose_kit(at, inventory, wanted, options)
+    _test_first(plain, inventory, wanted, has_kit=bool(choice.existing))
+
+    with _after("only keys and the recovery kit may have been written"):
+        wanted = keys.with_keys(wanted, choice)
+        if choice.is_new:
+            keys.write_kit(choice, inventory, wanted, options.passphrase)
+            at.tell(f"wrote the recovery kit {choice.path}")
+        added = settings.write(plain, inventory, wanted)
+    inventory = plain.inventory()
+    report = BackupSetup(
+        cluster=inventory.backup_name,
+        settings_file=str(settings.file_of(inventory)[0]),
+        added=added,
+        kit=str(choice.path or ""),
+        kit_is_new=choice.is_new,
+    )
+
+    every_cluster = replace(plain, cluster=hosts.ALL, identities=(choice.path,) if choice.path else at.identities)
+    with _after("the keys and settings are in place, but no schedule was installed"):
+        report = replace(report, backups=_back_up(every_cluster))
+        if inventory.backups.archive:
+            report = replace(report, archives=_ship(every_cluster))
+        report = replace(report, restores=_restore(every_cluster, report.backups))
+    if options.schedule:
+        at.tell("installing the schedule")
+        with _after("a tested backup is stored, but the schedule is not in place"):
+            report = replace(report, schedule=manage.install(replace(plain, identities=()), options.schedule))
+    return with_warnings(report, dict.fromkeys(_warnings(report, inventory, choice.path)))
+
+
+@contextlib.contextmanager
+def _after(state: str) -> Iterator[None]:
+    """Say in an error how far the set-up came."""
+    try:
+        yield
+    except RequorumError as err:
+        err.changed = "; ".join(filter(None, (state, err.changed)))
+        err.hint = err.advice or "fix the cause, and repeat the command"
+        raise
+
+
+def _test_first(at: HostSelection, inventory: Inventory, wanted: BackupSettings, *, has_kit: bool) -> None:
+    """Raise RequorumError unless the cluster serves, and every store can take its backups."""
+    with hosts.open_cluster(at) as access:
+        try:
+            members.find(access, "")
+        except Denied as err:
+            raise Refused(err.message, code=err.code, hint=err.advice) from err
+        with open_stores(wanted.stores, access.connections) as opened:
+            stores = tuple(map(signed.unchecked, opened))
+            for result in probe.probe(targets.Target(cluster=wanted.name, stores=stores)).stores:
+                if result.problem:
+                    raise StoreError(result.problem, hint=result.hint, changed="no key or setting was written")
+            if not (has_kit or inventory.backups.signing):
+                _require_no_other_keys(stores, wanted.name)
+
+
+def _require_no_other_keys(stores: Sequence[Store], name: str) -> None:
+    """New keys would neither open nor trust the backups of an earlier set-up."""
+    for store in stores:
+        if any(signatures.subject_of(stored.key).endswith(catalog.MANIFEST) for stored in store.objects(name)):
+            raise Refused(
+                f"{store.url} already has signed backups named {name}",
+                code="store-other-cluster",
+                changed="no key or setting was written",
+                hint="if they are this cluster's, add `--kit FILE` to continue with their keys; otherwise choose "
+                "another name with `--name NAME`",
+            )
+
+
+def _back_up(at: HostSelection) -> tuple[BackupCreate, ...]:
+    at.tell("taking a backup")
+    reports = tuple(create.create_each(at, CreateOptions()))
+    for report in reports:
+        if error := report.error:
+            kind = Refused if error.exit_code == Refused.exit_code else RequorumError
+            raise kind(f"cannot back up {report.cluster}: {error.message}", code=error.code, hint=error.hint)
+    return reports
+
+
+def _ship(at: HostSelection) -> tuple[BackupArchive, ...]:
+    at.tell("starting the WAL archive")
+    reports = tuple(archiving.archive(at))
+    for report in reports:
+        for error in (store.error for store in report.stores if store.error):
+            text = f"cannot archive the WAL of {report.cluster}: {error.message}"
+            raise RequorumError(text, code=error.code, hint=error.hint)
+    return reports
+
+
+def _restore(at: HostSelection, backups: Sequence[BackupCreate]) -> tuple[BackupVerify, ...]:
+    """Restore each new backup from every store, with the private key. Without a key, there is nothing to prove."""
+    if not at.identities:
+        return ()
+    with targets.open_targets(at) as opened:
+        reports = [verify.verify(target, at, backup.id) for target, backup in zip(opened, backups, strict=True)]
+    for report in reports:
+        if not report.passed:
+            raise verify.failure_of(report)
+    return tuple(reports)
+
+
+def _warnings(report: BackupSetup, inventory: Inventory, kit: Path | None) -> Iterator[Reason]:
+    yield from (reason for backup in report.backups for reason in backup.warning_reasons)
+    yield from (reason for archive in report.archives for reason in archive.warning_reasons)
+    yield from (reason for restore in report.restores for reason in restore.warning_reasons)
+    yield from report.schedule.warning_reasons if report.schedule else ()
+    for copy in (copy for restore in report.restores for copy in restore.copies if copy.result == "not-checked"):
+        text = f"the copy in {copy.store} was not restored: {copy.problem}"
+        yield Reason(code="backup-copy-not-checked", subject=copy.store, text=text)
+    if kit:
+        yield from keys.kit_problems(kit, inventory)
+        return
+    new_kit = shellwords.requorum("backup", "setup", "--save-kit", "FILE")
+    text = (
+        f"no recovery kit was tested; to test yours, add `--kit FILE`; if you have none, run `{new_kit}`, which adds "
+        "a key for the backups from then on"
+    )
+    yield Reason(code="kit-not-tested", text=text)
