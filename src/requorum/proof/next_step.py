@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from requorum.evidence.model import Survey
+from requorum.inventory.inventory import Inventory
 from requorum.messages.error_codes import ErrorCode
 from requorum.messages.suggestion import Suggestion, suggest
 from requorum.procedures import gates
@@ -77,6 +78,14 @@ def after_check(now: Situation) -> list[Suggestion]:
     return [*dict.fromkeys([*first, *later])]
 
 
+def after_recovery(inventory: Inventory, stores: Sequence[str] = ()) -> Suggestion | None:
+    """Return the command that prevents the next loss, if neither the inventory nor ``stores`` shows any backups."""
+    settings = inventory.backups
+    if stores or settings.stores or settings.every or settings.problem:
+        return None
+    return suggest("backup", "setup")
+
+
 def for_member(now: Situation, member: str) -> Suggestion:
     """Return the requorum command that leads to the return of a member which cannot simply be started."""
     if gates.members_with_leader(now.survey) and proposals.replacement_refusal(now, member) is None:
@@ -121,6 +130,7 @@ _RULES: tuple[Callable[[Situation], Action | None], ...] = (
     stopped.data_was_found_elsewhere,
     stopped.host_cannot_start_etcd,
     stopped.etcd_would_stay_down_after_a_boot,
+    stopped.latest_data_is_elsewhere,
     stopped.no_data_is_usable,
     stopped.backup_could_help,
     stopped.sources_conflict,

@@ -13,7 +13,7 @@ from requorum.cli import options, repair_options
 from requorum.errors import UsageError
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import HostSelection
+    from requorum.operations.hosts import ClusterAccess, HostSelection
 
 
 @click.command()
@@ -110,7 +110,9 @@ def recover(
                 tell=where.tell,
                 drop_leased_keys=drop_leased_keys,
             )
-            return max([render_run.report_recovery(recovery, output) for recovery in reports])
+            code = max([render_run.report_recovery(recovery, output) for recovery in reports])
+            _suggest_backups(clusters[0], output)
+            return code
         (access,) = clusters
         recovery = operation.recover(
             access,
@@ -129,7 +131,17 @@ def recover(
             # The reason can be long, and an earlier warning has given it.
             if click.confirm("\n" + terminal_console.printable(f"Replace {fenced.member} now?"), err=True):
                 code = render_run.report_recovery(replace.replace(access, fenced.member, operator), output) or code
+        _suggest_backups(access, output)
     return code
+
+
+def _suggest_backups(access: ClusterAccess, output: str) -> None:
+    from requorum.cli.terminal import console, shown
+    from requorum.proof import next_step
+
+    step = next_step.after_recovery(access.inventory, access.where.stores)
+    if step and not (options.is_machine_readable(output) or shown.is_guided()):  # the guide ends with it
+        console.print_lines(f"next: {step.command}")
 
 
 @click.command()

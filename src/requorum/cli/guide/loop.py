@@ -214,6 +214,9 @@ class _Guide:
                 screen.print(f"note: remove {host.name} from your list of hosts, and add a host in its place")
             else:
                 screen.print(f"note: {host.name} is off; run on-call again when it is back")
+        recovered = look.now.inventory if {*_RECOVERIES}.intersection(self.ran) else None
+        if recovered and (step := next_step.after_recovery(recovered, self.where.stores)):
+            console.print_lines(f"next: {self._complete(step).command}")
         outcome = "Done." if self.ran else "Nothing was changed."
         outcome += " A danger remains." if report.state == "critical" else " The cluster is serving."
         prompts.say(outcome + (" Run that check for details." if report.state != "ok" else ""))
