@@ -17,6 +17,7 @@ class CreateOptions:
     prune: bool = False
     if_due: bool = False
     new_cluster: bool = False
+    make_current: bool = False
 
     @property
     def args(self) -> tuple[str, ...]:
@@ -33,6 +34,7 @@ class CreateOptions:
             "--prune": self.prune,
             "--if-due": self.if_due,
             "--new-cluster": self.new_cluster,
+            "--make-current": self.make_current,
         }
         pairs = [f"{flag}={value}" for flag, given in values.items() for value in given if value]
         return (*pairs, *(flag for flag, on in switches.items() if on))

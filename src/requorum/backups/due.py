@@ -4,11 +4,13 @@ import datetime
 from collections.abc import Sequence
 
 from requorum.backups import catalog, selection
+from requorum.backups.identity import ClusterIdentity
 from requorum.backups.manifest import Manifest
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Store
 from requorum.backups.timelines.history import read_history
 from requorum.backups.timelines.listing import list_recent
+from requorum.backups.timelines.ownership import seen_from
 from requorum.inventory.backups import TimeOfDay, time_zone
 
 _EPOCH = datetime.datetime(1970, 1, 1)  # noqa: DTZ001 - a wall-clock time
@@ -17,9 +19,9 @@ KEYS_SECONDS = 7 * 86400.0
 _MAX_READS = 50
 
 
-def recent(store: Store, cluster: str) -> list[Backup]:
+def recent(store: Store, cluster: str, hosts: ClusterIdentity | None = None) -> list[Backup]:
     """Load the last few backups of a cluster's timeline, newest first, or none after a wipe. Raises StoreError."""
-    history = read_history([list_recent(store, cluster)])
+    history = seen_from(read_history([list_recent(store, cluster)]), hosts)
     return [] if history.lineage.undecided else history.current(history.backups)
 
 

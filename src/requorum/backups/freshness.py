@@ -71,6 +71,7 @@ class StoreFreshness:
     - ``diverged``: why the serving cluster does not continue this store's history, if it does not.
     - ``unsigned``: the directories with objects that have no valid signature.
     - ``interim_seconds``: for at least how long the only new backups have been the archiver's interim bases.
+    - ``refusal``: any other reason than ``diverged`` why the next backup to this store would fail.
     """
 
     store: str
@@ -91,6 +92,7 @@ class StoreFreshness:
     unsigned: tuple[str, ...] = ()
     work: RestoreWork | None = None
     interim_seconds: int = 0
+    refusal: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

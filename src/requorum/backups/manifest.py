@@ -79,6 +79,7 @@ class Manifest:
     - ``recipients``: the public keys that the files are encrypted to. Empty if they are not encrypted.
     - ``hosts``: the hosts that have files in config.tar or secrets.tar. None if that was not recorded.
     - ``interim``: whether the archiver took it only to shorten a replay. Schedules and policies do not count it.
+    - ``by_run``: whether the run that built the cluster took it, as soon as the cluster served.
     """
 
     schema: str = SCHEMA
@@ -106,6 +107,7 @@ class Manifest:
     earlier_request: tuple[int, str] | None = None
     timeline: str = ""
     interim: bool = False
+    by_run: bool = False
 
     @property
     def last_request(self) -> tuple[int, str]:
@@ -155,6 +157,10 @@ class Manifest:
     def same_cluster(self, other: "Manifest") -> bool:
         """Return whether two backups are of one cluster, which may have been rebuilt in between."""
         return bool(self.identity.same_cluster(other.identity))
+
+    def shares_addresses(self, other: "Manifest") -> bool:
+        """Return whether two states share a cluster ID or a peer URL, as a wiped cluster does with its predecessor."""
+        return bool(replace(self.identity, kubernetes_uid=None).same_cluster(other.identity))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

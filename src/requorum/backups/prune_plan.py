@@ -8,14 +8,15 @@ from requorum.backups.archive import layout, upkeep
 from requorum.backups.archive.layout import Period, Series, Span
 from requorum.backups.archive.upkeep import Expiry
 from requorum.backups.catalog import Entry, StoredBackup
+from requorum.backups.identity import ClusterIdentity
 from requorum.backups.manifest import Manifest
 from requorum.backups.retention import PruneReason
 from requorum.backups.selection import Backup
-from requorum.backups.timelines import records
+from requorum.backups.timelines import ownership, records
 from requorum.backups.timelines.history import History
 from requorum.errors import Refused
 from requorum.inventory.backups import Retention
-from requorum.messages import unsigned
+from requorum.messages import rival_timelines, unsigned
 from requorum.messages.long_lists import abridged
 
 CLUSTER_HINT = "name any backup of the cluster to prune with `--cluster-of ID`; `requorum backup list` shows the IDs"
@@ -28,6 +29,7 @@ class Request:
     """What to prune.
 
     - ``is_ours``: whether a backup may be of the cluster to prune.
+    - ``hosts``: that cluster, if it is known. Another branch of it is not pruned.
     - ``uploaded``: the ID of the backup that the caller has just uploaded, if any.
     - ``failed_store``: a selected store that this machine's last upload did not reach, if any.
     - ``keep_archive``: how far back in seconds the WAL archive stays restorable. With 0, no backup is kept for it.
@@ -36,6 +38,7 @@ class Request:
     cluster: str
     keep: Retention
     is_ours: Callable[[Manifest], bool]
+    hosts: ClusterIdentity | None = None
     uploaded: str = ""
     failed_store: str = ""
     ignore_failed_upload: bool = False
@@ -87,14 +90,16 @@ def plan_for(history: History, request: Request, now: float, diverged: Sequence[
         abandoned = decision.newest and not shared and unfinished.is_abandoned(entry, decision.newest, now)
         reasons[entry.id] = ("abandoned" if abandoned else "incomplete",)
     for entry in (copy.entry for copy in copies if copy.entry.pinned and copy.entry.id in reasons):
-        reasons[entry.id] = ("pinned", *(reason for reason in reasons[entry.id] if reason not in _DUE))
+        marks: dict[PruneReason, bool] = {"pinned": entry.has_own_pin, "held": bool(entry.held_by)}
+        reasons[entry.id] = (*filter(marks.get, marks), *(reason for reason in reasons[entry.id] if reason not in _DUE))
     due = tuple(copy for copy in reversed(copies) if reasons.get(copy.entry.id, ("",))[0] in _DUE)
     if due and not decision.anchor:
         raise Refused("every recent backup is damaged", code="prune-unsafe", hint="run `requorum backup create`")
     kept = [backup for backup in ours if reasons[backup.id][0] not in _DUE]
     if any(reason in (("unreadable",), ("unsigned",)) for reason in reasons.values()):
         spans = ()  # that backup may be the base of any entries
-    always = [Period(span, (backup,)) for backup in (*latest, *before_wipes) for span in history.spans_with(backup)]
+    needed = (*latest, *before_wipes, *(backup for backup in ours if "held" in reasons[backup.id]))
+    always = [Period(span, (backup,)) for backup in needed for span in history.spans_with(backup)]
     others = [backup for backup in readable if backup not in ours]
     archive = upkeep.plan_expiry(spans, history.periods(kept), always, others, request.keep_archive, now)
     return PrunePlan(reasons=reasons, due=due, anchor=decision.anchor, archive=archive)
@@ -122,18 +127,26 @@ def _require_readable_records(history: History) -> None:
 
 
 def _own_backups(history: History, request: Request) -> list[Backup]:
-    backups = history.backups
+    branch = ownership.seen_from(history, request.hosts)
+    if branch is history:
+        choice = ownership.choose(history, request.hosts)
+        if choice.undecided:
+            raise Refused(rival_timelines.describe(choice.rivals), code="prune-unsafe", hint=CLUSTER_HINT)
+        branch = choice.history
+    backups = branch.backups
     ours = [backup for backup in backups if request.is_ours(backup.manifest)]
     if backups and not ours:
         raise Refused(
             f"the backups named {request.cluster} are of another cluster", code="prune-unsafe", hint=CLUSTER_HINT
         )
-    ours = [
-        b
-        for b in ours
-        if b.manifest.same_cluster(ours[0].manifest) or not (ours[0].replaces(b) or history.outranks(ours[0], b))
-    ]
-    if other := next((backup for backup in ours if not backup.manifest.same_cluster(ours[0].manifest)), None):
+
+    def belongs(backup: Backup) -> bool:
+        if not history.same_cluster(backup, ours[0]):
+            return backup in ours and not (ours[0].replaces(backup) or history.outranks(ours[0], backup))
+        return backup in ours or history.outranks(ours[0], backup) or history.outranks(backup, ours[0])
+
+    ours = [*filter(belongs, backups)] if ours else []
+    if other := next((backup for backup in ours if not history.same_cluster(backup, ours[0])), None):
         raise Refused(
             f"{ours[0].id} and {other.id} are of different clusters that are both named {request.cluster}",
             code="prune-unsafe",

@@ -36,7 +36,7 @@ def of_same_cluster(
         a
         for a in ours
         if not theirs
-        or any(a.manifest.same_cluster(b.manifest) or (both.outranks(a, b) and not both.is_given_up(b)) for b in theirs)
+        or any(both.same_cluster(a, b) or (both.outranks(a, b) and not both.is_given_up(b)) for b in theirs)
     ]
     if not same:
         raise Refused(

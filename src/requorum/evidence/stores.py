@@ -65,6 +65,27 @@ class BackupSummary:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class StoredTimeline:
+    """A timeline in the stores, the addresses of its members, and the time of its last backup or shipment."""
+
+    id: str
+    hosts: tuple[str, ...]
+    until: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupElsewhere:
+    """The cluster's latest backup, which was taken on other ``hosts``.
+
+    ``moved`` is set if the cluster there replaces the one on the surveyed hosts. Otherwise that one is only a copy.
+    """
+
+    path: str
+    hosts: tuple[str, ...]
+    moved: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class MissedBackup:
     """A stored backup with writes that the disks lack.
 
@@ -72,6 +93,7 @@ class MissedBackup:
     - ``higher``: whether its revision is higher than that of the disks.
     - ``archived``: whether it is the WAL archive after the backup that has the writes, and reaches ``revision``.
     - ``undecided``: whether it is the latest stored state, and nobody has accepted the disks that diverged from it.
+    - ``selector``: the arguments of a restore that includes the WAL archive after it, if there is any.
     """
 
     path: str
@@ -80,6 +102,7 @@ class MissedBackup:
     higher: bool
     archived: bool = False
     undecided: bool = False
+    selector: tuple[str, ...] = ()
 
     @property
     def is_danger(self) -> bool:
@@ -92,9 +115,14 @@ class MissedBackup:
         return self.archived and not self.wiped and not self.undecided
 
     @property
+    def restore_args(self) -> tuple[str, ...]:
+        """The arguments of the restore that brings back the writes. An ID would leave out the WAL archive."""
+        return self.selector or (f"{cluster_in(self.path)}/latest" if self.archived else self.path,)
+
+    @property
     def restore_name(self) -> str:
-        """The argument of the restore that brings back the writes. An ID would leave out the WAL archive."""
-        return f"{cluster_in(self.path)}/latest" if self.archived else self.path
+        """The first of :attr:`restore_args`."""
+        return self.restore_args[0]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -130,6 +158,9 @@ class StoreEvidence:
     - ``rivals``: the newest backup of each Kubernetes cluster, if several had these peer URLs.
     - ``archives``: the parts of the WAL archive that the survey needed.
     - ``unsigned``: the directories with objects that are not used, because they have no valid signature.
+    - ``other_selector``: the arguments of a restore that includes the WAL archive after the only one of ``others``.
+    - ``timelines``: the timelines that may be alive at once. With ``undecided``, ``latest`` names none of them.
+    - ``elsewhere``: the backup that ``latest`` names, if the cluster on these hosts is not the current one.
     """
 
     searched: bool = False
@@ -143,3 +174,7 @@ class StoreEvidence:
     rivals: tuple[str, ...] = ()
     archives: tuple[ArchivedWal, ...] = ()
     unsigned: tuple[str, ...] = ()
+    other_selector: tuple[str, ...] = ()
+    timelines: tuple[StoredTimeline, ...] = ()
+    undecided: bool = False
+    elsewhere: BackupElsewhere | None = None

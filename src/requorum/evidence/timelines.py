@@ -16,6 +16,13 @@ _WEEK_SECONDS = 7 * 24 * 3600
 
 TOKEN_PREFIX = "requorum-"  # noqa: S105
 """The beginning of the cluster token that a rebuild gives its members. The run ID follows."""
+DRILL_SUFFIX = "-drill"
+"""The end of a drill's cluster token. It marks the members after the run's journal is gone."""
+
+
+def is_drill_token(token: str) -> bool:
+    """Return whether a drill gave the members this cluster token."""
+    return token.startswith(TOKEN_PREFIX) and token.endswith(DRILL_SUFFIX)
 
 
 def known_commit(member: MemberEvidence) -> int:

@@ -85,6 +85,8 @@ ERRORS: Mapping[str, str] = {
     "quorum-at-risk": "Removing the member would cause the cluster to lose quorum.",
     "member-db-damaged": "No backup was taken, because the member's db has a bad page.",
     "member-diverged": "No backup was taken, because the members differ and no majority confirms the chosen one's data.",
+    "drill-on-original": "A drill was asked for on the hosts that hold the original cluster.",
+    "timelines-undecided": "Several timelines of the cluster may be alive, so `latest` names none of them.",
     "store-other-cluster": "The newest backup under the cluster's name in a store seems to be of another cluster.",
     "backup-damaged": "A backup failed a check.",
     "learner-exists": "A member cannot be added while the cluster already has a learner.",

@@ -79,6 +79,7 @@ def examine(world: ClusterAccess, answers: Answers) -> tuple[CheckResult, Situat
     survey = surveys.survey_hosts(world, (), answers.choices.powered_off, in_full=False)
     stored = _stored_backups(world, survey)
     survey = replace(survey, stores=replace(survey.stores, missed=stored.missed, failures=stored.failures))
+    survey = replace(survey, stores=replace(survey.stores, timelines=stored.timelines))
     assessment = surveys.assess(survey, answers.choices.seen_revision)
     backups = Task(lambda: monitor.read_stores(world, assessment.survey), daemon=True)
     proof, fault, level, differ = compare_members(world, assessment.survey)
@@ -116,7 +117,7 @@ def _stored_backups(access: ClusterAccess, survey: Survey) -> StoreEvidence:
     if not search.stores:
         return StoreEvidence()
     disks = Disks.of(survey.members)
-    return StoredBackups(search, files_of(access.connections), refresh=True).with_rollbacks_on(disks).evidence(disks)
+    return StoredBackups(search, files_of(access.connections), refresh=True).seen_from(disks).evidence(disks)
 
 
 def _absent_store_findings(stored: StoreEvidence, backups: BackupFreshness | None) -> Iterator[Finding]:

@@ -66,6 +66,8 @@ __all__ = [
     "survey_for_plan",
 ]
 
+BACKUP_NOTE = "note: after the run, the cluster is backed up to"
+
 
 def plan_recovery(
     world: ClusterAccess,
@@ -253,7 +255,7 @@ def with_key_files(
         return judged, repairs
     if not survey.stores.searched:  # the run's own survey will list the stores
         disks = Disks.of(survey.members)
-        survey = replace(survey, stores=StoredBackups(search, data).with_rollbacks_on(disks).evidence(disks))
+        survey = replace(survey, stores=StoredBackups(search, data).seen_from(disks).evidence(disks))
     return surveys.assess(key_files.without_repaired(survey, repairs.files), survey.seen_revision), repairs
 
 
@@ -262,14 +264,12 @@ def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> Plan
     listed = sum("etcd" in host.roles for host in world.inventory.hosts)
     stored_backups.require_hosts_listed(judged.survey, judged.verdict, plan, listed)
     plan = add_warnings(plan, *expected_encryption.of_plan(world, judged.survey, plan))
-    plan = journal.with_hooks(plan, world.inventory)
+    plan = plan if plan.is_drill else journal.with_hooks(plan, world.inventory)
     disk_probe.require_space(plan, judged.survey)
     plan = lost_writes.add_to(plan, judged.survey, files_of(world.connections))
     plan = lease_check.add_to(plan, judged.survey, judged.verdict, files_of(world.connections))
     urls = ", ".join(store.url for store in world.inventory.backups.stores)
-    notes: tuple[str, ...] = (
-        (f"note: after the run, the cluster is backed up to {urls}",) if plan.source and urls else ()
-    )
+    notes: tuple[str, ...] = (f"{BACKUP_NOTE} {urls}",) if plan.source and urls and not plan.is_drill else ()
     if stages_early(plan) and (why := disk_probe.obstacle_to_early_staging(plan, judged.survey, world.connections)):
         plan = outlines.with_phases(plan, outlines.REBUILD)
         notes += (f"note: the data is staged only after etcd has stopped, because {why}",)

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 
 from requorum.backups import selection
 from requorum.backups.manifest import format_time
-from requorum.backups.selection import LATEST, Backup
+from requorum.backups.selection import LATEST
+from requorum.backups.timelines import ownership
 from requorum.datafiles.files import files_of
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.evidence.store_search import StoreSearch
@@ -48,7 +49,9 @@ class Choice:
     unused_archive: str = ""
 
 
-def choose(world: ClusterAccess, text: str, powered_off: Sequence[str]) -> Choice | None:
+def choose(
+    world: ClusterAccess, text: str, powered_off: Sequence[str], timeline: str = "", purpose: str = ""
+) -> Choice | None:
     """Return the backup that ``text`` names, or None if it names a file.
 
     Raises RequorumError if there is no such backup, and Refused if ``latest`` is ambiguous.
@@ -66,8 +69,9 @@ def choose(world: ClusterAccess, text: str, powered_off: Sequence[str]) -> Choic
     listed = StoredBackups(search, files, refresh=True)
     if match[2] == LATEST:
         disks = Disks.of(surveys.survey_hosts(world, (), powered_off, in_full=False).members)
-        listed = listed.with_rollbacks_on(disks)
-        named = backup_names.latest(files, listed, _one_cluster(listed, disks))
+        listed, latest = _one_cluster(listed, disks, timeline, purpose, text)
+        named = backup_names.latest(files, listed, latest.backups)
+        named = replace(named, caveats=(*named.caveats, *latest.warnings))
         if not named.path:
             problems = [caveat.text for caveat in (*named.caveats[:3], *unsigned.warnings(listed.history.unsigned))]
             raise _not_found(listed, f"found no usable backup of {search.name}", NoSource, problems)
@@ -98,7 +102,7 @@ def _unused_archive(listed: StoredBackups, path: str) -> str:
 
 
 def choose_at(
-    access: ClusterAccess, text: str, powered_off: Sequence[str], time: float
+    access: ClusterAccess, text: str, powered_off: Sequence[str], time: float, timeline: str = "", purpose: str = ""
 ) -> "tuple[tuple[Choice, Dated] | None, str]":
     """Return the stored data for a Unix time, if there is any, and a sentence on what the WAL archive covers.
 
@@ -117,9 +121,14 @@ def choose_at(
         return None, ""
     if match[2] == LATEST:
         disks = Disks.of(surveys.survey_hosts(access, (), powered_off, in_full=False).members)
-        listed = listed.with_rollbacks_on(disks)
-        backups = _one_cluster(listed, disks) if text or listed.spans else listed.owned(disks)
-        if stored.rivals(listed.history.current(backups)):
+        listed = listed.seen_from(disks)
+        backups = listed.owned(disks)
+        if text or timeline or (listed.spans and not disks.live):
+            listed, latest = _one_cluster(listed, disks, timeline, purpose, text or LATEST, "--at", format_time(time))
+            backups = [*latest.backups]
+        elif listed.spans:  # a serving cluster goes back on its own branch
+            backups = ownership.with_related(listed.history, backups or listed.backups[:1])
+        if ownership.of_different_clusters(listed.history.current(backups)):
             return None, ""  # without an archive, that must not stop a restore from the members' own files
     else:
         backups = [backup for backup in listed.backups if selection.matches(backup.id, match[2])]
@@ -171,27 +180,22 @@ def _by_id(listed: StoredBackups, name: str, *, anywhere: bool) -> str:
     return paths[0]
 
 
-def _one_cluster(listed: StoredBackups, disks: Disks) -> list[Backup]:
-    """Return the backups of the cluster on these hosts or, on new hosts, of the only cluster. Raises Refused."""
-    owned = listed.owned(disks)
-    if not (pool := owned or listed.backups):
-        return []
-    ours = [backup for backup in listed.backups if backup in owned or backup.manifest.same_cluster(pool[0].manifest)]
-    rivals = [*stored.rivals(listed.history.current(ours)), *(backup for backup in pool if backup not in ours)]
-    if ours[0].manifest.revision <= 1:  # a timer backed up a new, empty cluster
-        rivals += [backup for backup in listed.backups if backup.manifest.revision > 1]
-    if rivals:
-        paths = [*dict.fromkeys(map(stored.path_of, (ours[0], *rivals)))][:2]
-        raise _ambiguous(f"the stores have backups of different clusters named {listed.search.name}", paths)
-    return ours
-
-
-def _ambiguous(problem: str, paths: Sequence[str]) -> Refused:
-    commands = join_hints((suggest("restore", path).when("if that backup is this cluster's") for path in paths), " or ")
-    hint = Hint(
-        "check with ", suggest("backup", "list"), " which backup is this cluster's, then name it in full: ", commands
-    )
-    return Refused(problem, code="snapshot-other-cluster", changed=UNCHANGED, hint=hint)
+def _one_cluster(
+    listed: StoredBackups, disks: Disks, timeline: str, purpose: str, *selector: str
+) -> tuple[StoredBackups, ownership.Choice]:
+    """Return the backups that ``latest`` chooses from on these hosts. Raises Refused if the operator must choose."""
+    listed = listed.seen_from(disks)
+    latest = ownership.choose(listed.whole, disks.identity, timeline)
+    options = [f"--{purpose}"] if purpose else []
+    latest.require_decided("restore", *selector, *options, changed=UNCHANGED)
+    if not timeline and (others := ownership.other_clusters(listed.whole, disks.identity)):
+        paths = [*dict.fromkeys(map(stored.path_of, (latest.backups[0], *others)))][:2]
+        ways = [suggest("restore", *(listed.restore_args(disks, path) or [path]), *options) for path in paths]
+        commands = join_hints((way.when("if that backup is this cluster's") for way in ways), " or ")
+        hint = Hint("check with ", suggest("backup", "list"), " which backup is this cluster's, then name it in full: ")
+        problem = f"the stores have backups of different clusters named {listed.search.name}"
+        raise Refused(problem, code="snapshot-other-cluster", changed=UNCHANGED, hint=hint + commands)
+    return listed.limited_to(latest.history), latest
 
 
 def _not_found(

@@ -114,6 +114,9 @@ def _store_findings(store: StoreFreshness, *, behind: bool) -> Iterator[Finding]
     elif behind:
         text = f"{store.store} has no recent verified backup; run `requorum backup create` to see whether uploads fail"
         yield _warning("backup-store-behind", "backup-store", text)
+    if store.refusal:
+        text = f"the next backup to {store.store} would fail: {store.refusal}; run `requorum backup create` for advice"
+        yield _warning("backup-would-fail", "backup-store", text)
     if store.unsigned:
         yield _warning("objects-unsigned", "backup-signatures", f"{store.store}: {unsigned.describe(store.unsigned)}")
     for backup_id, problem in store.failed.items():

@@ -20,7 +20,7 @@ __all__ = [
 ]
 
 State = Literal["verified", "unverified", "damaged", "unreadable", "incomplete", "unsigned"]
-TimelineState = Literal["current", "replaced", "rolled-back", "undecided"]
+TimelineState = Literal["current", "copy", "replaced", "rolled-back", "undecided"]
 Relation = Literal["", "other-cluster", "abandoned"]
 
 
@@ -97,7 +97,10 @@ class ListedArchive:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListedTimeline:
-    """A timeline that was recorded at ``time``. It left ``parent`` at ``fork_revision``, if those are known."""
+    """A timeline that was recorded at ``time``. It left ``parent`` at ``fork_revision``, if those are known.
+
+    ``moved`` is set if its restore was declared a move.
+    """
 
     id: str
     state: TimelineState
@@ -106,6 +109,7 @@ class ListedTimeline:
     parent: str
     fork_revision: int
     run: str
+    moved: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from requorum.backups import selection
 from requorum.backups.identity import parse_id
 from requorum.backups.selection import LATEST, Backup
+from requorum.backups.timelines import ownership
 from requorum.datafiles.files import DataFiles
 from requorum.errors import UsageError
 from requorum.evidence import identity
@@ -37,7 +38,7 @@ class Named:
 
 
 def resolve(files: DataFiles, search: StoreSearch, text: str) -> Named:
-    """Return the backup that ``text`` names, for a command that only reads it. Raises UsageError.
+    """Return the backup that ``text`` names, for a command that only reads it. Raises UsageError or Refused.
 
     If ``search`` has no name, the backups of every cluster are considered.
     """
@@ -47,7 +48,7 @@ def resolve(files: DataFiles, search: StoreSearch, text: str) -> Named:
     undone = tuple(own_restores.rolled_back_clusters(journals.every_run()))
     lists = [StoredBackups(replace(search, name=item, rolled_back=undone), files) for item in names]
     if wanted == LATEST:
-        results = [latest(files, listed, listed.backups) for listed in lists]
+        results = [_latest_anywhere(files, listed) for listed in lists]
     else:
         results = [Named(path) for listed in lists[:1] for path in by_id(listed, wanted, anywhere=not name)]
     problems = [search.problem] if search.problem else []
@@ -67,6 +68,13 @@ def resolve(files: DataFiles, search: StoreSearch, text: str) -> Named:
     unread = (Reason(code="backup-skipped", text=problem) for problem in problems)
     trust = [] if stores.vouches_for(found[0].path) else [unsigned.named(found[0].path)]
     return Named(found[0].path, (*found[0].caveats, *unread, *left_out, *trust))
+
+
+def _latest_anywhere(files: DataFiles, listed: StoredBackups) -> Named:
+    choice = ownership.choose(listed.whole, None)
+    choice.require_decided()
+    named = latest(files, listed.limited_to(choice.history), choice.history.backups)
+    return replace(named, caveats=(*named.caveats, *choice.warnings))
 
 
 def by_id(listed: StoredBackups, name: str, *, anywhere: bool) -> list[str]:
@@ -105,7 +113,7 @@ def latest(files: DataFiles, listed: StoredBackups, ours: Sequence[Backup]) -> N
             doubts = listed.history.doubts(ours[position:]) or _passed_over(
                 [it for it in ours[position:] if not listed.history.is_given_up(it)], runs
             )
-            if not listed.backups[0].manifest.same_cluster(backup.manifest):
+            if not listed.history.same_cluster(listed.backups[0], backup):
                 doubts.append(f"{stored.path_of(listed.backups[0])} is newer, but is of another cluster")
             break
         warnings.append(skipped_warning(snapshot))

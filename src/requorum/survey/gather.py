@@ -129,7 +129,7 @@ def survey_hosts(
     members = acknowledged.with_acknowledged(members, connections)
     facts, host_evidence = measured.result()
     members = [*map(start_facts.with_facts, members, facts)]
-    stored = listed.with_rollbacks_on(Disks.of(members)) if (listed := listing.result()) else None
+    stored = listed.seen_from(Disks.of(members)) if (listed := listing.result()) else None
     selection = Selection(members, given, backups, own_run, stored, places.on_this_machine(inventory))
     results = compare_with_backups(members, selection, source, files, in_full=in_full, find_restores=find_restores)
     return _assemble_survey(

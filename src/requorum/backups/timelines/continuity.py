@@ -8,10 +8,12 @@ from requorum.backups.archive import resuming
 from requorum.backups.archive.layout import Span
 from requorum.backups.identity import parse_id
 from requorum.backups.manifest import Manifest
+from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Denied, Store
 from requorum.backups.timelines.history import History
 from requorum.backups.timelines.records import Record
 
+DRILL = "this cluster was restored as a drill"
 _MAX_STALE_ENTRIES = 1000
 
 
@@ -20,12 +22,15 @@ class Run:
     """A run that built a cluster. The ``parent`` of its record is the cluster ID that the hosts had, if any.
 
     ``deliberate`` is set if the operator chose its data, or the data came from a backup or was compared with them.
+    ``source_urls`` are the peer URLs of the cluster that the data is from, if that ran on other hosts.
     """
 
     record: Record
     deliberate: bool = True
     finished: bool = True
     rolled_back: bool = False
+    is_drill: bool = False
+    source_urls: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,12 +39,25 @@ class Live:
 
     - ``state``: its identity and counters, which may be from before the store was read. ``refresh`` reads them again.
     - ``has_request``: whether the entry at an index has the request with an ID, or None if that cannot be read.
+    - ``has_drill_token``: whether its settings show that a drill built it. They outlast the run's journal.
     """
 
     state: Manifest
     refresh: Callable[[], Manifest]
     has_request: Callable[[int, str], bool | None]
     runs: Sequence[Run] = ()
+    has_drill_token: bool = False
+
+    @property
+    def since_drill(self) -> list[str]:
+        """The cluster IDs from this one back to the drill that it was rebuilt from, or nothing if there is none."""
+        ids = [self.state.cluster_id]
+        for run in reversed(self.runs):
+            if run.record.timeline == ids[-1] and run.is_drill:
+                return ids
+            if run.record.timeline == ids[-1] and not (run.source_urls or run.record.moved):
+                ids.append(run.record.parent)
+        return ids[:1] if self.has_drill_token else []
 
     @property
     def built_by(self) -> Run | None:
@@ -71,8 +89,16 @@ def last_request(store: Store, history: History, cluster_id: str) -> tuple[int, 
 
 def divergence(history: History, live: Live, archived: tuple[int, str] | None) -> str:
     """Return why a cluster does not continue a history, or "" if it does. ``archived`` is :func:`last_request`."""
+    if is_unaccepted_drill(history, live):
+        return DRILL
     # Another machine may have stored a later state since the cluster was asked.
     return _compare(history, live, archived) and _compare(history, replace(live, state=live.refresh()), archived)
+
+
+def is_unaccepted_drill(history: History, live: Live) -> bool:
+    """Return whether a cluster is a drill that the operator has not accepted in this store."""
+    accepted = map(history.lineage.accepted, live.since_drill)
+    return bool(live.since_drill) and history.lineage.began.keys().isdisjoint(accepted)
 
 
 def _compare(history: History, live: Live, archived: tuple[int, str] | None) -> str:
@@ -129,7 +155,7 @@ def _compare_with_unrecorded(history: History, live: Live) -> str:
             source = history.backup(run.record.fork.backup)
             if newest.manifest.cluster_id in (run.record.parent, source and source.manifest.cluster_id):
                 return _compare_with_predecessor(history, live)
-        if not has_same_addresses(ours, newest.manifest):
+        if not ours.shares_addresses(newest.manifest):
             return _other_identity(ours, newest.manifest)
         return _other_identity(ours, newest.manifest) or "it was taken after the cluster with this ID was replaced"
     return ""
@@ -147,7 +173,7 @@ def _compare_with_predecessor(history: History, live: Live) -> str:
         return f"the cluster with this ID began at revision {record.first_revision}, but this one is at {ours.revision}"
     if event and history.lineage.timeline_of(newest) in event.follows:
         return recorded_wipe(history, ours)
-    if run and (run.record.parent == newest.manifest.cluster_id or _is_from(history, run, newest.manifest, ours)):
+    if run and (run.record.parent == newest.manifest.cluster_id or _is_from(history, live, run, newest)):
         # Repairing a wiped cluster's disks is no decision to give up the data from before the wipe.
         was_wiped = any(wipe.cluster_id == run.record.parent for wipe in history.lineage.undecided)
         return "it was wiped before it was rebuilt" if was_wiped and not run.deliberate else ""
@@ -162,23 +188,31 @@ def _compare_with_predecessor(history: History, live: Live) -> str:
     return _other_identity(ours, newest.manifest) or ("" if was_restored else "its cluster ID differs")
 
 
-def _is_from(history: History, run: Run, newest: Manifest, ours: Manifest) -> bool:
-    source = history.backup(run.record.fork.backup)
-    if source and (source.manifest.same_cluster(newest) or has_same_addresses(source.manifest, newest)):
+def _is_from(history: History, live: Live, run: Run, newest: Backup) -> bool:
+    source, ours, theirs = source_of(history, run), live.state, newest.manifest
+    if source and (
+        run.record.moved or history.same_cluster(source, newest) or source.manifest.shares_addresses(theirs)
+    ):
+        return True
+    # The store may have been away since the cluster moved to these addresses.
+    moves = [it.record for it in live.runs if it.record.moved and not it.rolled_back and source_of(history, it)]
+    moves += [it.record for it in history.lineage.successors(history.lineage.timeline_of(newest)) if it.record.moved]
+    if (run.record.fork.backup or run.record.parent) and any(ours.identity.peer_urls & {*it.peer_urls} for it in moves):
         return True
     # The restored backup may be too old to have been read, and from before the cluster was replaced.
-    return ours.same_cluster(newest) or (bool(run.record.fork.backup) and has_same_addresses(ours, newest))
+    return ours.same_cluster(theirs) or (bool(run.record.fork.backup) and ours.shares_addresses(theirs))
+
+
+def source_of(history: History, run: Run) -> Backup | None:
+    """Return the backup that a run restored, or else the latest one from the other hosts that its data is from."""
+    from_there = (backup for backup in history.backups if backup.manifest.identity.peer_urls & run.source_urls)
+    return history.backup(run.record.fork.backup) or next(from_there, None)
 
 
 def _other_identity(ours: Manifest, theirs: Manifest) -> str:
     if ours.kubernetes_uid != theirs.kubernetes_uid:
         return "its kube-system namespace differs"
     return "" if ours.same_cluster(theirs) else "its cluster ID and members differ"
-
-
-def has_same_addresses(ours: Manifest, theirs: Manifest) -> bool:
-    """Return whether two states share a cluster ID or a peer URL, as a wiped cluster does with its predecessor."""
-    return bool(replace(ours.identity, kubernetes_uid=None).same_cluster(theirs.identity))
 
 
 def recorded_wipe(history: History, ours: Manifest) -> str:

@@ -4,7 +4,7 @@ The timeline records decide. :mod:`inference` fills in what they do not say.
 """
 
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from requorum.backups import selection
 from requorum.backups.archive import layout
@@ -48,7 +48,7 @@ class History:
         now: float,
         unsigned: Sequence[str] = (),
     ) -> None:
-        self.unsigned = unsigned
+        self.unsigned, self._stored, self._now = unsigned, stored, now
         self.copies, self.spans, self.lineage = copies, spans, Lineage(stored)
         intact = {(it.record.timeline, it.record.cause) for it in stored if not it.problem}
         self.problems = [it.problem for it in stored if (it.record.timeline, it.record.cause) not in intact]
@@ -70,9 +70,45 @@ class History:
             timeline = self.lineage.timeline_of_series(series.cluster_id, series.base, last_active)
         return Shipped(series, tuple(spans), base, timeline)
 
+    def without(self, timelines: Collection[str]) -> "History":
+        """Return the history that is left without the backups, shipments and records of some timelines."""
+        if not timelines:
+            return self
+        ids = {backup.id for backup in self.backups if self.lineage.timeline_of(backup) in timelines}
+        series = {item.series for item in self._shipped if item.timeline in timelines}
+        return History(
+            [copy for copy in self.copies if copy.entry.id not in ids],
+            [span for span in self.spans if span.series not in series],
+            [stored for stored in self._stored if stored.record.timeline not in timelines],
+            self._now,
+            self.unsigned,
+        )
+
+    def up_to(self, timeline: str) -> "History":
+        """Return the history of one timeline, and of those that it follows."""
+        event = self.lineage.began.get(timeline)
+        earlier = event.follows if event and not self.lineage.is_given_up(timeline) else ()
+        return self.without(self.timelines - {timeline, *earlier})
+
+    def same_cluster(self, backup: Backup, other: Backup) -> bool:
+        """Return whether two backups are of one cluster, which may have been rebuilt or moved in between.
+
+        Kubernetes' UID decides if there is one. Otherwise the records do, and addresses only if those show no link.
+        """
+        if not (backup.manifest.kubernetes_uid or other.manifest.kubernetes_uid):
+            origins = {self.lineage.origin(self.lineage.timeline_of(it)) for it in (backup, other)}
+            if len(origins) == 1:
+                return True
+        return backup.manifest.same_cluster(other.manifest)
+
+    def revision_of(self, timeline: str) -> int:
+        """Return the highest revision that is stored of a timeline, or 0."""
+        shipped = [span.revision for item in self._shipped if item.timeline == timeline for span in item.spans]
+        return max([0, *shipped, *(backup.manifest.revision for backup in self.on_timeline(timeline))])
+
     @property
     def latest(self) -> Backup | None:
-        """The backup that ``latest`` names, unless the hosts show that it is of another cluster."""
+        """The first usable backup. :mod:`ownership` says whether ``latest`` names it."""
         return next((backup for backup in self.backups if backup.usable), None)
 
     @property
@@ -157,7 +193,7 @@ class History:
         # Accepting a wiped cluster may have been a mistake, so the backups with its cluster ID remain rivals.
         same_id = latest.manifest.cluster_id
         rivals = [it for it in ordered if it.manifest.cluster_id == same_id or not self.outranks(latest, it)]
-        return warnings + inference.doubts(rivals)
+        return warnings + inference.doubts(rivals, self.same_cluster)
 
     def spans_with(self, backup: Backup) -> list[Span]:
         """Return the spans of every series that has the same raft log as a backup."""

@@ -8,7 +8,7 @@ import bisect
 import functools
 import itertools
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -145,7 +145,7 @@ def _ended_before(item: Shipped, later: Shipped, needs_both_clocks: bool) -> boo
     return item.until <= later.since if by_store else item.until < later.since and not needs_both_clocks
 
 
-def doubts(ordered: Sequence[Backup]) -> list[str]:
+def doubts(ordered: Sequence[Backup], same_cluster: Callable[[Backup, Backup], bool]) -> list[str]:
     """Return a warning for each reason why ``latest`` may not be the backup that the operator wants."""
     usable = [backup for backup in ordered if backup.usable]
     if not usable:
@@ -153,9 +153,9 @@ def doubts(ordered: Sequence[Backup]) -> list[str]:
     latest, warnings = usable[0], []
     if ordered[0] is not latest:
         warnings.append(f"the newest backup, {ordered[0].id}, is damaged, so latest is {latest.id}")
-    if other := next((b for b in usable if not b.manifest.same_cluster(latest.manifest)), None):
+    if other := next((b for b in usable if not same_cluster(b, latest)), None):
         warnings.append(f"latest is {latest.id}, but {other.id} is of a different cluster with the same name")
-    ours = [backup for backup in usable if backup.manifest.same_cluster(latest.manifest)]
+    ours = [backup for backup in usable if same_cluster(backup, latest)]
     dated = max(ours, key=lambda backup: backup.taken)
     # A run gives the cluster a new ID. A wipe keeps the ID, and may have been an accident.
     kept = [

@@ -5,12 +5,15 @@ Invariants:
 - Within one store, the answers need no clock. Dates only place what was stored without knowledge of a record.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from requorum.backups.selection import Backup
 from requorum.backups.timelines import records
 from requorum.backups.timelines.records import Record, StoredRecord
+
+_WITH_DATA = ("restore", "rebuild")
+"""The causes with which a timeline takes over its parent's data."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,9 +31,12 @@ class Lineage:
 
     def __init__(self, stored: Sequence[StoredRecord]) -> None:
         began = _combine(it for it in stored if it.record.cause != "rollback")
-        self.began = dict(sorted(began.items(), key=lambda item: (len(item[1].follows), item[1].date)))
         self.rolled_back = _combine(it for it in stored if it.record.cause == "rollback")
-        self._wipes = {name for name, event in self.began.items() if event.record.cause == "wipe"}
+        self._wipes = {name for name, event in began.items() if event.record.cause == "wipe"}
+        # A record names only the timelines at its own addresses, and so not those that a move to them has replaced.
+        kept = {name: event.follows for name, event in began.items() if not self.is_given_up(name)}
+        began = {name: replace(it, follows=_closure(it.follows, kept) - {name}) for name, it in began.items()}
+        self.began = dict(sorted(began.items(), key=lambda item: (len(item[1].follows), item[1].date)))
         self._resets: dict[str, list[Event]] = {}
         for name, event in reversed(self.began.items()):
             if name != event.record.cluster_id:
@@ -51,6 +57,31 @@ class Lineage:
         if (timeline in self._wipes) != (other in self._wipes):
             return other in self._wipes
         return timeline in self.began and other in self.began[timeline].follows
+
+    @property
+    def heads(self) -> list[str]:
+        """The timelines that were neither given up nor replaced."""
+        replaced = {name for it, event in self.began.items() if not self.is_given_up(it) for name in event.follows}
+        return [name for name in self.began if name not in replaced and not self.is_given_up(name)]
+
+    def ancestry(self, timeline: str) -> list[Record]:
+        """Return the records of the runs through which a timeline got its data, latest first."""
+        found: dict[str, Record] = {}
+        while timeline not in found and (event := self.began.get(timeline)) and event.record.cause in _WITH_DATA:
+            found[timeline], timeline = event.record, event.record.parent
+        return [*found.values()]
+
+    def origin(self, timeline: str, *, across_wipes: bool = False) -> str:
+        """Return the first timeline that a timeline's data comes from. ``across_wipes`` goes on past a new cluster."""
+        seen = set()
+        while timeline not in seen and (event := self.began.get(timeline)):
+            seen.add(timeline)
+            if event.record.cause in _WITH_DATA or (across_wipes and event.record.in_place):
+                # A writer that had not read the restored backup names no parent, or the ID of a wiped cluster.
+                followed = [name for name in self.began if name in event.follows and not self.is_given_up(name)]
+                is_known = event.record.parent in self.began or not followed
+                timeline = (event.record.parent or timeline) if is_known else followed[-1]
+        return timeline
 
     def forget_order(self, timeline: str, earlier: str) -> None:
         """Drop the claim that ``timeline`` follows ``earlier``."""
@@ -99,6 +130,14 @@ class Lineage:
             if reset.record.cause != "wipe" and base not in reset.earlier and last_active >= reset.date:
                 return reset.record.timeline
         return cluster_id
+
+
+def _closure(names: frozenset[str], follows: Mapping[str, frozenset[str]]) -> frozenset[str]:
+    """Return some timelines with all that they follow, directly or not."""
+    found, new = names, names
+    while new := frozenset().union(*(follows.get(name, ()) for name in new)) - found:
+        found |= new
+    return found
 
 
 def _combine(stored: Iterable[StoredRecord]) -> dict[str, Event]:

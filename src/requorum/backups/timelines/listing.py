@@ -9,6 +9,7 @@ from requorum.backups.archive.layout import Piece
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.stores.base import Store, StoredObject, StoreError
 from requorum.backups.timelines import records
+from requorum.backups.timelines.lineage import Lineage
 from requorum.backups.timelines.records import StoredRecord
 
 _RECENT = 5
@@ -58,6 +59,8 @@ class Listing:
     def likely_latest(self, count: int = _RECENT) -> list[Entry]:
         """Return the few backups that the latest state can depend on. A store may have thousands."""
         by_id = self.trusted
+        if len(Lineage(self.records).heads) > 1:  # only a manifest shows which of several clusters wrote it
+            return by_id
         # A writer's clock may be wrong, and a copy of a store has new times.
         by_arrival = sorted(by_id, key=lambda entry: -entry.arrival)
         chosen = {entry.id for entry in (*by_id[:count], *by_arrival[:count])}

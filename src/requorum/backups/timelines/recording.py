@@ -2,7 +2,10 @@
 
 Invariants:
 - A cluster that has diverged from the store gets a timeline only through a run, or because the operator accepts it.
-- A record says that a timeline follows others only if its cluster serves when the record is written.
+- A record says that a timeline follows others only if its cluster serves when the record is written. The
+  exception is a move, which always replaces the timeline that it restored.
+- A timeline replaces one at other addresses only if the operator has said so.
+- A drill leaves no record.
 """
 
 import contextlib
@@ -12,18 +15,20 @@ from dataclasses import dataclass, replace
 
 from requorum.backups import catalog
 from requorum.backups.archive.layout import Span
+from requorum.backups.identity import ClusterIdentity, parse_id
 from requorum.backups.manifest import Manifest, format_time, timestamp
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Store, StoreError
-from requorum.backups.timelines import records
+from requorum.backups.timelines import ownership, records
 from requorum.backups.timelines.continuity import (
     Live,
     Run,
     divergence,
-    has_same_addresses,
+    is_unaccepted_drill,
     last_request,
     last_span,
     recorded_wipe,
+    source_of,
 )
 from requorum.backups.timelines.history import History, read_history
 from requorum.backups.timelines.lineage import Lineage
@@ -62,12 +67,24 @@ class Diverged(Exception):
         self.backup = backup
 
 
-def admit(store: Store, listing: Listing, live: Live, *, new_cluster: bool = False) -> Admitted:
-    """Bring a store's records up to date, so that the cluster may add to it. Raises Diverged or RequorumError."""
-    history = read_history([listing], live.rolled_back)
+class IsDrill(Diverged):
+    """The cluster was restored as a drill, and so must not write to the store."""
+
+
+def admit(
+    store: Store, listing: Listing, live: Live, *, new_cluster: bool = False, make_current: bool = False
+) -> Admitted:
+    """Bring a store's records up to date, so that the cluster may add to it. Raises Diverged or RequorumError.
+
+    With ``make_current``, the cluster's timeline also replaces those at other addresses.
+    """
+    whole = read_history([listing], live.rolled_back)
+    history = ownership.seen_from(whole, live.state.identity)
     reason = divergence(history, live, last_request(store, history, live.state.cluster_id))
-    recorder = _Recorder(store, listing, history, live.state)
+    recorder = _Recorder(store, listing, whole, history, live.state)
     if reason and not new_cluster:
+        if is_unaccepted_drill(history, live):
+            raise IsDrill(reason, "")
         with contextlib.suppress(StoreError):  # the refusal matters more
             recorder.add_runs(live.runs)
             recorder.add_wipe()
@@ -76,7 +93,7 @@ def admit(store: Store, listing: Listing, live: Live, *, new_cluster: bool = Fal
     # If this store is new, another may have the cluster that the operator has just given up.
     if reason or (new_cluster and not history.backups):
         return recorder.add_new_cluster()
-    return recorder.add_current(live.built_by)
+    return recorder.add_current(live.built_by, make_current=make_current)
 
 
 def _is_settled(history: History, cluster_id: str) -> bool:
@@ -84,23 +101,32 @@ def _is_settled(history: History, cluster_id: str) -> bool:
     lineage, timeline = history.lineage, history.lineage.accepted(cluster_id)
     if timeline not in lineage.began or lineage.is_given_up(timeline) or lineage.successors(timeline):
         return False
-    return not lineage.undecided and not _unordered(history, timeline, history.on_timeline(timeline)[0].manifest)
+    elsewhere = _elsewhere(history, history.on_timeline(timeline)[0].manifest)
+    return not lineage.undecided and not _unordered(history, timeline, elsewhere)
 
 
-def _unordered(history: History, timeline: str, ours: Manifest) -> set[str]:
-    """Return the timelines with backups that no record puts behind the serving cluster's yet."""
-    others = {*map(history.lineage.timeline_of, history.backups)} - {timeline} - _elsewhere(history, ours)
+def _unordered(history: History, timeline: str, spared: set[str]) -> set[str]:
+    """Return the timelines with backups that no record puts behind the serving cluster's yet, except ``spared``."""
+    others = {*map(history.lineage.timeline_of, history.backups)} - {timeline} - spared
     return {other for other in others if not history.lineage.outranks(timeline, other)}
 
 
 def _elsewhere(history: History, ours: Manifest) -> set[str]:
     """Return the timelines of clusters at other addresses. They may still serve, as production does during a drill."""
-    newest = {history.lineage.timeline_of(backup): backup for backup in reversed(history.backups)}
-    return {name for name, backup in newest.items() if not has_same_addresses(ours, backup.manifest)}
+    lineage, urls = history.lineage, ours.identity.peer_urls
+    newest = {lineage.timeline_of(backup): backup for backup in reversed(history.backups)}
+    away = {name for name, backup in newest.items() if not ours.shares_addresses(backup.manifest)}
+    expired = {name: it.record for name, it in lineage.began.items() if name not in newest}
+    expired = {name: record for name, record in expired.items() if record.cluster_id != ours.cluster_id}
+    away |= {name for name, record in expired.items() if record.peer_urls and urls.isdisjoint(record.peer_urls)}
+    # An earlier release recorded no addresses. The timeline was then where its successor is.
+    followed = {name for it in away & lineage.began.keys() for name in lineage.began[it].follows}
+    return away | {name for name in followed & expired.keys() if not expired[name].peer_urls}
 
 
 def position_in(history: History, cluster_id: str) -> Position:
     """Return where the archiver of a cluster goes on."""
+    history = ownership.seen_from(history, ClusterIdentity(cluster_ids=frozenset({parse_id(cluster_id)})))
     backups = history.on_timeline(history.lineage.accepted(cluster_id))
     base = next((backup for backup in backups if backup.usable), None)
     span, last = history.span_to_continue(base) if base else None, last_span(history, cluster_id)
@@ -129,42 +155,49 @@ def _unrecorded(listing: Listing, history: History, runs: Sequence[Run], serving
             known.add(run.record.parent)
     for run in runs:
         name = run.record.timeline
-        if name not in known and not (
-            run.finished and (run.record.parent in known or run.record.fork.backup in backups)
-        ):
+        source = source_of(history, run)
+        is_related = run.record.parent in known or run.record.fork.backup in backups or (run.record.moved and source)
+        if name not in known and (run.is_drill or not (run.finished and is_related)):
             continue
         known.add(name)
-        record = _with_parent(run.record, history)
+        record = _with_parent(run, history)
         if name != serving and (name, record.cause) not in present:
-            yield record
+            yield replace(record, follows=(record.parent,)) if record.moved and source else record
         if run.rolled_back and (name, "rollback") not in present:
             for timeline in dict.fromkeys((history.lineage.accepted(name), name)):
                 yield replace(record, timeline=timeline, cause="rollback")
 
 
-def _with_parent(record: Record, history: History) -> Record:
-    source = history.backup(record.fork.backup)
+def _with_parent(run: Run, history: History) -> Record:
+    record, source = run.record, source_of(history, run)
     parent = history.lineage.timeline_of(source) if source else history.lineage.accepted(record.parent)
     return replace(record, parent=parent, last_backup=history.latest.id if history.latest else "")
 
 
 class _Recorder:
-    """Writes records to a store, and adds them to its listing. The methods raise StoreError."""
+    """Writes records to a store, and adds them to its listing. The methods raise StoreError.
 
-    def __init__(self, store: Store, listing: Listing, history: History, ours: Manifest) -> None:
-        self._store, self._listing, self._history, self._ours = store, listing, history, ours
+    ``history`` is the part of the ``whole`` one that is on the cluster's own branch.
+    """
+
+    def __init__(self, store: Store, listing: Listing, whole: History, history: History, ours: Manifest) -> None:
+        self._store, self._listing, self._whole, self._history, self._ours = store, listing, whole, history, ours
+        self._spared = _elsewhere(whole, ours)
         self._lineage = history.lineage
         # A slow clock must not date a record before the objects that it follows.
         self._time = max([timestamp(ours.time), *(stored.modified for stored in listing.objects)])
 
     def add_runs(self, runs: Sequence[Run]) -> None:
-        for record in [*_unrecorded(self._listing, self._history, runs, self._ours.cluster_id)]:
+        late = [*_unrecorded(self._listing, self._whole, runs, self._ours.cluster_id)]
+        for record in late:
             self._write(record)
+        if late:  # one of them may be a move to these addresses
+            self._spared = _elsewhere(read_history([self._listing]), self._ours)
 
     def add_wipe(self) -> None:
         """Record a divergence, unless the cluster is merely another one with the same name."""
         latest = self._history.latest
-        if not latest or not has_same_addresses(self._ours, latest.manifest):
+        if not latest or not self._ours.shares_addresses(latest.manifest):
             return
         parent = self._lineage.timeline_of(latest)
         wipes = [it for it in self._lineage.began.values() if (it.record.cause, it.record.parent) == ("wipe", parent)]
@@ -184,7 +217,7 @@ class _Recorder:
         self._write(self._after_all(self._at_end(name, "new-cluster")))
         return Admitted(name, format_time(moment))
 
-    def add_current(self, run: Run | None) -> Admitted:
+    def add_current(self, run: Run | None, *, make_current: bool) -> Admitted:
         ours, history = self._ours, self._history
         name = self._lineage.accepted(ours.cluster_id)
         if self._lineage.is_given_up(name) or self._lineage.successors(name):
@@ -195,10 +228,13 @@ class _Recorder:
                 self._write(self._after_all(replace(wipe, cause="rollback")))
         for successor in Lineage(self._listing.records).successors(name):  # an earlier release has rolled it back
             self._write(replace(successor.record, cause="rollback"))
-        unordered = _unordered(history, name, ours)
+        # A move replaces only the clusters that were there before it, and not a copy that is made later.
+        if make_current or (not own and any(it and it.record.moved for it in (run, event))):
+            self._spared = set()
+        unordered = _unordered(self._whole, name, self._spared)
         if event is None and run:
-            self._write(self._after_all(_with_parent(run.record, history)))
-        elif event is None and unordered and not own:
+            self._write(self._after_all(_with_parent(run, self._whole)))
+        elif event is None and history.backups and not own:
             parent = self._lineage.timeline_of(history.backups[0])
             self._write(self._after_all(Record(timeline=name, cause="restore", parent=parent)))
         elif event is None and (unordered or self._listing.pieces or self._listing.records):
@@ -224,26 +260,28 @@ class _Recorder:
         fork = Fork(revision=latest.manifest.revision, index=latest.manifest.index, backup=latest.id)
         if span := self._history.span_after(latest):
             fork = replace(fork, revision=max(span.revision, fork.revision), index=span.last)
-        return replace(record, parent=self._lineage.timeline_of(latest), fork=fork)
+        in_place = self._ours.shares_addresses(latest.manifest)
+        return replace(record, parent=self._lineage.timeline_of(latest), fork=fork, in_place=in_place)
 
     def _after_all(self, record: Record) -> Record:
         """Add to a record that it follows everything in the store."""
         listing, latest = self._listing, self._history.latest
-        timelines = {*self._history.timelines, *(it.record.timeline for it in listing.records), record.parent} - {""}
+        timelines = {*self._whole.timelines, *(it.record.timeline for it in listing.records), record.parent} - {""}
         if record.cause != "new-cluster":
-            timelines -= _elsewhere(self._history, self._ours)
+            timelines -= self._spared
         earlier = {*(entry.id for entry in listing.entries), *(piece.series.base for piece in listing.pieces)}
         return replace(
             record,
             time=format_time(self._time),
             kubernetes_uid=self._ours.kubernetes_uid,
+            peer_urls=tuple(sorted(self._ours.identity.peer_urls)),
             follows=tuple(sorted(timelines - {record.timeline})),
             earlier=tuple(sorted(earlier)[-records.MAX_EARLIER :]),
             last_backup=latest.id if latest else "",
         )
 
     def _write(self, record: Record) -> None:
-        first = self._history.on_timeline(record.parent)[-1:]
+        first = self._whole.on_timeline(record.parent)[-1:]
         if first and all(stored.record.timeline != record.parent for stored in self._listing.records):
             self._write(Record(timeline=record.parent, cause="start", time=format_time(first[0].date)))
         self._listing.records.append(records.write(self._store, self._ours.cluster, record))

@@ -57,6 +57,9 @@ class Record:
     - ``earlier``: the IDs of the backups, and of the archive's bases, that the store had then.
     - ``last_backup``: the store's latest backup then.
     - ``after_loss``: whether the disks may have lost the run's data before it, as in a wipe that no writer saw.
+    - ``moved``: whether the operator declared the restore a move, so that it replaces the cluster at other addresses.
+    - ``in_place``: whether a wipe or a new cluster was at the addresses of its parent.
+    - ``peer_urls``: the addresses of the timeline's members, if they are known.
 
     ``kubernetes_uid`` is the UID of kube-system. ``follows`` is empty in a late record of a cluster that no longer
     serves.
@@ -75,6 +78,9 @@ class Record:
     earlier: tuple[str, ...] = ()
     last_backup: str = ""
     after_loss: bool = False
+    moved: bool = False
+    in_place: bool = False
+    peer_urls: tuple[str, ...] = ()
 
     @property
     def cluster_id(self) -> str:

@@ -71,14 +71,15 @@ def print_list(report: BackupList, *, wide: bool) -> None:
 def _print_timelines(timelines: Sequence[ListedTimeline]) -> None:
     if len(timelines) < 2:
         return
-    table = new_table("timeline since", "cause", ">from revision", "state")
+    table = new_table("timeline", "since", "cause", ">from revision", "state")
     for item in timelines:
         state = (
             console.styled((item.state.replace("-", " "), "red"))
             if item.state == "undecided"
             else item.state.replace("-", " ")
         )
-        table.add_row(item.time, item.cause.replace("-", " "), str(item.fork_revision or "-"), state)
+        cause = "move" if item.moved else item.cause.replace("-", " ")
+        table.add_row(item.id, item.time, cause, str(item.fork_revision or "-"), state)
     console.console().print(table)
 
 

@@ -64,6 +64,11 @@ choices = stack(
         help="Write to a store even if its newest backup under this name is of another cluster.",
     ),
     click.option(
+        "--make-current",
+        is_flag=True,
+        help="Record that this cluster replaces its timelines on other hosts. Their backups are then refused.",
+    ),
+    click.option(
         "--spool-dir",
         type=click.Path(path_type=Path, file_okay=False),
         help="The directory for temporary files on this machine, and on the member's host if it exists there (default: "
@@ -87,7 +92,7 @@ def pop_choices(values: dict[str, Any]) -> "CreateOptions":
     """Remove the values of :data:`choices` from a command's arguments, and return them."""
     from requorum.backups.create_options import CreateOptions
 
-    names = ("recipients", "include_secrets", "member", "new_cluster", "spool_dir", "prune", "if_due")
+    names = ("recipients", "include_secrets", "member", "new_cluster", "make_current", "spool_dir", "prune", "if_due")
     chosen = {name: values.pop(name) for name in names}
     if chosen["recipients"]:  # a fleet's Jobs cannot read this machine's files
         from requorum.backups.packing import expand_recipients

@@ -52,8 +52,8 @@ def backup(**values: Any) -> int:
     """Take, test and store a backup of every cluster.
 
     Each backup goes to the stores in the cluster's inventory. If the inventory has a retention policy, the backups
-    that it does not keep are then deleted; with --store, that needs --prune. --member and --new-cluster need the name
-    of one cluster.
+    that it does not keep are then deleted; with --store, that needs --prune. --member, --new-cluster and
+    --make-current need the name of one cluster.
 
     Exits with the code of the worst cluster.
     """

@@ -37,7 +37,10 @@ def sweep(
     With any of the other options, no earlier result is kept, because it was produced without them.
     """
     backup = backup or CreateOptions()
-    for_one = [*choices.args, *(word for word in backup.args if word.startswith(("--member", "--new-cluster")))]
+    for_one = [
+        *choices.args,
+        *(word for word in backup.args if word.startswith(("--member", "--new-cluster", "--make-current"))),
+    ]
     if for_one:
         scope.require_one(for_one[0].partition("=")[0])
     restart = restart or verify or bool(choices.args or backup.args)

@@ -24,7 +24,7 @@ def choose(finder: Finder, places: Sequence[str], search: StoreSearch, local: Se
     listed = found.search(found.usual_places(members, reader, local), members, disks, reader, "")[0]
     for pattern, listing in reader.search([supplied.locate_supplied(place, reader) for place in places]).items():
         listed += [candidates.from_file(pattern.host, file) for file in listing.files]
-    stored = StoredBackups(search, reader.files, refresh=True)
+    stored = StoredBackups(search, reader.files, refresh=True).seen_from(disks)
     finder.obstacles += [f"cannot read the backup store {item.subject}: {item.text}" for item in stored.failures]
     for candidate in _shortlist([*listed, *stored.candidates(disks)], disks, finder):
         (snapshot,), location = reader.read([candidate]), str(candidate.location)

@@ -11,10 +11,12 @@ from requorum.backups.stores.base import Store
 from requorum.backups.stores.opening import open_stores
 from requorum.backups.timelines import continuity, recording
 from requorum.backups.timelines.continuity import Live
-from requorum.backups.timelines.history import read_history
+from requorum.backups.timelines.history import History, read_history
 from requorum.backups.timelines.listing import Listing, list_recent
-from requorum.backups.timelines.recording import Admitted, Diverged
+from requorum.backups.timelines.ownership import seen_from
+from requorum.backups.timelines.recording import Admitted, Diverged, IsDrill
 from requorum.errors import Refused, RequorumError
+from requorum.evidence.timelines import is_drill_token
 from requorum.inventory.backups import Signing, StoreSettings
 from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
@@ -50,7 +52,13 @@ def observe(ours: Manifest, source: Member, *, running: bool = True) -> Live:
             return False
         return wal_requests.has(source, index, request_id)
 
-    return Live(state=ours, refresh=refresh, has_request=has_request, runs=own_runs.known_to(source))
+    return Live(
+        state=ours,
+        refresh=refresh,
+        has_request=has_request,
+        runs=own_runs.known_to(source),
+        has_drill_token=is_drill_token(source.client.config.token),
+    )
 
 
 def observe_now(cluster: str, source: Member) -> Live:
@@ -71,6 +79,7 @@ def admit(
     access: ClusterAccess | None,
     *,
     new_cluster: bool = False,
+    make_current: bool = False,
     listing: Listing | None = None,
 ) -> Admitted:
     """Return the cluster's place in a store's history, and record it there. Raises RequorumError.
@@ -85,11 +94,25 @@ def admit(
             _require_others_agree(store, others, live, access)
         if listing.complete and not (new_cluster or listing.trusted):
             _require_unsigned_agree(signed.unchecked(store), live)
-        return recording.admit(store, listing, live, new_cluster=new_cluster)
+        return recording.admit(store, listing, live, new_cluster=new_cluster, make_current=make_current)
+    except IsDrill:
+        raise drill_refusal(store) from None
     except Diverged as err:
         stored = f"the newest backup of {live.state.cluster}, {err.backup}," if err.backup else "the WAL archive"
         text = f"{store.url}: {stored} seems to be of another cluster: {err}"
         raise Refused(text, code="store-other-cluster", hint=HINT) from None
+
+
+def drill_refusal(store: Store) -> Refused:
+    """Return the error for a drill that tries to write to a store."""
+    keep = suggest("backup", "create", "--new-cluster").when("if the drill is to replace the original")
+    hint = Hint("a drill needs no backups; only if it is to replace the original, run ", keep, " once")
+    return Refused(f"{store.url}: {continuity.DRILL}, so it is not backed up", code="store-other-cluster", hint=hint)
+
+
+def own_history(listing: Listing, live: Live) -> History:
+    """Return the part of a store's history that a serving cluster must continue."""
+    return seen_from(read_history([listing], live.rolled_back), live.state.identity)
 
 
 def accept_in_default_store(live: Live, signing: Signing | None = None) -> None:
@@ -100,13 +123,13 @@ def accept_in_default_store(live: Live, signing: Signing | None = None) -> None:
     ):
         listing = list_recent(store, live.state.cluster)
         latest = read_history([listing]).latest
-        if latest and continuity.has_same_addresses(live.state, latest.manifest):
+        if latest and live.state.shares_addresses(latest.manifest):
             recording.admit(store, listing, live, new_cluster=True)
 
 
 def _require_unsigned_agree(store: Store, live: Live) -> None:
     """Adding signers must not hide a wipe. The unsigned history can only refuse the first signed backup."""
-    history = read_history([list_recent(store, live.state.cluster)], live.rolled_back)
+    history = own_history(list_recent(store, live.state.cluster), live)
     if reason := continuity.divergence(history, live, continuity.last_request(store, history, live.state.cluster_id)):
         raise Diverged(f"{reason} (it has no valid signature)", history.backups[0].id if history.backups else "")
 
@@ -119,8 +142,8 @@ def _require_others_agree(empty: Store, others: Sequence[StoreSettings], live: L
     compared = False
     for settings in others:
         client = Client(settings, access.connections)
-        history = read_history([client.listing(name)], live.rolled_back)
-        is_ours = history.backups and continuity.has_same_addresses(live.state, history.backups[0].manifest)
+        history = own_history(client.listing(name), live)
+        is_ours = any(live.state.shares_addresses(backup.manifest) for backup in history.backups)
         if is_ours and (reason := continuity.divergence(history, live, None)):
             raise Diverged(f"{reason} (that backup is in {settings.url})", history.backups[0].id)
         compared |= bool(is_ours)

@@ -1,8 +1,9 @@
 """Take a snapshot from a healthy member, test-restore it, and store it."""
 
 import contextlib
+import functools
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -36,6 +37,8 @@ if TYPE_CHECKING:
 
 __all__ = ["CreateOptions", "create", "create_each"]
 
+_Mark = Callable[[Manifest], Manifest]
+"""A function that adds to a manifest why the backup was taken."""
 _WAL_SECONDS = 10.0
 """How much longer a finished backup waits for the WAL entry that identifies it."""
 
@@ -55,10 +58,13 @@ def create_each(at: HostSelection, options: CreateOptions) -> Iterator[BackupCre
         yield report
 
 
-def create(access: ClusterAccess, options: CreateOptions, *, interim: bool = False) -> BackupCreate:
+def create(
+    access: ClusterAccess, options: CreateOptions, *, interim: bool = False, by_run: bool = False
+) -> BackupCreate:
     """Back up one cluster. Raises RequorumError if no snapshot can be taken; later failures are in the report.
 
     An ``interim`` base of the WAL archive sends no heartbeat, which would hide that the schedule has stopped.
+    ``by_run`` is set if a run has just built the cluster.
     """
     began, inventory = time.monotonic(), access.inventory
     options = _with_settings(options, inventory.backups)
@@ -67,7 +73,8 @@ def create(access: ClusterAccess, options: CreateOptions, *, interim: bool = Fal
         signed.require_keys(stores)
         try:
             found = members.find(access, options.member)
-            report = _try_sources(access, options, found, stores, interim=interim)
+            mark = functools.partial(replace, interim=interim, by_run=by_run)
+            report = _try_sources(access, options, found, stores, mark)
         except Denied as err:
             raise Refused(err.message, code=err.code, hint=err.advice) from err
         report = _check_continuity(report, stores, [store.url for store in (*settings, *inventory.backups.stores)])
@@ -101,13 +108,13 @@ def _with_settings(options: CreateOptions, settings: BackupSettings) -> CreateOp
 
 
 def _try_sources(
-    access: ClusterAccess, options: CreateOptions, found: Members, stores: Sequence[Store], *, interim: bool
+    access: ClusterAccess, options: CreateOptions, found: Members, stores: Sequence[Store], mark: _Mark
 ) -> BackupCreate:
     errors: dict[str, RequorumError] = {}
     for source in found.sources:
         try:
             with spool.open_spool(options.spool_dir) as directory:
-                report = _Attempt(access, options, found, source, interim=interim).run(stores, directory)
+                report = _Attempt(access, options, found, source, mark).run(stores, directory)
         except (Denied, spool.SpoolError):
             raise
         except RequorumError as err:
@@ -128,12 +135,12 @@ class _Attempt:
     """A backup from one member."""
 
     def __init__(
-        self, access: ClusterAccess, options: CreateOptions, found: Members, source: Member, *, interim: bool
+        self, access: ClusterAccess, options: CreateOptions, found: Members, source: Member, mark: _Mark
     ) -> None:
         self._access, self._options, self._found, self._source = access, options, found, source
         self._peers = describe.list_peers(source)
         draft = describe.draft(access.inventory.backup_name, source, self._peers, found.running, options.recipients)
-        self._draft = replace(draft, interim=interim)
+        self._draft = mark(draft)
         self._warnings: list[Reason] = []
         self._notes: list[Reason] = []
         self._unread: list[Store] = []
@@ -213,7 +220,7 @@ class _Attempt:
     def _find_covering(self, store: Store) -> BackupUpload | None:
         settings, verified = self._access.inventory.backups, self._options.verify
         try:
-            backups = due.recent(store, self._draft.cluster)
+            backups = due.recent(store, self._draft.cluster, self._draft.identity)
             if self._options.include_secrets and not due.has_keys_of(store, self._draft, settings.every, time.time()):
                 return None
         except base.Denied:
@@ -226,11 +233,14 @@ class _Attempt:
 
     def _admit(self, store: Store) -> Admitted:
         live = admission.observe(self._draft, self._source)
+        new_cluster, make_current = self._options.new_cluster, self._options.make_current
         try:
-            return admission.admit(store, live, self._access, new_cluster=self._options.new_cluster)
+            return admission.admit(store, live, self._access, new_cluster=new_cluster, make_current=make_current)
         except base.Denied:
-            if self._options.new_cluster:
+            if new_cluster:
                 return Admitted(reset_time=self._draft.time)
+            if live.since_drill:
+                raise admission.drill_refusal(store) from None
             self._unread.append(store)
             return Admitted()
 

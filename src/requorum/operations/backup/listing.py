@@ -13,6 +13,7 @@ from requorum.backups.stores.base import Denied, Store, StoreError
 from requorum.backups.stores.opening import open_stores
 from requorum.backups.timelines.history import History, read_history
 from requorum.backups.timelines.listing import Listing, list_each
+from requorum.backups.timelines.ownership import Choice, branches_of
 from requorum.errors import NoSource, RequorumError, UsageError
 from requorum.hosts.parallel import parallel_map
 from requorum.messages import unsigned
@@ -50,18 +51,19 @@ def list_backups(target: Target) -> BackupList:
     listings, stores, warnings = read_stores(target, LATEST)
     history = history_of(listings)
     copies, ordered = history.copies, history.backups
-    marked = ownership.relations(history, _owner(target, ordered))
-    ours = [backup for backup in ordered if marked.get(backup.id) != "other-cluster"]
+    owner = _owner(target, ordered)
+    marked, choice = ownership.relations(history, owner), ownership.choice_for(history, owner)
+    ours = [backup for backup in choice.history.backups if marked.get(backup.id) != "other-cluster"]
     backups = [replace(_describe(backup.copies), relation=marked.get(backup.id, "")) for backup in ordered]
     bare: dict[str, list[StoredBackup]] = {}
     for copy in (copy for copy in copies if copy.manifest is None):
         bare.setdefault(copy.entry.id, []).append(copy)
     backups += [_describe(sorted(group, key=lambda copy: not copy.entry.complete)) for group in bare.values()]
-    warnings += [*unsigned.warnings(history.unsigned), *_doubts(history, ours), *_backup_warnings(backups)]
-    if ordered and ordered[0] not in ours:
+    warnings += [*unsigned.warnings(history.unsigned), *_doubts(choice, ours), *_backup_warnings(backups)]
+    if ordered and marked.get(ordered[0].id) == "other-cluster":
         text = f"the newest backup named {target.cluster}, {ordered[0].id}, is of another cluster than the one on these hosts"
         warnings.append(Reason(code="backup-other-cluster", subject=ordered[0].id, text=text))
-    latest = next((backup.id for backup in ours if backup.usable), "")
+    latest = next((backup.id for backup in ours if backup.usable and not choice.undecided), "")
     notes = [*_left_in_default(target)]
     for store, listed in zip(target.stores, stores, strict=True):
         if not (listed.problem or listed.parent or any(copy.entry.store is store for copy in copies)):
@@ -85,6 +87,7 @@ def list_backups(target: Target) -> BackupList:
 
 def _timelines(history: History) -> tuple[ListedTimeline, ...]:
     lineage, listed = history.lineage, []
+    copies = {branch.head for branch in branches_of(history) if branch.is_copy}
     for name, event in sorted(lineage.began.items(), key=lambda item: item[1].date):
         record = event.record
         state: TimelineState = "replaced"
@@ -92,6 +95,8 @@ def _timelines(history: History) -> tuple[ListedTimeline, ...]:
             state = "rolled-back"
         elif record in lineage.undecided:
             state = "undecided"
+        elif name in copies:
+            state = "copy"
         elif record.cause != "wipe" and not lineage.successors(name) and (event.follows or history.on_timeline(name)):
             state = "current"
         listed.append(
@@ -103,6 +108,7 @@ def _timelines(history: History) -> tuple[ListedTimeline, ...]:
                 parent=record.parent,
                 fork_revision=record.fork.revision,
                 run=record.run,
+                moved=record.moved,
             )
         )
     return tuple(listed)
@@ -150,8 +156,12 @@ def select(
     target: Target, history: History, warnings: list[Reason], name: str | None
 ) -> tuple[list[StoredBackup], list[Reason]]:
     """Like :func:`find_copies`, for stores that were already read."""
-    own = ownership.own_backups(history, _owner(target, history.copies) if name in (LATEST, None) else None)
+    owner = _owner(target, history.copies) if name in (LATEST, None) else None
+    own, choice = ownership.own_backups(history, owner), ownership.choice_for(history, owner)
     ids = {backup.id for backup in own}
+    if name == LATEST:
+        choice.require_decided()
+        own = [backup for backup in choice.history.backups if backup.id in ids]
     copies = [copy for copy in history.copies if not copy.manifest or copy.entry.id in ids]
     left_out = unsigned.warnings(history.unsigned) if name in (LATEST, None) else []
     try:
@@ -162,7 +172,7 @@ def select(
         )
         raise (StoreError if warnings else type(err))(message, hint=err.hint) from err
     if name == LATEST:
-        warnings += _doubts(history, own)
+        warnings += _doubts(choice, own)
     return (copies if name is None else [*selected]), warnings + left_out
 
 
@@ -240,10 +250,12 @@ def _state(copy: StoredBackup) -> State:
     return "damaged" if copy.problem else "verified" if copy.verified else "unverified"
 
 
-def _doubts(history: History, ordered: Sequence[selection.Backup]) -> list[Reason]:
+def _doubts(choice: Choice, ordered: Sequence[selection.Backup]) -> list[Reason]:
+    if choice.undecided:
+        return choice.warnings
     latest = next((backup for backup in ordered if backup.usable), None)
     current = [backup for backup in ordered if latest and not latest.replaces(backup)]
-    return [Reason(code="latest-uncertain", text=text) for text in history.doubts(current)]
+    return [*choice.warnings, *(Reason(code="latest-uncertain", text=text) for text in choice.history.doubts(current))]
 
 
 def _store_warnings(stores: Sequence[ListedStore]) -> list[Reason]:

@@ -8,10 +8,13 @@ from dataclasses import replace
 from requorum.backups import freshness
 from requorum.backups.archive import shipments
 from requorum.backups.freshness import BackupFreshness, StoreFreshness
+from requorum.backups.manifest import Manifest
+from requorum.backups.stores import signed
 from requorum.backups.stores.opening import open_stores
 from requorum.backups.timelines import continuity
 from requorum.backups.timelines.history import read_history
 from requorum.backups.timelines.listing import Listing, list_recent
+from requorum.backups.timelines.ownership import seen_from
 from requorum.datafiles.stores import WAIT_VARIABLE, wait_seconds
 from requorum.errors import RequorumError, UsageError
 from requorum.evidence.model import Survey
@@ -24,6 +27,7 @@ from requorum.operations.hosts import ClusterAccess
 from requorum.proof import backup_age
 
 STORE_SECONDS = 6.0
+_MIN_FREE_BYTES = 1 << 16
 
 
 def read_stores(access: ClusterAccess, survey: Survey) -> BackupFreshness | None:
@@ -65,30 +69,67 @@ def _read_store(access: ClusterAccess, settings: StoreSettings, owner: ownership
     def scan() -> tuple[StoreFreshness, Listing, tuple[int, str] | None]:
         with open_stores([settings], access.connections, quick=seconds == STORE_SECONDS) as (store,):
             listing = list_recent(store, name)
-            history = read_history([listing], rolled_back)
+            whole = read_history([listing], rolled_back)
+            history, choice = seen_from(whole, owner.identity), ownership.choice_for(whole, owner)
             archived = continuity.last_request(store, history, f"{serving.cluster_id:x}") if serving else None
-            return freshness.scan(store, name, listing, history, owner.continues, time.time()), listing, archived
+            elsewhere = {backup.id for backup in whole.backups if not history.backup(backup.id)}
+
+            def is_ours(manifest: Manifest) -> bool:
+                return manifest.id not in elsewhere and owner.continues(manifest)
+
+            found = freshness.scan(store, name, listing, history, is_ours, time.time())
+            if choice.undecided or (choice.latest and choice.latest.id in elsewhere):
+                found = replace(found, latest=choice.latest.id if choice.latest else "")
+            return found, listing, archived
 
     try:
         with activity.waiting(settings.url, lambda: "list the backups"):
             found, listing, archived = call_with_timeout(scan, seconds)  # a hung mount has no timeout of its own
-        if serving and listing.loaded and (reason := _divergence(name, serving, listing, archived)):
-            found = freshness.with_divergence(found, read_history([listing], rolled_back), reason, time.time())
+        if serving and listing.loaded:
+            found = _with_refusal(found, name, serving, listing, archived)
     except TimeoutError:
         found = StoreFreshness(
             store=settings.url, error=f"timed out after {seconds:.0f} s (if it is only slow, set {WAIT_VARIABLE}=60)"
         )
     except RequorumError as err:
         found = StoreFreshness(store=settings.url, error=err.message.removeprefix(f"{settings.url}: "))
+    found = replace(found, refusal=found.refusal or _obstacle_to_writing(settings, found))
     shared_url = sum(other.url == settings.url for other in access.inventory.backups.stores) > 1
     return replace(found, store=f"{settings.url} at {settings.endpoint}") if shared_url and settings.endpoint else found
 
 
-def _divergence(name: str, serving: Member, listing: Listing, archived: tuple[int, str] | None) -> str:
-    """Judge the cluster as a backup would, without recording anything. Another cluster's backups do not count."""
+def _obstacle_to_writing(settings: StoreSettings, found: StoreFreshness) -> str:
+    """Return why a backup could not be signed or stored, as far as that shows without a write.
+
+    A machine that names no signing key, or may not write to the directory, may merely not be the one that takes backups.
+    """
+    try:
+        if settings.signing and settings.signing.key:
+            signed.load_key(settings.signing)
+    except UsageError as err:
+        return err.message
+    if found.error or not (os.path.isabs(settings.url) and os.path.isdir(settings.url)):
+        return ""
+    disk = os.statvfs(settings.url)
+    if disk.f_flag & os.ST_RDONLY:
+        return "its file system is mounted read-only"
+    return "its file system is full" if disk.f_blocks and disk.f_bfree * disk.f_frsize < _MIN_FREE_BYTES else ""
+
+
+def _with_refusal(
+    found: StoreFreshness, name: str, serving: Member, listing: Listing, archived: tuple[int, str] | None
+) -> StoreFreshness:
+    """Judge the cluster as a backup would, without recording anything.
+
+    It has diverged if it once had a place in the store. A drill, or another cluster with the name, has lost nothing.
+    """
     with contextlib.suppress(RequorumError, OSError):  # the check reports a member that stops responding
         live = admission.observe_now(name, serving)
-        history = read_history([listing], live.rolled_back)
-        if history.latest and continuity.has_same_addresses(live.state, history.latest.manifest):
-            return continuity.divergence(history, live, archived)
-    return ""
+        history = admission.own_history(listing, live)
+        if not (reason := continuity.divergence(history, live, archived)):
+            return found
+        was_here = any(live.state.shares_addresses(backup.manifest) for backup in history.backups)
+        if was_here and not continuity.is_unaccepted_drill(history, live):
+            return freshness.with_divergence(found, history, reason, time.time())
+        return replace(found, refusal=reason)
+    return found

@@ -55,12 +55,16 @@ def run_of(journal: "Journal") -> Run:
         run=plan.run,
         first_revision=plan.least_revision,
         after_loss=plan.restore.lineage.shared < source.revision if plan.restore else source.from_snapshot,
+        moved=plan.restore is not None and plan.restore.purpose == "move",
+        peer_urls=tuple(sorted(url for member in plan.members for url in member.config.peer_urls)),
     )
     return Run(
         record=record,
         deliberate=bool(plan.restore or plan.named or source.from_snapshot or (plan.stores and not plan.missed_backup)),
         finished=journals.FINISHED in journal.reached,
         rolled_back=journal.state in (journals.ROLLING_BACK, journals.ROLLED_BACK),
+        is_drill=plan.is_drill,
+        source_urls=frozenset(plan.restore.other_hosts if plan.restore else ()),
     )
 
 

@@ -8,6 +8,7 @@ from requorum.backups.identity import ClusterIdentity, parse_id
 from requorum.backups.manifest import Manifest
 from requorum.backups.selection import Backup
 from requorum.backups.timelines.history import History
+from requorum.backups.timelines.ownership import Choice, choose, with_related
 from requorum.errors import RequorumError
 from requorum.evidence import identity
 from requorum.evidence.model import Survey
@@ -105,13 +106,20 @@ def relations(history: History, owner: Owner | None) -> dict[str, Relation]:
     return marked
 
 
+def choice_for(history: History, owner: Owner | None) -> Choice:
+    """Return what ``latest`` means for the inventory's cluster."""
+    return choose(history, replace(owner.identity, kubernetes_uid=None) if owner else None)
+
+
 def own_backups(history: History, owner: Owner | None) -> list[Backup]:
     """Return the backups that are not of another cluster. A cluster that came back empty still owns its old ones."""
-    own = [backup for backup in history.backups if not (owner and owner.rejects(backup.manifest))]
-    if owner is None or not all(map(history.is_given_up, own)):
-        return own
-    by_address = replace(owner, identity=replace(owner.identity, kubernetes_uid=None))
-    return [backup for backup in history.backups if not by_address.rejects(backup.manifest)]
+    if owner is None or not owner.has_data:
+        return history.backups
+    own = [backup for backup in history.backups if not owner.rejects(backup.manifest)]
+    if all(map(history.is_given_up, own)):
+        by_address = replace(owner, identity=replace(owner.identity, kubernetes_uid=None))
+        own = [backup for backup in history.backups if not by_address.rejects(backup.manifest)]
+    return with_related(history, own)
 
 
 def _run_went_back(manifest: Manifest, runs: Sequence[journals.Journal]) -> bool:

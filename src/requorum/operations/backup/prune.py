@@ -5,12 +5,13 @@ There is no lock. A prune deletes only backups that it has read, and only while 
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from requorum.backups import failed_uploads, prune_checks, prune_plan, unfinished
 from requorum.backups.archive import layout, upkeep
 from requorum.backups.catalog import StoredBackup
+from requorum.backups.identity import ClusterIdentity
 from requorum.backups.manifest import Manifest
 from requorum.backups.prune_plan import PrunePlan, Request
 from requorum.backups.retention import KEY_LOSS_FACTOR, PruneReason
@@ -94,24 +95,20 @@ def prune_store(
     if keep is None or keep == Retention():
         return PrunedStore(store=store.url)
     is_ours = ours.same_cluster if ours else lambda _: True
-    return _prune(
-        store,
-        Request(
-            cluster=cluster, keep=keep, is_ours=is_ours, uploaded=ours.id if ours else "", keep_archive=keep_archive
-        ),
-        dry_run,
-    )
+    request = Request(cluster=cluster, keep=keep, is_ours=is_ours, keep_archive=keep_archive)
+    return _prune(store, replace(request, hosts=ours.identity, uploaded=ours.id) if ours else request, dry_run)
 
 
 def _requests(
     target: Target, keep: Retention | None, cluster_of: str, ignore_failed: bool, keep_archive: float
 ) -> list[Request | None]:
     """Return what to prune in each store, or None for a store without a policy."""
-    policies = _policies(target, keep)
+    policies, hosts = _policies(target, keep), _identify(target, cluster_of)
     request = Request(
         cluster=target.cluster,
         keep=Retention(),
-        is_ours=_identify(target, cluster_of),
+        is_ours=lambda manifest: hosts is None or bool(hosts.same_cluster(manifest.identity)),
+        hosts=hosts,
         failed_store=next((s.url for s in target.stores if failed_uploads.is_outstanding(s, target.cluster)), ""),
         ignore_failed_upload=ignore_failed,
         keep_archive=keep_archive or (target.access.inventory.backups.keep_archive if target.access else 0.0),
@@ -141,8 +138,8 @@ def _policies(target: Target, keep: Retention | None) -> list[Retention | None]:
     return policies
 
 
-def _identify(target: Target, cluster_of: str) -> Callable[[Manifest], bool]:
-    """Return a test for whether a backup may be of the cluster to prune."""
+def _identify(target: Target, cluster_of: str) -> ClusterIdentity | None:
+    """Return the cluster to prune, or None if any backup may be of it."""
     if cluster_of:
         listings, failures = list_each(target.stores, target.cluster)
         history = read_history(listings.values(), own_runs.rolled_back())
@@ -151,13 +148,11 @@ def _identify(target: Target, cluster_of: str) -> Callable[[Manifest], bool]:
         named = history.resolve(cluster_of)[0]
         if named.manifest is None:
             raise UsageError(f"{named.entry.id}: {named.problem}", hint=prune_plan.CLUSTER_HINT)
-        return named.manifest.same_cluster
+        return named.manifest.identity
     if target.access is None:
-        return lambda _: True
+        return None
     ids, urls = _read_identity(target.access)
-    return lambda manifest: (
-        int(manifest.cluster_id or "0", 16) in ids or any(urls & {*member.peer_urls} for member in manifest.members)
-    )
+    return ClusterIdentity(cluster_ids=frozenset(ids), peer_urls=frozenset(urls))
 
 
 def _read_identity(access: ClusterAccess) -> tuple[set[int], set[str]]:
@@ -219,6 +214,12 @@ def _describe(store: Store, copies: Sequence[StoredBackup], plan: PrunePlan) -> 
     }
     warnings = [Reason(code=code, subject=store.url, text=remarks[r]) for r, code in _WARNINGS.items() if r in remarks]
     notes = tuple(text for reason, text in remarks.items() if reason not in _WARNINGS)
+    notes += tuple(
+        f"{store.url}: keeping {copy.entry.id} for the unfinished run {run}; if that run was abandoned, run "
+        f"`requorum backup unpin {copy.entry.id}`"
+        for copy in copies
+        for run in copy.entry.held_by
+    )
     backups = tuple(
         PrunedBackup(id=name, action="remove" if name in due else "keep", reasons=reasons, size=sizes[name])
         for name, reasons in plan.reasons.items()

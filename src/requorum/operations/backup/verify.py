@@ -111,17 +111,22 @@ def _select(history: History, name: str | None, target: Target) -> list[StoredBa
             + join_names(store.url for store in target.stores),
             hint="run `requorum backup create` to take one, or name another store with `--store URL`",
         )
-    complete = _without_other_clusters(complete, history, target)
+    owner = ownership.find_owner(target.access)
+    complete = _without_other_clusters(complete, ownership.own_backups(history, owner), target)
     if name is None:
         return complete
+    choice = ownership.choice_for(history, owner)
+    choice.require_decided()
     ids = {copy.entry.id for copy in complete}
-    newest = next((backup.id for backup in history.backups if backup.id in ids), "")
+    newest = next((backup.id for backup in choice.history.backups if backup.id in ids), "")
     return [copy for copy in complete if copy.entry.id == newest or (not copy.manifest and copy.entry.id > newest)]
 
 
-def _without_other_clusters(copies: Sequence[StoredBackup], history: History, target: Target) -> list[StoredBackup]:
+def _without_other_clusters(
+    copies: Sequence[StoredBackup], backups: Sequence[selection.Backup], target: Target
+) -> list[StoredBackup]:
     """Drop the backups of other clusters with the same name. Raises NoSource if none is left."""
-    own = {backup.id for backup in ownership.own_backups(history, ownership.find_owner(target.access))}
+    own = {backup.id for backup in backups}
     ours = [copy for copy in copies if not copy.manifest or copy.entry.id in own]
     if not ours:
         raise NoSource(

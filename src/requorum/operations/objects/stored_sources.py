@@ -8,7 +8,7 @@ from pathlib import Path
 from requorum.backups.identity import parse_id
 from requorum.backups.manifest import format_time
 from requorum.backups.selection import LATEST, Backup
-from requorum.backups.timelines import points
+from requorum.backups.timelines import ownership, points
 from requorum.backups.timelines.points import Mark
 from requorum.datafiles import copies
 from requorum.datafiles.files import DataFiles
@@ -93,7 +93,9 @@ def _in_the_past(search: StoreSearch, fetcher: DataFiles, reach: Reach, keyring:
     if time is not None:
         stores.load_around(search.name, time)
     listed = StoredBackups(search, fetcher)
-    ours = [backup for backup in listed.backups if backup.manifest.same_cluster(listed.backups[0].manifest)]
+    choice = ownership.choose(listed.whole, None)
+    choice.require_decided()
+    listed, ours = listed.limited_to(choice.history), [*choice.backups]
     if reach.time is None:
         revision = reach.revision or 0
         chosen = archive_points.around_revision(listed, ours, revision) if time is None else _since(listed, ours, time)

@@ -208,7 +208,7 @@ def _manifests(files: DataFiles, survey: Survey, search: StoreSearch, restored: 
         listed = StoredBackups(search, files)
     named = [backup for backup in listed.backups if f"{search.name}/{backup.id}" == restored]
     ours = (named if restored else listed.owned(Disks.of(survey.members)))[:1]
-    same = [backup for backup in listed.backups if ours and backup.manifest.same_cluster(ours[0].manifest)]
+    same = [backup for backup in listed.backups if ours and listed.history.same_cluster(backup, ours[0])]
     others = [backup for backup in same if backup not in named]
     return [backup.manifest for backup in (*named, *others) if backup.manifest.has_secrets]
 

@@ -42,7 +42,7 @@ def cluster_lacks_a_backups_writes(now: Situation) -> Action | None:
         return None
     purpose = "preview going back to the backup that the cluster lacks"
     return Run(
-        command=suggest("restore", missed.restore_name, "--dry-run", *powered_off_args(now), purpose=purpose),
+        command=suggest("restore", *missed.restore_args, "--dry-run", *powered_off_args(now), purpose=purpose),
         note=Hint(
             "If this is a new cluster on purpose, run ", suggest("backup", "create", "--new-cluster"), " instead."
         ),

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from requorum.errors import NoSource, Refused
 from requorum.evidence.member_state import is_examined, members_without_etcd
+from requorum.messages import rival_timelines
 from requorum.messages.suggestion import KEY_NEEDED, suggest
 from requorum.procedures import gates, obstacles
 from requorum.proof.actions import ENTER, YES, Action, Ask, Run, Situation, Way
@@ -32,7 +33,7 @@ from requorum.verdict.loss.quorum_proof import start_loss
 from requorum.verdict.recovery import stores
 from requorum.verdict.start_checks import check_of
 
-_BACKUP_QUESTION = "Your newest backup or its directory, local or HOST:/path (Enter to skip)"
+_BACKUP_QUESTION = "Your newest backup (file, directory or HOST:/path) or kit (Enter to skip)"
 
 
 def etcd_was_not_found(now: Situation) -> Action | None:
@@ -80,7 +81,7 @@ def better_data_was_not_read(now: Situation) -> Action | None:
             command=suggest("recover", *now.choices.args, *KEY_NEEDED, needs="key"),
             topic="key",
             note="An encrypted backup may have more writes than anything that could be read.",
-            question="The file with the backup's private key (Enter to skip)",
+            question="The file with the backup's private key, or your kit (Enter to skip)",
             replies={ENTER: now.answers.settle("key")},
         )
     if stores.unread(survey) and not gates.has_every_write(verdict):
@@ -168,6 +169,29 @@ def etcd_would_stay_down_after_a_boot(now: Situation) -> Action | None:
     return replace(fix_by_hand(now, remedy=cause.advice), done=after_fix(now).settle("boot"), optional=True)
 
 
+def latest_data_is_elsewhere(now: Situation) -> Action | None:
+    """Restore the data that the cluster has stored from other hosts. A recovery uses only these hosts' own."""
+    evidence = now.survey.stores
+    if now.choices.source or not stores.must_restore_elsewhere(now.survey, now.verdict.sources):
+        return None
+    preview = suggest("restore", "latest", "--dry-run", *powered_off_args(now), purpose="preview the restore")
+    if not evidence.undecided:
+        question = "Restore that backup on these hosts? The cluster there must be stopped."
+        offer = offer_once(now, preview, question)
+        return replace(offer, previewed=True) if offer else None
+    for timeline in evidence.timelines:
+        if now.answers.has("timeline", timeline.id):
+            return Run(command=preview.with_options("--timeline", timeline.id), question="", previewed=True)
+    numbered = [*enumerate(evidence.timelines, 1)]
+    return Ask(
+        command=preview.with_options("--timeline", "TIMELINE").with_blank("TIMELINE"),
+        topic="timeline",
+        note="\n".join(f"{number}. {rival_timelines.describe_one(it)}" for number, it in numbered),
+        question="Number of the timeline to restore (press Enter to cancel)",
+        replies={str(number): now.answers.settle("timeline", it.id) for number, it in numbered},
+    )
+
+
 def no_data_is_usable(now: Situation) -> Action | None:
     verdict = now.verdict
     if verdict.start or now.choices.source or verdict.options:
@@ -176,7 +200,7 @@ def no_data_is_usable(now: Situation) -> Action | None:
         return _read_in_full(now, "read every disk in full")
     if len(now.survey.stores.others) == 1 and verdict.kind != model.NOTHING:
         purpose = "if that backup is this cluster's"
-        preview = suggest("restore", stores.other_backup(now.survey), "--dry-run", purpose=purpose)
+        preview = suggest("restore", *stores.other_backup(now.survey), "--dry-run", purpose=purpose)
         if offer := offer_once(now, preview, "A store has a backup under another name. Is that this cluster's?"):
             return replace(offer, previewed=True)
     refusal = recovery_refusal(now) or NoSource(verdict.summary)

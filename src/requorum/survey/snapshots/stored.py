@@ -1,6 +1,7 @@
 """Turn the manifests in the stores into candidates, and compare them with the disks without any download."""
 
 import contextlib
+import copy as copying
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
@@ -9,6 +10,8 @@ from requorum.backups import catalog
 from requorum.backups.archive.layout import Span
 from requorum.backups.identity import parse_id
 from requorum.backups.selection import Backup
+from requorum.backups.timelines import ownership
+from requorum.backups.timelines.history import History
 from requorum.datafiles import stores
 from requorum.datafiles.files import DataFiles
 from requorum.errors import RequorumError
@@ -18,7 +21,15 @@ from requorum.evidence import backup_order
 from requorum.evidence.leftovers import LeftoverRun
 from requorum.evidence.model import DbEvidence, Peer, SnapshotEvidence, Unknown
 from requorum.evidence.store_search import StoreSearch
-from requorum.evidence.stores import BackupSummary, MissedBackup, StoreEvidence, StoreProblem, cluster_in, id_in
+from requorum.evidence.stores import (
+    BackupElsewhere,
+    BackupSummary,
+    MissedBackup,
+    StoreEvidence,
+    StoreProblem,
+    cluster_in,
+    id_in,
+)
 from requorum.messages import unsigned
 from requorum.shell import shellwords
 from requorum.survey.readers.backups import ListedFile
@@ -32,24 +43,50 @@ _MAX_REVISION = 1 << 52
 
 
 class StoredBackups:
-    """The backups under one name in the stores, newest first. Creating this lists the stores."""
+    """The backups under one name in the stores, newest first. Creating this lists the stores.
+
+    ``history`` may be only one branch of the ``whole`` history.
+    """
 
     def __init__(self, search: StoreSearch, files: DataFiles, *, refresh: bool = False) -> None:
         self.search, self._files = search, files
         self._began = time.time()
         self.stores = files.stores(search.stores, refresh=refresh)
-        self.history = self.stores.history(search.name, search.rolled_back)
-        self.backups, self.spans, self._copies = self.history.backups, self.history.spans, self.history.copies
+        self.whole = self.history = self.stores.history(search.name, search.rolled_back)
         self.paths = self.stores.paths(search.name)
 
-    def with_rollbacks_on(self, disks: Disks) -> "StoredBackups":
-        """Allow for the rollbacks that only the hosts' journals show, because the store was away."""
-        undone = {run.rebuilt_cluster_id for run in _rolled_back_runs(disks)} - {0, *self.search.rolled_back}
-        if not undone:
-            return self
-        known = StoredBackups(replace(self.search, rolled_back=(*self.search.rolled_back, *undone)), self._files)
-        known._began = self._began
-        return known
+    @property
+    def backups(self) -> list[Backup]:
+        """The backups in ``history``."""
+        return self.history.backups
+
+    @property
+    def spans(self) -> Sequence[Span]:
+        """The spans of the WAL archive in ``history``."""
+        return self.history.spans
+
+    def limited_to(self, history: History) -> "StoredBackups":
+        """Return the backups of a part of the whole history."""
+        part = copying.copy(self)
+        part.history = history
+        return part
+
+    def seen_from(self, disks: Disks) -> "StoredBackups":
+        """Return the backups of the disks' own branch.
+
+        This allows for the rollbacks that only the hosts' journals show, because the store was away.
+        """
+        known = self
+        if undone := {run.rebuilt_cluster_id for run in _rolled_back_runs(disks)} - {0, *self.search.rolled_back}:
+            known = StoredBackups(replace(self.search, rolled_back=(*self.search.rolled_back, *undone)), self._files)
+            known._began = self._began
+        return known.limited_to(ownership.seen_from(known.whole, disks.identity))
+
+    def restore_args(self, disks: Disks, path: str) -> tuple[str, ...]:
+        """Return the arguments of a restore that includes the WAL archive after a backup, or nothing if it has none."""
+        whole = self.whole if cluster_in(path) == self.search.name else self.stores.history(cluster_in(path), ())
+        backup = whole.backup(id_in(path))
+        return (ownership.restore_args(whole, disks.identity, backup) if backup else None) or ()
 
     def span_after(self, path: str) -> Span | None:
         """Return the entries of the WAL archive that continue a backup, if any."""
@@ -92,7 +129,7 @@ class StoredBackups:
         """Return the backups after the path ``after`` that have a snapshot but no readable manifest, newest first."""
         if self.stores.has_signers:
             return []  # only a signed manifest vouches for a snapshot
-        paths = {stores.path_of(copy.entry) for copy in self._copies if copy.entry.snapshot_name}
+        paths = {stores.path_of(copy.entry) for copy in self.history.copies if copy.entry.snapshot_name}
         return sorted((path for path in paths - set(map(path_of, self.backups)) if path > after), reverse=True)
 
     def ahead(self, disks: Disks) -> list[Candidate]:
@@ -189,10 +226,10 @@ class StoredBackups:
         known = set(map(path_of, self.backups))
         problems = {
             stores.path_of(copy.entry): copy.problem
-            for copy in self._copies
+            for copy in self.history.copies
             if copy.entry.complete or self.stores.has_signers
         }
-        for entry in (copy.entry for copy in self._copies if copy.entry.unsigned):
+        for entry in (copy.entry for copy in self.history.copies if copy.entry.unsigned):
             sign = shellwords.requorum("backup", "sign", entry.id)
             problems[stores.path_of(entry)] = f"it has no valid signature; if you know it to be yours, run `{sign}`"
         unknown = sorted((path for path in problems if path > after and path not in known), reverse=True)
@@ -215,30 +252,50 @@ class StoredBackups:
     def evidence(self, disks: Disks) -> StoreEvidence:
         """Summarize the stores."""
         owned = self.owned(disks)
-        related = owned if owned or self.search.automatic else self.backups
+        # Clients may have seen the revisions of any branch, at any address.
+        related = ownership.with_related(self.whole, owned) if owned or self.search.automatic else self.whole.backups
         highest = max(
             (backup.manifest.revision for backup in related if backup.manifest.revision < _MAX_REVISION), default=0
         )
         ids = {backup.manifest.cluster_id for backup in related}
-        highest = max([highest, *(span.revision for span in self.spans if span.series.cluster_id in ids)])
+        highest = max([highest, *(span.revision for span in self.whole.spans if span.series.cluster_id in ids)])
         left_out = unsigned.directories(self.history.unsigned)
         if not self.search.automatic:
             return StoreEvidence(searched=True, highest_revision=highest, failures=self.failures, unsigned=left_out)
         newest = next((backup for backup in owned if backup.usable), None)
-        others = tuple(path_of(backup) for backup in self.backups[:1] if backup not in owned)
+        choice = ownership.choose(self.whole, disks.identity)
+        elsewhere = self._elsewhere(choice.latest, owned)
+        others = tuple(path_of(backup) for backup in self.backups[:1] if backup not in owned and not elsewhere)
+        if not owned and choice.latest:
+            others = (path_of(choice.latest),)
         if not self.paths and disks.revision <= 1:
             others = self.other_names()
+        if missed := max(self._missed(disks), key=lambda missed: missed.is_danger, default=None):
+            missed = replace(missed, selector=self.restore_args(disks, missed.path))
         return StoreEvidence(
             searched=True,
             newest=BackupSummary(path=path_of(newest), revision=newest.manifest.revision) if newest else None,
             highest_revision=highest,
-            missed=max(self._missed(disks), key=lambda missed: missed.is_danger, default=None),
+            missed=missed,
             failures=self.failures,
             damaged=self.without_manifest(path_of(newest) if newest else ""),
             others=others,
             unsigned=left_out,
-            rivals=tuple(map(path_of, rivals(self.history.current(owned)))),
+            rivals=tuple(map(path_of, ownership.of_different_clusters(self.history.current(owned)))),
+            other_selector=self.restore_args(disks, others[0]) if len(others) == 1 else (),
+            timelines=choice.rivals,
+            undecided=choice.undecided,
+            elsewhere=elsewhere,
         )
+
+    def _elsewhere(self, latest: Backup | None, owned: Sequence[Backup]) -> BackupElsewhere | None:
+        """Describe the latest backup if the records, and not only its date, put it before the hosts' own."""
+        if latest is None or not owned or latest in owned:
+            return None
+        moved = self.whole.outranks(latest, owned[0]) and not self.whole.is_given_up(owned[0])
+        if not moved and self.history.backup(latest.id) and not self.whole.is_given_up(owned[0]):
+            return None
+        return BackupElsewhere(path=path_of(latest), hosts=ownership.addresses_of(latest), moved=moved)
 
     def without_needless(self, snapshots: Iterable[SnapshotEvidence], disks: Disks) -> list[SnapshotEvidence]:
         """Drop the stored backups that could not be opened, if they have nothing to add to the other evidence."""
@@ -259,13 +316,6 @@ class StoredBackups:
             elif snapshot.sound_db:
                 opened = max(opened, header.revision)
         return [*read.values()]
-
-
-def rivals(backups: Sequence[Backup]) -> list[Backup]:
-    """Return the newest backup of each Kubernetes cluster, or nothing if there is only one cluster."""
-    newest = {backup.manifest.kubernetes_uid: backup for backup in reversed(backups) if backup.usable}
-    newest.pop("", None)
-    return [*newest.values()] if len(newest) > 1 else []
 
 
 def path_of(backup: Backup) -> str:

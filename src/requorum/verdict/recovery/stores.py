@@ -5,8 +5,8 @@ from typing import Literal
 
 from requorum.evidence import source_ids
 from requorum.evidence.model import Survey, Unknown
-from requorum.evidence.stores import ArchivedWal, MissedBackup, StoreProblem, archive_path, id_in
-from requorum.messages import unsigned
+from requorum.evidence.stores import ArchivedWal, BackupElsewhere, MissedBackup, StoreProblem, archive_path, id_in
+from requorum.messages import rival_timelines, unsigned
 from requorum.messages.long_lists import abridged
 from requorum.shell import shellwords
 from requorum.verdict.codes import Reason
@@ -28,8 +28,14 @@ def findings(survey: Survey, known: Sequence[Finding]) -> Iterator[Finding]:
     """Yield the findings about the stores. ``known`` has those about the snapshots that were read."""
     for code, subject, text in gaps(survey):
         yield Finding(code=code, level="warning", subject=subject, text=text)
+    if rivals := survey.stores.timelines:
+        text = f"{rival_timelines.describe(rivals)}; {rival_timelines.SETTLE}"
+        yield Finding(code="timelines-undecided", level="warning", subject="cluster", text=text, name="timelines")
+    if (latest := survey.stores.elsewhere) and latest.moved:
+        text = f"{describe_elsewhere(latest)}; to move it back, stop it there and run `requorum restore latest --move`"
+        yield Finding(code="cluster-moved", level="danger", subject="cluster", text=text)
     if backup := missed(survey, known):
-        command = shellwords.requorum("restore", backup.restore_name)
+        command = shellwords.requorum("restore", *backup.restore_args)
         accept = f"; {ACCEPT}" if backup.undecided else ""
         yield Finding(
             code="backup-not-on-disks",
@@ -53,7 +59,7 @@ def gaps(survey: Survey) -> Iterator[tuple[_GapCode, str, str]]:
         elif archive.problem:
             yield "wal-archive-gap", archive.backup, describe_gap(archive)
     if others := survey.stores.others:
-        command = shellwords.requorum("restore", other_backup(survey))
+        command = shellwords.requorum("restore", *other_backup(survey))
         text = f"backups with another name or other peer URLs are not used ({abridged(others)})"
         yield "backup-other-cluster", "cluster", f"{text}; if they are this cluster's, run `{command}`"
 
@@ -80,12 +86,31 @@ def kept_until(survey: Survey, candidate: Candidate) -> str:
     return ""
 
 
-def other_backup(survey: Survey) -> str:
-    """Return how a restore names the backup with another name or other peer URLs, or "" if there is none."""
-    if not (others := survey.stores.others):
-        return ""
+def other_backup(survey: Survey) -> tuple[str, ...]:
+    """Return how a restore names the backup with another name or other peer URLs. There must be one."""
+    others = survey.stores.others
     # The full NAME/ID would skip the check that protects hosts with data of their own.
-    return id_in(others[0]) if len(others) == 1 else "NAME/latest"
+    return survey.stores.other_selector or (id_in(others[0]) if len(others) == 1 else "NAME/latest",)
+
+
+def describe_elsewhere(latest: BackupElsewhere) -> str:
+    """Say why the latest backup is not one of those from these hosts."""
+    hosts = abridged(latest.hosts)
+    if latest.moved:
+        return f"the cluster has moved to {hosts}, and its latest backup there is {latest.path}"
+    return f"these hosts had only a copy of the cluster on {hosts}, whose latest backup is {latest.path}"
+
+
+def must_restore_elsewhere(survey: Survey, sources: Sequence[Source]) -> bool:
+    """Return whether a recovery from these hosts' own data could pass over the cluster's data at other addresses.
+
+    Unless a move is recorded, the disks are as good as any other branch. Only their backups are not.
+    """
+    evidence = survey.stores
+    from_backup = not sources or (sources[0].db_origin == "stored-backup" and not sources[0].loss.known)
+    if evidence.elsewhere and evidence.elsewhere.moved:
+        return True
+    return from_backup and bool(evidence.undecided or evidence.elsewhere)
 
 
 def _skipped(survey: Survey) -> list[StoreProblem]:
@@ -142,6 +167,9 @@ def doubt(backup: MissedBackup) -> Reason[Literal["snapshot-ahead"]]:
 
 def question(survey: Survey, known: Sequence[Finding], sources: Sequence[Source]) -> str:
     """Return why the operator must choose between a stored backup and other data, or an empty string."""
+    if sources and must_restore_elsewhere(survey, sources):
+        latest = survey.stores.elsewhere
+        return describe_elsewhere(latest) if latest else rival_timelines.describe(survey.stores.timelines)
     if sources and (backup := missed(survey, known)) and backup.is_danger:
         db = next((snapshot.db for snapshot in survey.snapshots if snapshot.path == backup.path), None)
         if backup.archive_is_ahead:
@@ -168,4 +196,5 @@ def unread_reason(survey: Survey) -> Reason[Literal["not disks"]] | None:
             "search them, or `requorum restore latest --dry-run` to preview a restore",
         )
     texts = [text if subject == "cluster" else f"{subject}: {text}" for _, subject, text in gaps(survey)]
+    texts += [describe_elsewhere(latest) for latest in filter(None, [survey.stores.elsewhere])]
     return Reason("not disks", f"no usable data was found so far; {'; '.join(texts[:3])}") if texts else None
