@@ -86,6 +86,16 @@ def new_key(path):
     return ("--recipient", str(identity.to_public())), ("--identity", path)
 
 
+def namespace(uid):
+    """Return the kube-system namespace as Kubernetes stores it."""
+
+    def field(number, data):
+        return bytes([number << 3 | 2, len(data)]) + data
+
+    kind, metadata = field(1, b"v1") + field(2, b"Namespace"), field(1, b"kube-system") + field(5, uid.encode())
+    return b"k8s\0" + field(1, kind) + field(2, field(1, metadata))
+
+
 def alter(directory):
     """Flip a bit in a backup's snapshot."""
     (file,) = directory.glob("snapshot*")

@@ -14,6 +14,7 @@ from typing import TypeVar, cast
 
 from requorum.datafiles.files import files_of
 from requorum.errors import RequorumError, UsageError
+from requorum.evidence.backup_order import parse_time
 from requorum.hosts import hook_process, interrupts
 from requorum.hosts.connection import Connections
 from requorum.inventory import find
@@ -27,6 +28,7 @@ from requorum.operations import hosts
 from requorum.operations.backup import after_run
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator, ProgressObserver
+from requorum.operations.support import other_hosts
 from requorum.procedures.model import Plan, Step, StepKind
 from requorum.reports.hooks import HookResult, Hooks, HookState
 from requorum.reports.power import Startup
@@ -56,6 +58,9 @@ def run_and_report(report: R, at: HostSelection, operator: Operator, *, planned_
             after_run.suggest(plan, at)
         elif after_run.is_due(plan, inventory):
             report = replace(report, backup=after_run.back_up(plan, inventory, at))
+        report = add_warnings(report, *after_run.record_move(plan, inventory, at))
+        if plan.is_drill and (began := parse_time(plan.made)):  # the time includes the interruption
+            report = replace(report, drill=other_hosts.drill_result(report, plan, time.time() - began.timestamp()))
     return _run_hooks(report, at, operator, planned_now=planned_now)
 
 
@@ -71,7 +76,7 @@ def _run_hooks(report: R, at: HostSelection, operator: Operator, *, planned_now:
     try:
         plan: Plan = journals.load_plan(report.run)
         expected = bool(plan.hooks or hooks_journal.recall_inventory(plan.run))
-        if plan.kind == "replace member" or not (expected or (at.inventory_path and not planned_now)):
+        if plan.kind == "replace member" or plan.is_drill or not (expected or (at.inventory_path and not planned_now)):
             return report
         inventory = load_hook_inventory(plan, at)
         if not inventory.after_recovery.hooks:
@@ -110,7 +115,7 @@ def run_and_report_all(
     waiting: list[R] = []
     try:
         for report in reports:
-            if waiting or _has_hooks(report.run) or _to_back_up(report, worlds):
+            if waiting or _has_hooks(report.run) or _to_back_up(report, worlds) or _moved(report):
                 waiting.append(report)
             else:
                 yield report
@@ -125,8 +130,17 @@ def run_and_report_all(
         if isinstance(report, Recovery) and (due := _to_back_up(report, worlds)):
             plan, access = due
             failed = files_of(access.connections).stores(access.inventory.backups.stores).unavailable
-            report = replace(report, backup=after_run.back_up(plan, access.inventory, access.where, failed))
+            backup = after_run.back_up(plan, access.inventory, access.where, failed, at_once=True)
+            report = replace(report, backup=backup)
+        if moved := _moved(report):
+            report = add_warnings(report, *after_run.record_move(moved, after_run.inventory_for(moved, at), at))
         yield _run_hooks(report, replace(at, cluster="", typed=False), operator, planned_now=True)
+
+
+def _moved(report: Recovery | Startup) -> Plan | None:
+    """Return the plan of a restore that was declared a move."""
+    plan = _plan_of(report) if isinstance(report, Recovery) and report.restore else None
+    return plan if plan and plan.restore and plan.restore.purpose == "move" else None
 
 
 def _to_back_up(report: Recovery | Startup, clusters: Sequence[ClusterAccess]) -> tuple[Plan, ClusterAccess] | None:
@@ -216,6 +230,8 @@ def run_pending(
     """
     if preparation.MARKER in os.environ:
         raise UsageError("hooks cannot be run from inside another hook")
+    if plan.is_drill:
+        raise UsageError(f"run {plan.run} is a drill, and its hooks could act on the original", changed="no hook ran")
     hooks = inventory.after_recovery.hooks
     workers = [host for host in inventory.workers if any(hook.run_on == host.name for hook in hooks)]
     addresses = {host.name: host.address for host in (*inventory.hosts, *workers)}

@@ -1,6 +1,7 @@
 """Take a cluster back to a snapshot or a revision on purpose, whether or not it is serving."""
 
 import glob
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -31,9 +32,10 @@ from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.objects import kept
 from requorum.operations.operator import Operator
-from requorum.procedures import key_files, leased_keys
+from requorum.operations.support import other_hosts
+from requorum.procedures import key_files, leased_keys, purposes
 from requorum.procedures import restore as procedure
-from requorum.procedures.model import Plan
+from requorum.procedures.model import Plan, Purpose
 from requorum.proof import access
 from requorum.reports.plan import PlanReport
 from requorum.reports.runs import Recovery
@@ -41,7 +43,7 @@ from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import resurvey
 from requorum.run.support import rewind
-from requorum.shell.shellwords import quote
+from requorum.shell.shellwords import quote, repeated
 from requorum.survey.readers import bases
 from requorum.survey.snapshots.places import on_this_machine
 from requorum.verdict.checks import refusals
@@ -64,6 +66,9 @@ class _Request:
     replace_keys: bool
     drop_leased_keys: bool
     at_time: float | None
+    timeline: str
+    purpose: Purpose
+    with_controllers: bool
 
 
 def restore(
@@ -79,6 +84,9 @@ def restore(
     replace_keys: bool = False,
     at_time: float | None = None,
     drop_leased_keys: bool = False,
+    timeline: str = "",
+    purpose: Purpose = "",
+    with_controllers: bool = False,
 ) -> Recovery:
     """Replace the cluster's data with exactly that of ``snapshot`` or revision ``at``, and run the after-recovery hooks.
 
@@ -86,6 +94,7 @@ def restore(
     errors. Raises Refused if the operator declines, and Locked if another run holds a lock. Raises StoppedMidway if a
     step fails after a change; the run can then be resumed or rolled back.
     """
+    began = time.monotonic()
     planned = plan_restore(
         world,
         snapshot,
@@ -97,7 +106,11 @@ def restore(
         replace_keys=replace_keys,
         at_time=at_time,
         drop_leased_keys=drop_leased_keys,
+        timeline=timeline,
+        purpose=purpose,
+        with_controllers=with_controllers,
     )
+    planned = other_hosts.ask_for_purpose(world, planned, operator)
     if operator.yes:
         point = str(at or "") if at_time is None else datetime.fromtimestamp(at_time, UTC).isoformat()
         restore_backup.require_latest_known(snapshot, planned, point)
@@ -111,6 +124,9 @@ def restore(
         err.hint = f"add `--yes --confirm {quote(planned.plan.cluster)}` to restore without a prompt"
         raise
     recovery = recover.start_run(planned, world, operator)
+    if planned.plan.is_drill:
+        seconds, counted = time.monotonic() - began, plans.with_kept(world, planned)
+        recovery = replace(recovery, drill=other_hosts.drill_result(recovery, planned.plan, seconds, counted.kept))
     (report,) = after_recovery.run_and_report_all([recovery], world.where, operator, [world])
     return report
 
@@ -127,6 +143,9 @@ def plan_restore(
     replace_keys: bool = False,
     at_time: float | None = None,
     drop_leased_keys: bool = False,
+    timeline: str = "",
+    purpose: Purpose = "",
+    with_controllers: bool = False,
 ) -> PlanReport:
     """Verify a snapshot, survey the cluster, and return the plan of a restore, without changing anything.
 
@@ -142,12 +161,20 @@ def plan_restore(
     - ``replace_keys``: also replace the hosts' CAs and keys where they differ from the stored backup's, or else
       from the newest backup's
     - ``drop_leased_keys``: delete the leased keys that may go back to a former holder, before clients can connect
+    - ``timeline``: the timeline that ``latest`` is taken from, or a unique prefix of its name
+    - ``purpose``: "move" if these hosts replace the cluster that the data is from, or "drill" for a test
+    - ``with_controllers``: start Kubernetes' controllers in a drill too
 
     Raises UsageError if ``snapshot`` names several files, NoSource if it is damaged, and Refused if a safety check
     fails or ``at`` is out of reach.
     """
+    if timeline and snapshot.rpartition("/")[2] not in ("", LATEST):
+        raise UsageError("--timeline applies only to `latest`", changed=procedure.UNCHANGED)
+    if with_controllers and purpose != "drill":
+        raise UsageError("--with-controllers applies only to --drill", changed=procedure.UNCHANGED)
     request = _Request(
-        snapshot, powered_off, without, seen_revision, from_other_cluster, replace_keys, drop_leased_keys, at_time
+        *(snapshot, powered_off, without, seen_revision, from_other_cluster, replace_keys, drop_leased_keys, at_time),
+        *(timeline, purpose, with_controllers),
     )
     if at_time is not None:
         return _plan_at_time(world, request, at_time)
@@ -163,7 +190,7 @@ def _plan(
     powered_off, replace_keys = request.powered_off, request.replace_keys
     places = _snapshot_places(world)
     world = _with_snapshots(world)  # a restore surveys no snapshot but its own
-    stored = dated or restore_backup.choose(world, snapshot, powered_off)
+    stored = dated or restore_backup.choose(world, snapshot, powered_off, request.timeline, request.purpose)
     location = _locate(world, snapshot, stored, at)
     if stored:
         world = _with_snapshots(world, location)
@@ -191,8 +218,11 @@ def _plan(
         world, judged, search, excluded, restoring=True, restored=restored, replace_roots=replace_keys
     )
     named_in_full = stored is not None and request.snapshot == stored.path
-    plan = _make_plan(
-        world, judged, location, route, off, excluded, from_other_cluster=request.from_other_cluster or named_in_full
+    origin = other_hosts.find_origin(world, judged, location, search if stored else None)
+    may_replace = request.from_other_cluster or named_in_full or origin.may_replace
+    plan = _make_plan(world, judged, location, route, off, excluded, from_other_cluster=may_replace)
+    plan = purposes.declare(
+        plan, judged.survey, origin.urls, request.purpose, with_controllers=request.with_controllers
     )
     if snapshot and not route:
         plan = add_warnings(plan, *_unused_wal(world, snapshot, plan, judged.survey))
@@ -200,8 +230,13 @@ def _plan(
     if stored:
         plan = add_warnings(replace(plan, stores=search), *stored.caveats, *archive_warnings)
     if plan.restore and route and not route.source.revision_exact:  # a hint cannot name it by its revision
-        time = () if request.at_time is None else ("--at", datetime.fromtimestamp(request.at_time, UTC).isoformat())
-        plan = replace(plan, restore=replace(plan.restore, selector=(*filter(None, [request.snapshot]), *time)))
+        point = () if request.at_time is None else ("--at", datetime.fromtimestamp(request.at_time, UTC).isoformat())
+        selector = (
+            *filter(None, [request.snapshot]),
+            *point,
+            *repeated("--timeline", filter(None, [request.timeline])),
+        )
+        plan = replace(plan, restore=replace(plan.restore, selector=selector))
     if request.drop_leased_keys:
         plan = leased_keys.with_drop(plan)
     return plans.complete(world, judged, access.check_for_recovery(plan, judged.survey, world.connections))
@@ -317,7 +352,9 @@ def _plan_at_time(access: ClusterAccess, request: _Request, time: float) -> Plan
     from requorum.operations.objects.opening import LIVE, Inputs
 
     snapshot = request.snapshot
-    found, coverage = restore_backup.choose_at(access, snapshot, request.powered_off, time)
+    found, coverage = restore_backup.choose_at(
+        access, snapshot, request.powered_off, time, request.timeline, request.purpose
+    )
 
     def plan(stored: restore_backup.Choice | None, at: int | None, *notes: str) -> PlanReport:
         for note in filter(None, notes):

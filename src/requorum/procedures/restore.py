@@ -15,7 +15,7 @@ from requorum.history.losses.model import suffix
 from requorum.history.rewind.route import Route, Users
 from requorum.messages.long_lists import abridged
 from requorum.messages.reasons import Reason, add_warnings
-from requorum.procedures import discarded, gates, key_files, outlines, recover
+from requorum.procedures import discarded, gates, key_files, outlines, purposes, recover
 from requorum.procedures.model import Plan, Restore
 from requorum.verdict.checks import leftovers, packing
 from requorum.verdict.explain import rolled_back
@@ -306,7 +306,7 @@ def statement(plan: Plan) -> str:
     )
     places = abridged([*dict.fromkeys(member.place.snap_work or member.place.work for member in plan.started)])
     lines.append(f"Any current data will be set aside in {places}, and a rollback puts it back.")
-    lines += key_files.statement(plan)
+    lines += [*key_files.statement(plan), *purposes.statement(plan)]
     return "\n".join(lines)
 
 
@@ -322,6 +322,9 @@ def update(agreed: Plan, current: Plan, survey: Survey) -> Plan:
     before, after = agreed.restore, current.restore
     assert before is not None
     assert after is not None
+    current = purposes.carry_over(agreed, current)
+    assert current.restore is not None
+    after = current.restore
     if after.serving:
         raise Refused(f"{', '.join(after.serving)} still reports a leader despite the fence", code="cluster-live")
     if before.hash not in ("", after.hash):

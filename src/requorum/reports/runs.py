@@ -13,6 +13,7 @@ from requorum.procedures.model import PlanKind
 from requorum.proof import member_commands
 from requorum.proof.prove import Proof
 from requorum.reports.backup_create import BackupCreate
+from requorum.reports.contents import Kept
 from requorum.reports.hooks import HookResult
 from requorum.reports.status import IncompleteHost
 from requorum.run.engine.newer_data import NewerData
@@ -24,6 +25,7 @@ from requorum.verdict.model import Loss, Origin, RolledBackWrites
 __all__ = [
     "Cleaned",
     "Cleanup",
+    "DrillResult",
     "FenceRow",
     "Fences",
     "IncompleteHost",
@@ -67,6 +69,19 @@ class RestoreResult:
     set_aside: tuple[Location, ...]
     at: Rewind | None = None
     """Set by a restore to a revision. ``snapshot`` is empty if it needed none."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DrillResult:
+    """What a drill has restored, and the ``seconds`` from the command's start until the cluster was verified.
+
+    ``revision`` is that of the restored data, before the bump. ``stopped`` has the components that stay fenced.
+    """
+
+    revision: int
+    kept: Kept | None
+    seconds: float
+    stopped: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,6 +132,7 @@ class Recovery:
     leased_keys: LeasedKeys | None = None
     leased_keys_dropped: int = 0
     no_old_data: bool = False
+    drill: DrillResult | None = None
     next: tuple[Suggestion, ...] = ()
 
     @property

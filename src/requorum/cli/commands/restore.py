@@ -15,7 +15,7 @@ from requorum.messages.suggestion import suggest
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
-    from requorum.procedures.model import Plan
+    from requorum.procedures.model import Plan, Purpose
 
 
 @click.command(context_settings={"allow_extra_args": True})  # to explain a pattern that the shell has expanded
@@ -26,6 +26,30 @@ if TYPE_CHECKING:
     metavar="REVISION|TIME",
     help="Go back to this revision, or to a time such as 30m, 03:14 or 2026-01-31T03:14:07Z. The data comes from a db's "
     "own history, or from a backup and the WAL. SNAPSHOT is then optional.",
+)
+@click.option(
+    "--timeline",
+    default="",
+    metavar="NAME",
+    help="Take `latest` from this timeline. `requorum backup list` shows the names.",
+)
+@click.option(
+    "--move",
+    is_flag=True,
+    help="These hosts replace the cluster that the data is from. The store records that, and refuses the original's "
+    "backups from then on.",
+)
+@click.option(
+    "--drill",
+    is_flag=True,
+    help="Only test the restore, on spare hosts. It writes nothing to the store, runs no hooks, and leaves Kubernetes' "
+    "controller manager and scheduler stopped.",
+)
+@click.option(
+    "--with-controllers",
+    is_flag=True,
+    help="With --drill, start the controller manager and the scheduler too. They may act on the original's cloud "
+    "resources.",
 )
 @click.option(
     "--from-other-cluster",
@@ -52,6 +76,10 @@ if TYPE_CHECKING:
 def restore(
     snapshot: str | None,
     at: float | None,
+    timeline: str,
+    move: bool,
+    drill: bool,
+    with_controllers: bool,
     from_other_cluster: bool,
     replace_keys: bool,
     where: HostSelection,
@@ -81,6 +109,9 @@ def restore(
     It stages the snapshot on every member with a revision bump, if possible while the cluster still serves. It fences
     etcd, kubelet and the control plane, and sets the current data aside. Use `requorum rollback RUN` to put the data back.
 
+    A restore onto other hosts is a --move or a --drill. With neither option, the command asks. With --yes, it then makes
+    a copy, which is backed up but does not replace the original.
+
     To undo an upgrade, install the older etcd, and restore a snapshot from before the upgrade.
     """
     from requorum.cli.render import common as render
@@ -99,6 +130,11 @@ def restore(
         raise errors.UsageError(
             "--cluster all cannot be used, because a snapshot or revision belongs to a single cluster"
         )
+    if move and drill:
+        raise errors.UsageError(
+            "--move and --drill cannot be combined", hint="a move replaces the original; a drill does not"
+        )
+    purpose: Purpose = "move" if move else "drill" if drill else ""
     revision, time = (at, None) if isinstance(at, int) else (None, at)
     with hosts.open_cluster(where, powered_off) as access:
         if not dry_run:
@@ -115,6 +151,9 @@ def restore(
                 at_time=time,
                 from_other_cluster=from_other_cluster,
                 replace_keys=replace_keys,
+                timeline=timeline,
+                purpose=purpose,
+                with_controllers=with_controllers,
             )
             return render_recovery.report_recovery(report, output)
         planned = operation.plan_restore(
@@ -128,6 +167,9 @@ def restore(
             at_time=time,
             from_other_cluster=from_other_cluster,
             replace_keys=replace_keys,
+            timeline=timeline,
+            purpose=purpose,
+            with_controllers=with_controllers,
         )
     if options.is_machine_readable(output):
         again = current_call.again(*_fixed_point(planned.plan, at), without=("--dry-run", "--at"))

@@ -14,13 +14,13 @@ from requorum.cli.terminal import console, current_call, shown
 from requorum.datafiles import workspace
 from requorum.history.losses.model import suffix
 from requorum.messages.long_lists import grouped_warnings
-from requorum.messages.phrases import format_count, join_names
+from requorum.messages.phrases import format_count, format_duration, join_names
 from requorum.messages.reasons import Reason, reasons_of
 from requorum.procedures import discarded, key_files, leased_keys, outage, repairs, restore
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import QUOTA_NOTE
 from requorum.reports.plan import PlanReport
-from requorum.reports.runs import Recovery
+from requorum.reports.runs import DrillResult, Recovery
 from requorum.run.engine import runbook
 from requorum.run.steps.common import confirm
 from requorum.run.support import mirrors
@@ -286,6 +286,16 @@ def _print_recovery(report: Recovery, *, wide: bool) -> None:
         for fenced in (() if shown.is_guided() else report.left_fenced)
     ]
     screen.print(*lines, sep="\n", soft_wrap=True)
+    if report.drill:
+        _print_drill(screen, report.drill)
+
+
+def _print_drill(screen: console.Screen, drill: DrillResult) -> None:
+    if drill.stopped:
+        screen.print(f"{join_names(drill.stopped)} stay stopped; `requorum fence --lift` would start them")
+    kept = f" ({describe_kept(drill.kept)})" if drill.kept else ""
+    result = f"the drill restored revision {drill.revision}{kept} in {format_duration(drill.seconds)}"
+    screen.print(console.styled((result, "bold")))
 
 
 def _print_verified_result(screen: console.Screen, report: Recovery, *, wide: bool) -> None:

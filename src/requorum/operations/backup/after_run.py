@@ -6,12 +6,14 @@ reported without changing the exit code. Nothing is pruned.
 """
 
 import contextlib
+import functools
 from collections.abc import Collection
 from dataclasses import replace
 
 from requorum.datafiles.files import files_of
 from requorum.errors import RequorumError
 from requorum.hosts import interrupts
+from requorum.hosts.connection import Connections
 from requorum.inventory.inventory import Inventory
 from requorum.messages.reasons import Reason, add_warnings
 from requorum.operations import hosts, recovery_stores
@@ -24,7 +26,7 @@ from requorum.shell import shellwords
 
 def is_due(plan: Plan, inventory: Inventory | None) -> bool:
     """Return whether a finished run needs a backup."""
-    return plan.source is not None and inventory is not None and bool(inventory.backups.stores)
+    return plan.source is not None and not plan.is_drill and inventory is not None and bool(inventory.backups.stores)
 
 
 def inventory_for(plan: Plan, at: HostSelection) -> Inventory | None:
@@ -38,11 +40,16 @@ def inventory_for(plan: Plan, at: HostSelection) -> Inventory | None:
     return None
 
 
-def back_up(plan: Plan, inventory: Inventory, at: HostSelection, failed: Collection[str] = ()) -> BackupCreate:
-    """Take the backup, and tell the operator the result. The stores with the URLs in ``failed`` are not asked again."""
+def back_up(
+    plan: Plan, inventory: Inventory, at: HostSelection, failed: Collection[str] = (), *, at_once: bool = False
+) -> BackupCreate:
+    """Take the backup, and tell the operator the result. The stores with the URLs in ``failed`` are not asked again.
+
+    ``at_once`` is set if the run has built the cluster without an interruption, so that it has served no real work yet.
+    """
     try:
         interrupts.check()
-        report = _create(plan, inventory, at, failed)
+        report = _create(plan, inventory, at, failed, at_once=at_once)
     except (RequorumError, OSError, KeyboardInterrupt) as err:
         error = err if isinstance(err, RequorumError) else RequorumError(str(err) or "interrupted")
         failure = BackupFailure(code=error.code, message=error.message, hint=error.hint, exit_code=error.exit_code)
@@ -60,32 +67,54 @@ def back_up(plan: Plan, inventory: Inventory, at: HostSelection, failed: Collect
 
 def record_rollback(journal: journals.Journal, inventory: Inventory | None, at: HostSelection) -> None:
     """Record a rollback in the stores that know the run's cluster. A store that is away gets it with the next backup."""
+    for url, problem in _record(journal, inventory, at, journal.connections):
+        at.tell(f"note: the rollback is not recorded in {url} yet: {problem}; the next backup or shipment records it")
+
+
+def record_move(plan: Plan, inventory: Inventory | None, at: HostSelection) -> list[Reason]:
+    """Record a move where its backup came from, even if the new hosts back up elsewhere. Return a warning per failure."""
+    if not (plan.restore and plan.restore.purpose == "move"):
+        return []
+    with hosts.connect_to_plan_hosts(plan, at) as connections:
+        failures = _record(journals.load(plan.run), inventory, at, connections)
+    text = (
+        "the move is not recorded in {} yet: {}; the next backup or shipment of this cluster to that store records it"
+    )
+    return [Reason(code="move-not-recorded", subject=url, text=text.format(url, problem)) for url, problem in failures]
+
+
+def _record(
+    journal: journals.Journal, inventory: Inventory | None, at: HostSelection, connections: Connections | None
+) -> list[tuple[str, str]]:
+    """Add a run's records to the inventory's stores and to those that it read. Return each failure's URL and cause."""
     from requorum.backups.timelines import recording  # these are slow to import
     from requorum.datafiles.stores import Client
     from requorum.operations.backup import own_runs
 
-    plan = journal.plan
-    search = recovery_stores.search_for(inventory, at.stores) if inventory else plan.stores
-    if not (plan.source and search):
-        return
-    for settings in dict.fromkeys((*search.stores, *(plan.stores.stores if plan.stores else ()))):
-        client = Client(settings, journal.connections)
-        if client.listing(search.name).entries:
-            client.ask(lambda store: recording.record_runs(store, search.name, [own_runs.run_of(journal)]))
-        if client.problem:
-            at.tell(
-                f"note: the rollback is not recorded in {settings.url} yet: {client.problem}; the next backup or "
-                "shipment records it"
-            )
+    plan, failures = journal.plan, {}
+    searches = [*filter(None, [inventory and recovery_stores.search_for(inventory, at.stores), plan.stores])]
+    for name in dict.fromkeys(search.name for search in searches) if plan.source else ():
+        record = functools.partial(recording.record_runs, cluster=name, runs=[own_runs.run_of(journal)])
+        for settings in dict.fromkeys(store for search in searches for store in search.stores):
+            client = Client(settings, connections)
+            if client.listing(name).entries:
+                client.ask(record)
+            if client.problem:
+                failures[settings.url] = client.problem
+    return [*failures.items()]
 
 
 def suggest(plan: Plan, at: HostSelection) -> None:
     """Suggest a backup to an operator who has no inventory at hand, if the run searched any configured store."""
+    if plan.is_drill:
+        return
     if plan.source and plan.stores and {it.url for it in plan.stores.stores} - {recovery_stores.default_store().url}:
         at.tell("note: no backup was taken, because no inventory was given; run `requorum backup create -i INVENTORY`")
 
 
-def _create(plan: Plan, inventory: Inventory, at: HostSelection, failed: Collection[str]) -> BackupCreate:
+def _create(
+    plan: Plan, inventory: Inventory, at: HostSelection, failed: Collection[str], *, at_once: bool
+) -> BackupCreate:
     from requorum.operations.backup.create import CreateOptions, create  # slow to import
 
     absent = {*plan.powered_off, *journals.load(plan.run).left_out}
@@ -105,6 +134,6 @@ def _create(plan: Plan, inventory: Inventory, at: HostSelection, failed: Collect
         binaries = hosts.binaries_for_plan(plan, at)
         where = replace(at, ignored_checks=(*at.ignored_checks, *plan.ignored_checks))  # `resume` has only the plan's
         access = ClusterAccess(inventory=inventory, connections=connections, programs=binaries, where=where)
-        report = create(access, CreateOptions())
+        report = create(access, CreateOptions(), by_run=at_once)
     warning = Reason(code="backup-not-stored", text=f"{problem}, so it has no copy of the new backup")
     return add_warnings(report, warning) if left_out else report

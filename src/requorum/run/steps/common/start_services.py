@@ -4,13 +4,14 @@ This applies to services that were running or enabled before the run.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from requorum.deployments.controlplane import components, programs, readiness
 from requorum.deployments.controlplane import manual_commands as service_commands
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.evidence.model import Service
 from requorum.hosts.connection import Connection
+from requorum.procedures import purposes
 from requorum.procedures.model import Plan, PlanHost, host_of
 from requorum.run.steps.common import pin_images, stop_services
 from requorum.run.support.context import Context
@@ -35,6 +36,7 @@ class StartedServices:
 
 def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
     """Return the commands that start the previously running or enabled services, and then the static pods."""
+    host = _without_held(plan, host)
     lines = service_commands.release(_in_start_order(plan, host), plan.run)
     return (*lines, *(restore_pod(pod, plan.run) for pod in host.pods))
 
@@ -45,7 +47,7 @@ def do(context: Context, host: PlanHost) -> StartedServices:
     The API server is restored first, and the other pods follow once it is ready. A service that is also fenced by
     another run stays stopped until that fence is lifted too.
     """
-    connection = context.connections[host.name]
+    connection, host = context.connections[host.name], _without_held(context.plan, host)
     own_fences = [context.plan.run, *stop_services.inherited_fences(context.plan)]
     services = _in_start_order(context.plan, host)
     components.unfence(connection, services, own_fences, reload=not _reloads_at_unlock(context, host))
@@ -70,6 +72,13 @@ def do(context: Context, host: PlanHost) -> StartedServices:
             if not set(runs) <= set(context.following_runs)
         ),
     )
+
+
+def _without_held(plan: Plan, host: PlanHost) -> PlanHost:
+    """Leave out the components that a drill keeps fenced."""
+    held = purposes.held_programs(plan)
+    services = tuple(service for service in host.services if service.program not in held)
+    return replace(host, services=services, pods=tuple(pod for pod in host.pods if pod.program not in held))
 
 
 def _reloads_at_unlock(context: Context, host: PlanHost) -> bool:

@@ -1,0 +1,91 @@
+"""Make the plan of a restore a move or a drill, and say what that means.
+
+Invariant: a drill never stops a cluster that is the original, and changes nothing outside its own hosts.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from requorum.deployments.controlplane import programs
+from requorum.errors import Refused
+from requorum.evidence import identity
+from requorum.evidence.model import Survey
+from requorum.evidence.timelines import DRILL_SUFFIX, is_drill_token
+from requorum.messages.long_lists import abridged
+from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
+from requorum.procedures.model import Plan, Purpose
+
+_CONTROLLERS = tuple(name for name in programs.COMPONENTS if name != programs.API_SERVER)
+_UNDECLARED = (
+    "the data is from other hosts, and this is neither a `--move` nor a `--drill`; the copy does not replace the "
+    "original in the backup store"
+)
+
+
+def declare(
+    plan: Plan, survey: Survey, other_hosts: Sequence[str], purpose: Purpose, *, with_controllers: bool = False
+) -> Plan:
+    """Return a restore's plan with its purpose. Raises Refused if a drill would replace the original.
+
+    ``other_hosts`` has the peer URLs of the cluster that the data is from, unless it is the one on these hosts.
+    """
+    assert plan.restore
+    if purpose == "drill" and not other_hosts and identity.has_data(survey.members) and not holds_drill(survey):
+        raise Refused(
+            f"these hosts hold the data of {plan.cluster} itself, which a drill would stop and replace",
+            code="drill-on-original",
+            changed="nothing was changed",
+            hint="name spare hosts with `--hosts` or `-i`, or run `requorum backup verify latest`, which needs none",
+        )
+    restore = replace(plan.restore, other_hosts=(*other_hosts,), purpose=purpose, with_controllers=with_controllers)
+    plan = replace(plan, restore=restore)
+    if purpose == "drill":
+        plan = replace(plan, token=plan.token + DRILL_SUFFIX, hooks=())
+    if purpose:  # the operator has said that the peer URLs differ
+        known = ("backup-other-cluster", "restore-other-hosts")
+        return with_warnings(plan, [reason for reason in reasons_of(plan) if reason.code not in known])
+    return add_warnings(plan, Reason(code="restore-other-hosts", text=_UNDECLARED)) if other_hosts else plan
+
+
+def carry_over(agreed: Plan, current: Plan) -> Plan:
+    """Give the plan that was made after the fence the purpose of the ``agreed`` one."""
+    before, after = agreed.restore, current.restore
+    assert before
+    assert after
+    restore = replace(
+        after, other_hosts=before.other_hosts, purpose=before.purpose, with_controllers=before.with_controllers
+    )
+    reasons = [it for it in reasons_of(current) if not (before.purpose and it.code == "backup-other-cluster")]
+    reasons += [it for it in reasons_of(agreed) if it.code == "restore-other-hosts"]
+    token = agreed.token if agreed.is_drill else current.token
+    return with_warnings(replace(current, restore=restore, token=token), reasons)
+
+
+def holds_drill(survey: Survey) -> bool:
+    """Return whether a drill built every member."""
+    configs = [member.known_config for member in survey.members]
+    return bool(configs) and all(config and is_drill_token(config.token) for config in configs)
+
+
+def held_programs(plan: Plan) -> tuple[str, ...]:
+    """Return the components that a drill leaves stopped, because they would act on the original's cloud resources."""
+    if not (plan.restore and plan.is_drill) or plan.restore.with_controllers:
+        return ()
+    found = {component.program for host in plan.hosts for component in host.components}
+    return tuple(name for name in _CONTROLLERS if name in found)
+
+
+def statement(plan: Plan) -> list[str]:
+    """Return the lines that say what a move or a drill does."""
+    assert plan.restore
+    if plan.restore.purpose == "move":
+        original = f" at {abridged(plan.restore.other_hosts)}" if plan.restore.other_hosts else " on any other hosts"
+        return [f"This is a MOVE. The cluster{original} must stay stopped, and the store will refuse its backups."]
+    if not plan.is_drill:
+        return []
+    lines = ["This is a DRILL. It takes no backup and runs no hooks."]
+    if held := held_programs(plan):
+        lines.append(f"{' and '.join(held)} stay stopped.")
+    if any(host.components for host in plan.hosts):
+        lines.append("A kubelet with the name of one of the original's nodes starts that node's pods.")
+    return lines

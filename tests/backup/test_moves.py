@@ -1,0 +1,108 @@
+"""A restore onto other hosts is a move, a drill, or a script's copy. The store's records then decide what is latest."""
+
+import pytest
+
+from tests.backup.recovery_site import new_key, sites
+from tests.cli.process import finding_codes
+from tests.field.operator import printed_commands
+
+__all__ = ["sites"]
+pytestmark = pytest.mark.etcd
+ON_EMPTY_HOSTS = "--yes", "--confirm", "prod-00000000"
+
+
+@pytest.fixture
+def pair(sites, tmp_path):
+    """A cluster whose archive has writes that its backup lacks, and empty hosts with the same backup settings."""
+    main, spare = sites(), sites(start=False)
+    (_, recipient), (_, key) = new_key(tmp_path / "key")
+    main.requorum.more, main.requorum.in_process = {"REQUORUM_IDENTITY": str(key)}, True
+    for site in (main, spare):
+        site.configure(stores=[tmp_path / "store"], recipients=[recipient], archive={"every": "1m"})
+    main.back_up()
+    main.write()
+    main.json("backup", "archive")
+    spare.keys = main.keys
+    return main, spare
+
+
+def check_codes(site, level):
+    return finding_codes(site.requorum.json("check", *site.hosts, code=(0, 1, 3), answers=True), level)
+
+
+def stored_files(tmp_path):
+    return sorted(path for path in (tmp_path / "store").rglob("*") if path.is_file())
+
+
+def test_drill_leaves_no_trace_and_can_be_repeated(pair, tmp_path):
+    main, spare = pair
+    with spare.cluster.inventory.open("a") as inventory:
+        inventory.write(f"after_recovery: [{{command: [touch, {tmp_path}/paged]}}]\n")
+    main.fails("drill-on-original", "restore", "latest", "--drill", *main.yes)
+    before = stored_files(tmp_path)
+    report = spare.json("restore", "latest", "--drill", *ON_EMPTY_HOSTS)
+    assert spare.served() == main.keys
+    assert report["drill"]["kept"]["keys"] == len(main.keys)
+    spare.json("cleanup", report["run"], *spare.yes)
+    for command in ("create", "archive"):
+        assert "drill" in spare.requorum("backup", command, *spare.hosts, code=(1, 4)).err
+    assert "backup-would-fail" in check_codes(spare, "warning")
+    assert (stored_files(tmp_path), (tmp_path / "paged").exists()) == (before, False)
+
+    main.back_up()
+    done = spare.requorum("restore", "latest", "--drill", *spare.hosts, *spare.yes, code=(0, 3))
+    assert done.out.splitlines()[-1].startswith("the drill restored revision ")
+    assert spare.served() == main.keys
+
+
+def test_failback_brings_the_second_sites_writes_onto_the_old_disks(pair):
+    main, second = pair
+    main.cut()
+    suggested = second.json("survey", code=(0, 1, 3, 6))["next"][0]["argv"]
+    assert suggested[1:3] == ["restore", "prod/latest"]
+    second.json("restore", "latest", "--move", *ON_EMPTY_HOSTS)
+    second.write()
+    second.json("backup", "archive")
+    second.cut()
+
+    survey = main.json("survey", code=(0, 1, 3, 6))
+    assert (survey["verdict"]["kind"], survey["next"][0]["argv"][1:3]) == ("undecided", ["restore", "latest"])
+    main.fails("undecided", "recover", *main.yes)
+    main.json("restore", "latest", "--move", *main.yes)
+    assert main.served() == second.keys
+    assert [it["state"] for it in main.json("backup", "list")["timelines"]] == ["replaced", "replaced", "current"]
+
+
+def test_move_stops_the_originals_backups_until_it_is_rolled_back(pair, tmp_path):
+    main, second = pair
+    second.configure()
+    report = second.json("restore", "latest", "--move", "--store", tmp_path / "store", *ON_EMPTY_HOSTS)
+    assert "cluster-diverged" in check_codes(main, "danger")
+    main.fails("store-other-cluster", "backup", "create")
+    second.json("rollback", report["run"], *second.yes)
+    main.back_up()
+
+
+def test_no_command_chooses_between_a_busy_copy_and_its_original(pair):
+    main, spare = pair
+    spare.json("restore", "latest", *ON_EMPTY_HOSTS)
+    assert main.json("backup", "list")["timelines"][-1]["state"] == "copy"
+    spare.back_up()
+    main.write()
+    main.json("backup", "archive")
+    listing = main.json("backup", "list")
+    words = next(it["text"] for it in listing["warning_reasons"] if it["code"] == "timelines-undecided")
+    words = words.rpartition("; run ")[0]
+    assert listing["latest"] == ""
+    main.wipe()
+    for command in (["restore", "latest", *ON_EMPTY_HOSTS], ["recover", *ON_EMPTY_HOSTS], ["backup", "verify"]):
+        refusal = main.requorum(*command, *main.hosts, code=4)
+        assert words in refusal.err
+    hint = main.fails("timelines-undecided", "restore", "latest", *ON_EMPTY_HOSTS)
+    original = next(it["id"] for it in listing["timelines"] if it["cause"] == "start")
+    advice = next(command for command in printed_commands(hint) if original in command)
+    main.requorum(*advice, *ON_EMPTY_HOSTS, code=(0, 3))
+    assert main.served() == main.keys
+    main.back_up("--make-current")
+    assert main.json("backup", "list")["latest"]
+    spare.fails("store-other-cluster", "backup", "create")
