@@ -6,14 +6,16 @@
 import hashlib
 import itertools
 import json
+import math
 import os
-from dataclasses import replace
 from random import Random
 
 import pytest
 
-from requorum.backups.timelines.history import read_history
+from requorum.backups.timelines import ownership
+from requorum.backups.timelines.history import History, read_history
 
+from .stores.sites import Sites
 from .stores.world import World, recent
 
 FIRST = int(os.environ.get("REQUORUM_SEED") or 0)
@@ -21,13 +23,20 @@ SEEDS = range(FIRST, FIRST + int(os.environ.get("REQUORUM_HISTORIES") or 120))
 SHARES, LENGTH = 2, 30
 STEPS = {"ship": 8, "back_up": 3, "restore": 3, "roll_back": 2, "wipe": 2, "decide": 2, "prune": 2, "copy": 1}
 STEPS |= {"change_key": 1, "move_store": 2, "set_clock": 2}
+SITE_STEPS = STEPS | {"move": 3, "drill": 1, "copy_by_script": 2, "use_copy": 3, "settle": 1, "replace_host": 1}
+SITE_STEPS |= {"start_old_site": 1}
 
 
-def latest_state(listings, rolled_back, now):
-    """Return the latest backup's ID, the base of the series that continues it, and the last index."""
-    history = read_history(listings, rolled_back, now)
-    latest, span = history.latest, history.span_after(history.latest)
+def state_of(history, latest):
+    """Return a backup's ID, the base of the series that continues it, and the last index."""
+    span = history.span_after(latest)
     return (latest.id, span.series.base, span.last) if span else (latest.id, latest.id, latest.manifest.index)
+
+
+def latest_state(history, hosts):
+    """Return the state that ``latest`` names on some hosts, or None if the operator must choose."""
+    choice = ownership.choose(history, hosts)
+    return choice.latest and state_of(choice.history, choice.latest)
 
 
 def check(world, stores, read):
@@ -37,17 +46,28 @@ def check(world, stores, read):
         return
     whole = [store.listing() for store in stores]
     known = set.intersection(*(world.unrecorded[store] for store in stores)), world.clock()
-    backup, base, last = state = read(whole, *known)
     few = [*map(recent, whole)]
-    if any(len(part.loaded) < len(full.loaded) for part, full in zip(few, whole, strict=True)):
-        assert read(few, *known) == state, "the commands disagree"
-    assert world.origins[backup] is world.origins[base] is clusters[-1], "latest is not on the live timeline"
-    assert last >= max(clusters[-1].stored.get(store, 0) for store in stores), "latest lacks shipped writes"
+    is_partial = any(len(part.loaded) < len(full.loaded) for part, full in zip(few, whole, strict=True))
+    history, partial = read_history(whole, *known), read_history(few, *known) if is_partial else None
+    for site in world.viewpoints():
+        hosts = None if site is None else world.hosts(site)
+        state = read(history, hosts)
+        assert not partial or read(partial, hosts) == state, "the commands disagree"
+        if state is None:
+            assert world.may_be_undecided(stores), "latest names nothing, although no copy has stored a write"
+            continue
+        backup, base, last = state
+        if world.may_name_copy(world.origins[backup], site, stores):
+            continue
+        assert world.origins[backup] is world.origins[base] is clusters[-1], (
+            f"latest is not on the live timeline (site {site})"
+        )
+        assert last >= max(clusters[-1].stored.get(store, 0) for store in stores), "latest lacks shipped writes"
 
 
-def failure_of(seed, read=latest_state):
+def failure_of(seed, read=latest_state, weights=STEPS):
     rng = Random(seed)
-    world, steps = World(rng), rng.choices([*STEPS], [*STEPS.values()], k=LENGTH)
+    world, steps = Sites(rng), rng.choices([*weights], [*weights.values()], k=LENGTH)
     for count, step in enumerate(steps, 1):
         try:
             world.now += rng.choice([1, 60, 7200, 100_000])
@@ -57,9 +77,24 @@ def failure_of(seed, read=latest_state):
             check(world, world.present, read)
             if world.offsite in world.unrecorded:  # it was just brought up to date
                 check(world, [world.offsite], read)
-        except AssertionError as err:
+        except (AssertionError, pytest.fail.Exception) as err:
             return f"seed {seed}: {str(err).splitlines()[0]}, after {' '.join(steps[:count])}"
     return ""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("share", range(SHARES))
+def test_latest_survives_moves_drills_and_failbacks(share):
+    assert [*filter(None, (failure_of(seed, weights=SITE_STEPS) for seed in SEEDS[share::SHARES]))] == []
+
+
+@pytest.mark.parametrize("by_address", [False, True])
+def test_addresses_and_dates_alone_are_not_enough(by_address):
+    def guess(history, hosts):
+        owned = [it for it in history.backups if by_address and hosts and hosts.same_cluster(it.manifest.identity)]
+        return state_of(history, (owned or history.backups)[0])
+
+    assert any("not on the live timeline" in failure_of(seed, guess, SITE_STEPS) for seed in range(20))
 
 
 @pytest.mark.slow
@@ -73,9 +108,14 @@ def test_rare_histories(seed):
     assert failure_of(seed) == ""
 
 
+@pytest.mark.parametrize("seed", [20, 42, 65, 74, 421, 461])
+def test_rare_histories_on_several_sites(seed):
+    assert failure_of(seed, weights=SITE_STEPS) == ""
+
+
 def test_dates_and_revisions_alone_are_not_enough():
-    def without_records(listings, *known):
-        return latest_state([replace(listing, records=[]) for listing in listings], *known)
+    def without_records(history, hosts):
+        return latest_state(History(history.copies, history.spans, (), math.inf), hosts)
 
     assert any(failure_of(seed, without_records) for seed in range(20))
 

@@ -9,8 +9,9 @@ from dataclasses import dataclass, field, replace
 
 from requorum.backups import prune_plan, replication, unfinished
 from requorum.backups.archive import layout, resuming, shipments
+from requorum.backups.identity import ClusterIdentity
 from requorum.backups.manifest import format_time
-from requorum.backups.timelines import continuity, recording
+from requorum.backups.timelines import continuity, ownership, recording
 from requorum.backups.timelines.history import read_history
 from requorum.backups.timelines.records import Fork, Record
 from requorum.inventory.backups import Retention
@@ -30,6 +31,7 @@ class Cluster:
     id: str
     uid: str
     first_revision: int
+    site: int = 0
     log: list = field(default_factory=list)
     stored: dict = field(default_factory=dict)
 
@@ -40,7 +42,10 @@ def recent(listing):
 
 
 class World:
-    """``accepted`` has the clusters that the operator has wanted and not rolled back, oldest first."""
+    """``accepted`` has the clusters that the operator has wanted and not rolled back, oldest first.
+
+    ``sites`` has the peer URLs of each site's hosts.
+    """
 
     def __init__(self, rng):
         self.rng, self.now, self.requests = rng, 1.7e9, 0
@@ -49,6 +54,7 @@ class World:
         self.skews = [0] * rng.randint(1, 3)
         self.recipients, self.runs, self.undo, self.hidden = ("age1first",), [], [], None
         self.origins, self.protected, self.unrecorded = {}, set(), {store: set() for store in self.stores}
+        self.sites = [[f"https://10.{site}.0.{host}:2380" for host in range(3)] for site in range(3)]
         self.live = Cluster("a0", rng.choice(["", "uid0"]), 1)
         self.accepted = [self.live]
         self.write()
@@ -65,6 +71,14 @@ class World:
     @property
     def diverged(self):
         return self.live is not self.accepted[-1]
+
+    def hosts(self, site):
+        """Return what empty hosts show of themselves."""
+        return ClusterIdentity(peer_urls=frozenset(self.sites[site]))
+
+    def latest_in(self, listings):
+        """Return the latest backup of the live site's own branch."""
+        return ownership.seen_from(read_history(listings), self.hosts(self.live.site)).latest
 
     def clock(self):
         """Return the time on one of the machines."""
@@ -83,6 +97,7 @@ class World:
             time=format_time(now),
             cluster_id=cluster.id,
             kubernetes_uid=cluster.uid,
+            members=tuple(replace(TEMPLATE.members[0], peer_urls=(url,)) for url in self.sites[cluster.site]),
             revision=cluster.first_revision + len(cluster.log),
             index=len(cluster.log),
             request_id=cluster.log[-1],
@@ -93,12 +108,12 @@ class World:
     def has_request(self, index, request_id):
         return self.live.log[index - 1 : index] == [request_id]
 
-    def admit(self, store, live, *, new_cluster=False):
+    def admit(self, store, live, **options):
         """Return the cluster's place, or None if it was refused, as a diverged one must be."""
         listing = recent(store.listing())
         self.unrecorded[store].clear()
         try:
-            place = recording.admit(store, listing, live, new_cluster=new_cluster)
+            place = recording.admit(store, listing, live, **options)
         except recording.Diverged as err:
             refusal = err
         else:
@@ -106,14 +121,14 @@ class World:
             return place
         assert self.diverged, f"{store.url} refused the right cluster: {refusal}"
         if self.hidden is None:
-            self.protected.add((store, read_history([listing]).latest.id))
+            self.protected.add((store, self.latest_in([listing]).id))
         return None
 
-    def back_up(self, stores=None, **options):
+    def back_up(self, stores=None, by_run=False, **options):
         live = self.observe()
         for store in self.present if stores is None else stores:
             if place := self.admit(store, live, **options):
-                manifest = replace(live.state, timeline=place.timeline, reset_time=place.reset_time)
+                manifest = replace(live.state, timeline=place.timeline, reset_time=place.reset_time, by_run=by_run)
                 stored.upload(store, manifest)
                 self.origins[manifest.id], self.live.stored[store] = self.live, manifest.index
         return live.state
@@ -152,34 +167,45 @@ class World:
         assert self.origins[series.base] is cluster, "a series mixes two raft logs"
         cluster.stored[store] = last
 
-    def restore(self):
+    def restore(self, site=None):
+        """Restore any backup of the live cluster. On another ``site``, that is a move."""
         backups = read_history([store.listing() for store in self.present]).backups
-        if not backups:
+        if not (backups := [backup for backup in backups if self.may_restore(self.origins[backup.id])]):
             return
         source = self.rng.choice([backups[0], self.rng.choice(backups)]).manifest
-        disks_lost = self.rng.random() < 0.5
-        revision = source.revision + self.rng.choice([0, 10**9])
-        built = Cluster(f"{self.rng.getrandbits(60):x}", source.kubernetes_uid, revision)
-        record = Record(
-            timeline=built.id,
-            cause="restore",
-            parent="" if disks_lost else self.live.id,
-            fork=Fork(revision=source.revision, index=source.index, backup=source.id),
-            time=format_time(self.clock()),
-            run=built.id,
-            first_revision=revision,
-            after_loss=disks_lost or self.diverged,
-        )
+        disks_lost = site is not None or self.rng.random() < 0.5
+        built, run = self.build(source, self.live.site if site is None else site, "" if disks_lost else self.live.id)
+        record = replace(run.record, after_loss=disks_lost or self.diverged, moved=site is not None)
         for store in self.stores if self.diverged else ():
             if not (store.away or self.unrecorded[store]):
-                self.protected.add((store, read_history([store.listing()]).latest.id))
-        self.runs.append(continuity.Run(record=record))
+                self.protected.add((store, self.latest_in([store.listing()]).id))
+        self.runs.append(replace(run, record=record))
         self.undo = [] if disks_lost else [*self.undo, self.live]
         self.live, self.hidden = built, None
         self.accepted.append(built)
         self.write(1)
         if self.rng.random() < 0.8:
-            self.back_up()
+            self.back_up(by_run=True)
+
+    def may_restore(self, cluster):
+        return True
+
+    def build(self, source, site, parent=""):
+        """Return the cluster that a restore builds, and its run."""
+        revision = source.revision + self.rng.choice([0, 10**9])
+        built = Cluster(f"{self.rng.getrandbits(60):x}", source.kubernetes_uid, revision, site)
+        record = Record(
+            timeline=built.id,
+            cause="restore",
+            parent=parent,
+            fork=Fork(revision=source.revision, index=source.index, backup=source.id),
+            time=format_time(self.clock()),
+            run=built.id,
+            first_revision=revision,
+            peer_urls=tuple(self.sites[site]),
+        )
+        urls = frozenset(() if site == self.live.site else self.sites[self.live.site])
+        return built, continuity.Run(record=record, source_urls=urls)
 
     def roll_back(self):
         if not self.undo or self.diverged:
@@ -199,7 +225,7 @@ class World:
         self.hidden, self.undo = self.rng.choice([self.live, None, None]), []
         cluster_id = self.rng.choice([self.live.id, self.live.id, "a0", f"{self.rng.getrandbits(60):x}"])
         passes = len(self.live.log) + 10
-        self.live = Cluster(cluster_id, self.live.uid and f"uid{self.requests}", 1)
+        self.live = Cluster(cluster_id, self.live.uid and f"uid{self.requests}", 1, self.live.site)
         self.write(self.rng.choice([1, passes]))
 
     def decide(self):
@@ -214,6 +240,7 @@ class World:
         keep = self.rng.choice([Retention(last=1), Retention(last=2, daily=2), Retention(within=600)])
         seconds = self.rng.choice([0, 1, 3600])
         request = prune_plan.Request(cluster=NAME, keep=keep, is_ours=bool, keep_archive=seconds)
+        request = replace(request, hosts=self.hosts(self.live.site))
         for store in self.present:
             now = self.clock()
             with contextlib.suppress(prune_plan.Refused):
