@@ -47,6 +47,12 @@ class Archived:
 
     @classmethod
     def start(cls, root, etcd_dir, size, **settings):
+        site = cls.configure(root, etcd_dir, size, **settings)
+        site.running = cluster.start(site.members, etcd_dir)
+        return site
+
+    @classmethod
+    def configure(cls, root, etcd_dir, size, **settings):
         site = cls(root, etcd_dir, cluster.write_configs(root, size, etcd_dir, "prod"))
         settings = {"unsafe-no-fsync": "true", "heartbeat-interval": 50, "election-timeout": 500, **settings}
         for member in site.members:
@@ -56,7 +62,6 @@ class Archived:
         site.key.write_text(f"{identity}\n")
         with site.inventory.open("a") as inventory:
             inventory.write(f"backups:\n  stores: [{site.store}]\n  recipients: [{identity.to_public()}]\n")
-        site.running = cluster.start(site.members, etcd_dir)
         return site
 
     inventory = property(lambda self: self.root / "inventory.yaml")

@@ -11,7 +11,7 @@ from random import Random
 from lab import etcds
 from tests.damage.histories import draw
 from tests.damage.histories.machines import Finding
-from tests.damage.histories.steps import History
+from tests.damage.histories.sites import Sites
 from tests.damage.tally import Tally
 
 OUTPUT_CHARACTERS = 2500
@@ -48,7 +48,7 @@ def play(label, steps, root, version):
     """Run steps in the empty directory ``root``. The text has one line, unless a step fails."""
     report, started = Histories(cases=1, versions=Counter([version])), time.monotonic()
     label += f" (etcd {version})"
-    with contextlib.closing(History(root, etcds.directory_for(version))) as history:
+    with contextlib.closing(Sites(root, etcds.directory_for(version))) as history:
         for number, step in enumerate(steps, 1):
             try:
                 getattr(history, step.name)(**step.options)

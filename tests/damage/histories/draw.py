@@ -24,12 +24,17 @@ def step(name, **options):
 def history(rng):
     """Return a history with two or three disasters. It ends with a recovery, which judges the steps before it."""
     members = 3 if rng.random() < 0.05 else 1
-    steps = [step("set_up", members=members, archivers=rng.randint(1, 3), follow=rng.random() < 0.15)]
+    follow, kubernetes = rng.random() < 0.15, rng.random() < 0.5
+    steps = [step("set_up", members=members, archivers=rng.randint(1, 3), follow=follow, kubernetes=kubernetes)]
+    travels = not follow and rng.random() < 0.7  # an archiver that keeps running stays on its own site
     steps.append(step("ship", at_once=rng.random() < 0.5))
     disasters = 3 if rng.random() < 0.05 else 2
     for number in range(disasters):
         for _ in range(rng.choice([1, 1, 1, 2])):
-            steps += [*_traffic(rng), *_event(rng)]
+            steps += [
+                *_traffic(rng),
+                *(_on_other_site(rng, members) if travels and rng.random() < 0.7 else _event(rng)),
+            ]
         if rng.random() < 0.75:
             steps += _traffic(rng)
         steps += [step("write", count=rng.randrange(3)), _disaster(rng, first=not number, last=number == disasters - 1)]
@@ -56,6 +61,21 @@ def _event(rng):
         (2, [step("wrong_clock", command=rng.choice(["create", "archive"]), clock=rng.choice(CLOCKS))]),
         (1.5, [restore]),
         (2, [restore, *_traffic(rng), step("roll_back", **_absence(rng))]),
+    ]
+    return rng.choices([steps for _, steps in events], [weight for weight, _ in events])[0]
+
+
+def _on_other_site(rng, members):
+    """``offset`` counts from the current site, of three. A second move may therefore be a failback."""
+    offset = rng.randint(1, 2)
+    move = step("move", offset=offset, disks_lost=rng.random() < 0.5, declared=rng.random() < 0.75)
+    back = step("move", offset=3 - offset, disks_lost=rng.random() < 0.5, declared=True)
+    events = [
+        (2, [move]),
+        (2, [move, *_traffic(rng), back]),
+        (1.5, [step("drill", offset=offset)]),
+        (1.5, [step("copy_by_script", offset=offset, writes=rng.choice([0, 3]))]),
+        (members == 1, [step("replace_host")]),
     ]
     return rng.choices([steps for _, steps in events], [weight for weight, _ in events])[0]
 

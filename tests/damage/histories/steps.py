@@ -17,13 +17,14 @@ import base64
 import contextlib
 import json
 import time
+import uuid
 from datetime import datetime
 
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, b64
 from requorum.runtime import polling
 from tests.backup.archiving import Archived
-from tests.backup.recovery_site import new_key
+from tests.backup.recovery_site import namespace, new_key
 from tests.cli.process import finding_codes
 from tests.damage.histories.machines import DONE_OR_FAILED, Finding, Machines
 from tests.field.operator import printed_commands
@@ -62,11 +63,13 @@ class History:
 
     # -- steps
 
-    def set_up(self, members, archivers, follow):
+    def set_up(self, members, archivers, follow, kubernetes=False):
         """Start the cluster. With ``follow``, the archivers run until the history ends."""
         timeouts = {"heartbeat-interval": 20, "election-timeout": 100} if members == 1 else {}
+        self.settings, self.kubernetes = timeouts, kubernetes
         self.site = Archived.start(self.root / "cluster", self.etcd_dir, members, **timeouts)
         self.configs = {member: member.config.read_text() for member in self.site.members}
+        self._install_kubernetes()
         self.archivers = [f"archiver-{number + 1}" for number in range(archivers)]
         self._new_key()
         self._mount("volume")
@@ -218,9 +221,12 @@ class History:
         _replace(self.root / "recipients.txt", f"{recipient}\n")
 
     def _write_inventory(self):
-        hosts = self.site.inventory.read_text().partition("backups:")[0]
+        _replace(self.root / "requorum.yaml", self._inventory_of(self.site))
+
+    def _inventory_of(self, site):
+        hosts = site.inventory.read_text().partition("backups:")[0]
         settings = {"stores": [str(self._store)], "recipients": ["recipients.txt"], "archive": {"every": "1h"}}
-        _replace(self.root / "requorum.yaml", f"{hosts}backups: {json.dumps(settings)}\n")
+        return f"{hosts}backups: {json.dumps(settings)}\n"
 
     def _next_archiver(self):
         self.archivers.append(self.archivers.pop(0))
@@ -289,10 +295,18 @@ class History:
 
     def _bootstrap(self, first_token):
         """Start an empty cluster, as an installer does. A run has configured the members not to do so themselves."""
-        for member, first in self.configs.items():
+        for member in self.site.members:
+            first = self.configs[member]
             current = member.config.read_text().replace("cluster-state: existing", "cluster-state: new")
             member.config.write_text(first if first_token else current)
         self.site.running = cluster.start(self.site.members, self.etcd_dir)
+        self._install_kubernetes()
+
+    def _install_kubernetes(self):
+        """Write a kube-system namespace with a new UID, if the history has Kubernetes."""
+        if self.kubernetes:
+            value = base64.b64encode(namespace(str(uuid.UUID(int=self.disasters + 1)))).decode()
+            self.site.call("kv/put", key=b64("/registry/namespaces/kube-system"), value=value)
 
     def _recovered(self, result):
         backup = result.report["backup"]
@@ -304,7 +318,10 @@ class History:
 
     def _audit(self, required, allowed, result):
         """Check that each member has the ``required`` writes and only ``allowed`` ones, and continue from there."""
-        for member in self.site.members:
+        self.live = self._audit_site(self.site, required, allowed, result)
+
+    def _audit_site(self, site, required, allowed, result):
+        for member in site.members:
             cluster.wait_ready(member, time.monotonic() + cluster.START_SECONDS)
             with contextlib.closing(Gateway(member.client_url, timeout=30)) as gateway:
                 answer = gateway.call("/v3/kv/range", {"key": b64("/acked/"), "range_end": b64("/acked0")})
@@ -314,16 +331,16 @@ class History:
             if lost := required - found:
                 text = f"{member.name} lacks {len(lost)} of {len(required)}, from {min(lost)}"
                 raise Finding("lost writes", text, result)
-        self.live = found
+        return found
 
     def _require_refusals(self):
         """Check that nothing adopts a wiped cluster, and return the last refusal."""
         for command in ("archive", "create"):
             result = self.machines.run(self._next_archiver(), "backup", command, codes=DONE_OR_FAILED)
-            codes = [_error_code(part) for part in (result.report, *result.report.get("stores", ()))]
+            codes = [error_code(part) for part in (result.report, *result.report.get("stores", ()))]
             if result.code in (0, 3) or OTHER_CLUSTER not in codes:
                 raise Finding("adopted", f"`backup {command}` did not fail with {OTHER_CLUSTER}", result)
-        self._wait_for_rounds("refused the wiped cluster", lambda shipped: _error_code(shipped) == OTHER_CLUSTER)
+        self._wait_for_rounds("refused the wiped cluster", lambda shipped: error_code(shipped) == OTHER_CLUSTER)
         return result
 
     def _require_check(self, critical):
@@ -358,7 +375,7 @@ def _require_agreement(listing, survey, restore):
         raise Finding("disagreement", text, listing, survey)
 
 
-def _error_code(report):
+def error_code(report):
     return (report.get("error") or {}).get("code")
 
 
