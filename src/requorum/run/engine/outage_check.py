@@ -131,8 +131,11 @@ def _starting_over(plan: Plan) -> Iterator[None]:
         hint = Hint(_resume(plan, err.fixes), f" and start over; {err.ways_past}")
         raise Refused(err.message, code=err.code, changed=_unchanged(plan), hint=hint) from err
     except RequorumError as err:
+        if err.code in ("store-failed", "backup-not-unpacked"):
+            hint = _resume(plan, "fix the problem")
+            raise Refused(err.message, code=err.code, changed=_unchanged(plan), hint=hint) from err
         # Only a safety check's own advice applies to the new restore.
-        advice = f"For that restore, {err.hint}" if isinstance(err, Refused) and err.hint else ""
+        advice = Hint("For that restore, ", err.advice) if isinstance(err, Refused) and err.hint else ""
         staged = staged_early.staged_note(plan) if stages_early(plan) else ""
         raise Refused(
             f"the restore cannot continue: {err.message}",
