@@ -8,6 +8,7 @@ CLUSTER/ID/SHA256SUMS
 CLUSTER/ID/verified-ID.json          one for each check
 CLUSTER/ID/arrived-TIME              in a copy: when the original was stored
 CLUSTER/ID/pinned                    keeps the backup from being deleted
+CLUSTER/ID/held-by-RUN               see holds.py
 CLUSTER/ID/manifest.json             written last, deleted first
 CLUSTER/ID/*.sig                     see stores.signatures
 CLUSTER/timelines/                   see timelines.records
@@ -45,11 +46,15 @@ T = TypeVar("T")
 MANIFEST = "manifest.json"
 SUMS = "SHA256SUMS"
 PIN = "pinned"
+HOLD_PREFIX = "held-by-"
+PIN_FOR_HOLDS = b"An unfinished requorum run needs this backup. The run deletes this file when it ends.\n"
+"""The content of a pin that only shows the holds to earlier releases. A listing tells it from others by its size."""
 PARALLEL_READS = 8
 _ID = r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]{6}"
 _KEY = re.compile(rf"(?!\.\.?/)([\w.-]+)/({_ID})/([^/]+)")
 _SNAPSHOT = re.compile(r"snapshot\.db\.zst(\.age)?")
 _ARRIVED = re.compile(r"arrived-([0-9]{8}T[0-9]{6}Z)")
+_HOLD = re.compile(rf"{HOLD_PREFIX}([A-Za-z0-9][A-Za-z0-9-]{{0,80}})")
 _VERIFICATION = re.compile(rf"verified-{_ID}\.json")
 
 
@@ -78,8 +83,18 @@ class Entry:
 
     @property
     def pinned(self) -> bool:
-        """Whether the backup must not be deleted."""
-        return PIN in self.objects
+        """Whether the backup must not be deleted, because of a pin or a hold."""
+        return PIN in self.objects or bool(self.held_by)
+
+    @property
+    def held_by(self) -> tuple[str, ...]:
+        """The unfinished runs that need the backup."""
+        return tuple(match[1] for name, it in self.objects.items() if it.size and (match := _HOLD.fullmatch(name)))
+
+    @property
+    def has_own_pin(self) -> bool:
+        """Whether the backup stays pinned once its holds are released."""
+        return PIN in self.objects and not (self.held_by and self.objects[PIN].size == len(PIN_FOR_HOLDS))
 
     @property
     def size(self) -> int:
@@ -154,6 +169,11 @@ def id_time(backup_id: str) -> float:
 def is_verification(name: str) -> bool:
     """Return whether a file name is that of a verification record."""
     return bool(_VERIFICATION.fullmatch(name))
+
+
+def is_hold(name: str) -> bool:
+    """Return whether a file name is that of a run's hold, which may have been released."""
+    return bool(_HOLD.fullmatch(name))
 
 
 def is_arrival(name: str) -> bool:

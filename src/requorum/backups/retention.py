@@ -27,6 +27,7 @@ PruneReason = Literal[
     "within",
     "oldest",
     "pinned",
+    "held",
     "last-verified",
     "future",
     "before-gap",

@@ -19,7 +19,7 @@ _PARTIAL = re.compile(r"\.(.+)\.[0-9a-f]{12}\.part")
 
 def own_files(entry: Entry) -> list[str]:
     """Return the files whose names show that requorum wrote them."""
-    kinds = _is_uploaded, catalog.is_verification, catalog.is_arrival
+    kinds = _is_uploaded, catalog.is_verification, catalog.is_arrival, catalog.is_hold
     return [name for name in entry.objects if any(is_kind(_final_name(name)) for is_kind in kinds)]
 
 

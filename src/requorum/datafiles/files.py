@@ -146,6 +146,11 @@ class DataFiles:
             client.forget()
         return Stores(clients)
 
+    @property
+    def responsive_stores(self) -> "list[StoreSettings]":
+        """The stores that are used for downloads, without those that have timed out."""
+        return [settings for settings, client in self._clients.items() if not client.abandoned]
+
     def trust(self, signing: "Signing | None") -> None:
         """Use the inventory's signers, if it has any. A plan's may have been removed since, or come from a host."""
         if signing and signing != self._signing:

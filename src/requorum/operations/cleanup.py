@@ -39,7 +39,7 @@ from requorum.run.state import lock, takeover
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import pin_images, put_back_keys
 from requorum.run.steps.repair import change_address, renew_certificates
-from requorum.run.support import leftover_fences, mirrors, other_clusters
+from requorum.run.support import leftover_fences, mirrors, other_clusters, stored_sources
 from requorum.run.support.context import Context
 from requorum.shell.shellwords import quote, repeated
 
@@ -559,6 +559,7 @@ def _delete(approved: _Approved, options: _Options) -> Cleaned:
         raise UsageError(f"run {plan.run} was not found on this machine")
     if approved.abandoned:
         _release(context, take_over=options.take_over)
+        stored_sources.release(context)
     if journal.state == journals.FINISHED and not plan.switches:
         run_order.mark_earlier_runs(journal)
     for host in procedures_recover.hosts_with_images(plan):

@@ -77,6 +77,8 @@ def roll_back(
             _record_write_count(journal, expected, here_only=True)
         report = _execute(context, operator, first_revision)
         plan = journal.plan
+        if journal.agreed.is_drill:  # the stores are the original's
+            return report
         inventory = after_run.inventory_for(plan, at) if plan.source else None
         after_run.record_rollback(journal, inventory, at)
     if plan.restore and plan.restore.serving and report.running and not report.left:

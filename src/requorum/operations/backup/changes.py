@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from requorum.backups import catalog, empty_stores, unfinished
+from requorum.backups import catalog, empty_stores, holds, unfinished
 from requorum.backups.catalog import StoredBackup
 from requorum.backups.stores.base import Missing, StoreError
 from requorum.errors import Refused, UsageError
@@ -38,14 +38,31 @@ def pin(target: Target, name: str) -> BackupChange:
 
 
 def unpin(target: Target, name: str) -> BackupChange:
-    """Let the retention policy apply to a backup again. Raises like :func:`pin`."""
+    """Let the retention policy apply to a backup again. Raises like :func:`pin`.
+
+    The holds of unfinished runs are released only if no copy has a pin of its own to remove.
+    """
+    copies, warnings = listing.find_copies(target, name)
+    keeps_holds = any(copy.entry.has_own_pin for copy in copies)
 
     def unpin_copy(copy: StoredBackup) -> None:
-        if copy.entry.pinned:
-            copy.entry.store.delete(copy.entry.key(catalog.PIN))
+        entry = copy.entry
+        if entry.has_own_pin and entry.held_by:
+            holds.write_pin(entry)
+        elif entry.has_own_pin:
+            entry.store.delete(entry.key(catalog.PIN))
+        for run in () if keeps_holds else entry.held_by:
+            holds.release(entry, run)
 
-    copies, warnings = listing.find_copies(target, name)
-    return _each(target, copies, warnings, "unpinned", unpin_copy)
+    report = _each(target, copies, warnings, "unpinned", unpin_copy)
+    done = [copy for copy, result in zip(copies, report.copies, strict=True) if result.result != "failed"]
+    notes = (
+        f"the unfinished run {run} still holds the backup; if that run was abandoned, repeat the command"
+        if keeps_holds
+        else f"released the hold of run {run}, which cannot be resumed once the backup is pruned"
+        for run in sorted({run for copy in done for run in copy.entry.held_by})
+    )
+    return replace(report, notes=tuple(notes))
 
 
 def delete(target: Target, name: str, *, allow_last: bool = False) -> BackupChange:
@@ -81,6 +98,17 @@ def delete(target: Target, name: str, *, allow_last: bool = False) -> BackupChan
 
 
 def _require_unpinned(entry: catalog.Entry) -> None:
+    if entry.held_by:
+        raise Refused(
+            f"the unfinished run {entry.held_by[0]} needs {entry.id} in {entry.store.url}",
+            code="delete-unsafe",
+            changed=_UNCHANGED,
+            hint=Hint(
+                "finish that run or roll it back; if it was abandoned, run ",
+                suggest("backup", "unpin", entry.id).when("if the run was abandoned"),
+                " first",
+            ),
+        )
     if entry.pinned:
         raise Refused(
             f"{entry.id} is pinned in {entry.store.url}",

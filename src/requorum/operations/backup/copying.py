@@ -126,10 +126,10 @@ def _refuse_to_displace(
 def _copy_backup(backup: Backup, destination: Store, present: StoredBackup | None) -> ChangedCopy:
     """Copy from the first source whose files are intact. A complete backup in the destination is never overwritten."""
     result = ChangedCopy(id=backup.id, store=destination.url, result="copied")
-    pinned = any(copy.entry.pinned for copy in backup.copies)
+    pinned = any(copy.entry.has_own_pin for copy in backup.copies)
     if present and present.entry.complete:
         if present.manifest and present.manifest.files == backup.manifest.files and not present.problem:
-            if not pinned or present.entry.pinned:
+            if not pinned or present.entry.has_own_pin:
                 return replace(result, result="present")
             try:
                 catalog.write_pin(present.entry)

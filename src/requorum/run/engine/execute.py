@@ -27,6 +27,7 @@ from requorum.run.state import journal as journals
 from requorum.run.state import lock
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import fence, start, stop_services, verify
+from requorum.run.support import stored_sources
 from requorum.run.support.context import Context
 
 MAX_ATTEMPTS = 3
@@ -54,7 +55,7 @@ def execute(context: Context, progress: Progress, until: str = "") -> Proof | No
     If ``until`` names a step kind, stop after the phase with steps of that kind and return None. If a phase fails, its
     failures are raised as a single RequorumError.
     """
-    journal, number = context.journal, 0
+    journal, number, held = context.journal, 0, set[str]()
     context = replace(context, data_moved=registry.data_moved(journal))
     while number < len(context.plan.phases):  # the re-survey may replace the phases after it
         phase = context.plan.phases[number]
@@ -79,8 +80,12 @@ def execute(context: Context, progress: Progress, until: str = "") -> Proof | No
                 journal.write(journals.LEFT_OUT, host=host, why=reason)
             if not (context.fresh or context.plan.switches):
                 _retry_on_disconnect(context, partial(corrections.adopt, context))
+        if not context.data_moved and (needed := stored_sources.backups_of(context.plan)) != held:
+            stored_sources.hold(context)  # once the run has its locks, and if the re-survey changes its source
+            held = needed
         if phase.steps[0].kind == until:
             return None
+    stored_sources.release(context)
     journal.write(journals.FINISHED)
     return verify.STEP.result_in(journal)
 

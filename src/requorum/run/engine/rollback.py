@@ -20,7 +20,7 @@ from requorum.run.history import data_extent
 from requorum.run.state import journal as journals
 from requorum.run.state import lock
 from requorum.run.state.journal import Journal
-from requorum.run.support import live_guard, member_api, mirrors
+from requorum.run.support import live_guard, member_api, mirrors, stored_sources
 from requorum.run.support.context import Context, is_running
 from requorum.run.support.step_type import StepType, nothing_to_undo
 from requorum.runtime.polling import wait_until
@@ -82,6 +82,7 @@ def roll_back(context: Context, progress: execute.Progress) -> tuple[int, dict[s
         undone += _undo_pending(context, progress, skipped)
     for member in _available_members(journal, skipped):
         _unlock(context, member, skipped, inherited=member.name in inherited)
+    stored_sources.release(context)  # even a partial rollback rules out a resume
     if not skipped:
         journal.write(journals.ROLLED_BACK)
     elif len(pending_members(journal)) == len(plan.members):
