@@ -22,7 +22,7 @@ from requorum.operations import after_recovery, hosts
 from requorum.operations import plan as plans
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
-from requorum.operations.support import restart_offer, restore_run, run_hosts, unused_snapshots
+from requorum.operations.support import lost_source, restart_offer, restore_run, run_hosts, unused_snapshots
 from requorum.operations.support.blockers import Blockers
 from requorum.procedures import leased_keys, repaired_survey
 from requorum.procedures.model import Plan
@@ -219,6 +219,7 @@ def resume(
         member_api.require_root(context)
         access.warn_if_missing(journal.plan, context.connections, at.tell)
         with restart_offer.on_failure(journal, binaries, operator, take_over=take_over):
+            lost_source.require_stored_backup(context)
             restore_run.reconfirm(context, operator)
             report = _require_report(execute_run(journal, binaries, operator, take_over=take_over, leaving=leaving))
     return after_recovery.run_and_report(report, at, operator)
