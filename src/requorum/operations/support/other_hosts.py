@@ -27,7 +27,7 @@ class Origin:
     """Where the data to restore is from.
 
     - ``urls``: the peer URLs of its cluster, unless that is the one on these hosts.
-    - ``may_replace``: whether the hosts hold only a drill, a copy, or another state of the same cluster.
+    - ``may_replace``: whether the hosts' data has other peer URLs, but is only a drill, a copy or another state of it.
     """
 
     urls: tuple[str, ...] = ()
@@ -46,12 +46,13 @@ def find_origin(access: ClusterAccess, judged: SurveyAndVerdict, location: str, 
         is_related = any(history.same_cluster(backup, it) for it in own)
         is_spare = is_related and (current is None or ownership.is_superseded(history, disks.identity))
         urls = sorted(current.manifest.identity.peer_urls) if current else []
-        return Origin(urls=(*urls,), may_replace=is_drill or is_spare)
+        is_at_stake = identity.has_data(judged.survey.members) and disks.identity.differs_from(backup.manifest.identity)
+        return Origin(urls=(*urls,), may_replace=is_at_stake and (is_drill or is_spare))
     db = restore.usable_snapshot(judged.survey, judged.verdict, location).readable_db
     assert db is not None
     theirs = identity.of_db(db)
     urls = sorted(theirs.peer_urls) if disks.identity.differs_from(theirs) else []
-    return Origin(urls=(*urls,), may_replace=is_drill)
+    return Origin(urls=(*urls,), may_replace=is_drill and bool(urls))
 
 
 def ask_for_purpose(access: ClusterAccess, planned: PlanReport, operator: Operator) -> PlanReport:
