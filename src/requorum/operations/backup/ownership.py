@@ -8,7 +8,7 @@ from requorum.backups.identity import ClusterIdentity, parse_id
 from requorum.backups.manifest import Manifest
 from requorum.backups.selection import Backup
 from requorum.backups.timelines.history import History
-from requorum.backups.timelines.ownership import Choice, choose, with_related
+from requorum.backups.timelines.ownership import Choice, choose, seen_from, with_related
 from requorum.errors import RequorumError
 from requorum.evidence import identity
 from requorum.evidence.model import Survey
@@ -97,8 +97,14 @@ def relations(history: History, owner: Owner | None) -> dict[str, Relation]:
     runs = journals.every_run() if history.backups else []
     own = {backup.id for backup in own_backups(history, owner)}
     marked: dict[str, Relation] = {}
+    branch = seen_from(history, owner.identity if owner else None)
+    ours = [history.lineage.accepted(f"{it:x}") for it in (owner.identity.cluster_ids if owner else ())]
     for backup in history.backups:
-        went_back = (owner and owner.went_back_past(backup.manifest)) or _run_went_back(backup.manifest, runs)
+        # A restore elsewhere has a higher revision too, but this cluster has given up none of its writes.
+        timeline = history.lineage.timeline_of(backup)
+        is_earlier = branch.backup(backup.id) and not any(history.lineage.outranks(timeline, it) for it in ours)
+        went_back = owner and is_earlier and owner.went_back_past(backup.manifest)
+        went_back = went_back or _run_went_back(backup.manifest, runs)
         if backup.id not in own:
             marked[backup.id] = "other-cluster"
         elif went_back or history.is_abandoned(backup):
