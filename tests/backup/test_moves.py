@@ -4,6 +4,7 @@ import pytest
 
 from tests.backup.recovery_site import new_key, sites
 from tests.cli.process import finding_codes
+from tests.cli.test_on_call import follow
 from tests.field.operator import printed_commands
 
 __all__ = ["sites"]
@@ -106,3 +107,18 @@ def test_no_command_chooses_between_a_busy_copy_and_its_original(pair):
     main.back_up("--make-current")
     assert main.json("backup", "list")["latest"]
     spare.fails("store-other-cluster", "backup", "create")
+
+
+@pytest.mark.slow
+def test_guide_asks_for_the_timeline_and_records_the_failback(pair):
+    main, second = pair
+    main.wipe()
+    second.json("restore", "latest", *ON_EMPTY_HOSTS)
+    second.back_up()
+    second.cut()
+    timelines = sorted(main.json("backup", "list")["timelines"], key=lambda it: it["id"])
+    number = next(number for number, it in enumerate(timelines, 1) if it["cause"] == "restore")
+    followed = follow(main.requorum, main.cluster, replies={"Number of the timeline": str(number)})
+    assert followed.code in (0, 3)
+    assert main.served() == second.keys
+    assert [it["moved"] for it in main.json("backup", "list")["timelines"] if it["state"] == "current"] == [True]

@@ -14,10 +14,10 @@ SETTLE = "run `requorum backup create --make-current` for the cluster that is to
 def describe(rivals: Sequence[StoredTimeline]) -> str:
     """Name the timelines."""
     subject = "two timelines may both" if len(rivals) == 2 else f"{len(rivals)} timelines may all"
-    return f"{subject} be alive, because no move is recorded between them: {join_names(map(describe_one, rivals))}"
+    return f"{subject} be alive, because no move is recorded between them: {join_names(map(_describe_one, rivals))}"
 
 
-def describe_one(timeline: StoredTimeline) -> str:
+def _describe_one(timeline: StoredTimeline) -> str:
     """Say where a timeline ran, and until when it is stored."""
     return f"{timeline.id} (on {abridged(timeline.hosts)}; stored until {timeline.until})"
 

@@ -108,7 +108,7 @@ class Sites(History):
             raise Finding("silent", "`backup list` does not say that two timelines may be alive", listing)
         for command in ("check", "survey"):
             result = self._run(command, codes=DONE_OR_FAILED)
-            if text not in result.out:
+            if any(part not in result.out for part in text.split("; run ")):
                 raise Finding(
                     "disagreement", f"`{command}` does not repeat the words of `backup list`", listing, result
                 )

@@ -4,7 +4,6 @@ from dataclasses import replace
 
 from requorum.errors import NoSource, Refused
 from requorum.evidence.member_state import is_examined, members_without_etcd
-from requorum.messages import rival_timelines
 from requorum.messages.suggestion import KEY_NEEDED, suggest
 from requorum.procedures import gates, obstacles
 from requorum.proof.actions import ENTER, YES, Action, Ask, Run, Situation, Way
@@ -186,7 +185,7 @@ def latest_data_is_elsewhere(now: Situation) -> Action | None:
     return Ask(
         command=preview.with_options("--timeline", "TIMELINE").with_blank("TIMELINE"),
         topic="timeline",
-        note="\n".join(f"{number}. {rival_timelines.describe_one(it)}" for number, it in numbered),
+        note=f"Type {', or '.join(f'{number} for {it.id}' for number, it in numbered)}.",
         question="Number of the timeline to restore (press Enter to cancel)",
         replies={str(number): now.answers.settle("timeline", it.id) for number, it in numbered},
     )

@@ -29,8 +29,8 @@ def findings(survey: Survey, known: Sequence[Finding]) -> Iterator[Finding]:
     for code, subject, text in gaps(survey):
         yield Finding(code=code, level="warning", subject=subject, text=text)
     if rivals := survey.stores.timelines:
-        text = f"{rival_timelines.describe(rivals)}; {rival_timelines.SETTLE}"
-        yield Finding(code="timelines-undecided", level="warning", subject="cluster", text=text, name="timelines")
+        text, fix = rival_timelines.describe(rivals), rival_timelines.SETTLE
+        yield Finding(code="timelines-undecided", level="warning", subject="cluster", text=text, fix=fix)
     if (latest := survey.stores.elsewhere) and latest.moved:
         text = f"{describe_elsewhere(latest)}; to move it back, stop it there and run `requorum restore latest --move`"
         yield Finding(code="cluster-moved", level="danger", subject="cluster", text=text)
