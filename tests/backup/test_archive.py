@@ -47,7 +47,7 @@ class Site(Archived):
     def json(self, *words, **options):
         return json.loads(self(*words, "-o", "json", **options).out)
 
-    def configure(self, line):
+    def add_setting(self, line):
         self.inventory.write_text(f"{self.inventory.read_text()}  {line}\n")
 
     def yes(self):
@@ -206,7 +206,7 @@ def test_a_replaced_entry_is_never_archived(start):
 @slow
 def test_a_stalled_archive_fails_the_check(start):
     site = start()
-    site.configure("archive: {every: 1s}")
+    site.add_setting("archive: {every: 1s}")
     follower = site.requorum.start("backup", "archive", "--follow", "-i", site.inventory)
     wait_until(site.objects, "the first shipment", 60)
     site.write(3)
@@ -234,8 +234,8 @@ def test_two_archivers_take_one_interim_base_and_the_estimate_counts_from_it(sta
     site = start()
     site.back_up()
     site.rounds(1)
-    site.configure("archive: {every: 1s, base_after: 100}")
-    site.configure(f"heartbeat: [touch, {site.root}/beat]")
+    site.add_setting("archive: {every: 1s, base_after: 100}")
+    site.add_setting(f"heartbeat: [touch, {site.root}/beat]")
     site.write(100)
     with contextlib.closing(run.follow(site.where)) as one, contextlib.closing(run.follow(site.where)) as other:
         rounds = (report.stores[0] for _ in range(90) for report in (next(one), next(other)))
@@ -263,7 +263,7 @@ def test_two_archivers_take_one_interim_base_and_the_estimate_counts_from_it(sta
 def test_a_failed_interim_base_warns_and_is_not_repeated_at_once(start):
     site = start()
     site.back_up()
-    site.configure("archive: {every: 1s, base_after: 100}")
+    site.add_setting("archive: {every: 1s, base_after: 100}")
     spool = site.requorum.state / "spool"
     spool.rmdir()
     spool.touch()
@@ -281,7 +281,7 @@ def test_two_stores_share_an_interim_base_despite_invalid_claims(start):
     stores = site.store, site.root / "second"
     site.inventory.write_text(site.inventory.read_text().replace(f"[{site.store}]", f"[{stores[0]}, {stores[1]}]"))
     site.back_up()
-    site.configure("archive: {every: 1s, base_after: 100}")
+    site.add_setting("archive: {every: 1s, base_after: 100}")
     postdated = json.dumps({"schema": claims.SCHEMA, "token": "", "until": time.time() + 86400})
     for store, claim in zip(stores, (postdated, "damaged"), strict=True):
         (store / "prod/base-claim.json").write_text(claim)

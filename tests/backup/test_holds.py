@@ -13,11 +13,13 @@ from requorum.backups.stores.base import Denied
 from requorum.backups.stores.directory import DirectoryStore
 from requorum.rehearsal import scenarios
 from tests import suggested
+from tests.backup.recovery_site import sites
 from tests.backup.stored import directory_store, ids, loaded, write
 from tests.backup.test_archive import start
 from tests.backup.test_changes import backup, not_deleted, store
+from tests.backup.test_moves import ON_EMPTY_HOSTS, pair, stored_files
 
-__all__ = ["backup", "not_deleted", "start", "store"]
+__all__ = ["backup", "not_deleted", "pair", "sites", "start", "store"]
 
 etcd, slow = pytest.mark.etcd, pytest.mark.slow
 
@@ -138,7 +140,7 @@ def test_a_hold_keeps_the_archived_entries_after_the_backup(start):
     site.back_up()
     time.sleep(2.1)
     site.rounds(1)
-    site.configure("archive: {every: 1s, keep: 1s}")
+    site.add_setting("archive: {every: 1s, keep: 1s}")
     site("backup", "prune", "--keep-last", 1, key=False)
     site("resume", run, *yes, code=(0, 3))
     assert site.served() == keys
@@ -171,3 +173,14 @@ def test_a_run_whose_backup_is_gone_names_its_own_copy(start, step):
     scenarios.wait_for_leader(site.members)
     site.requorum(*again, *yes, code=(0, 3))
     assert site.served() == keys
+
+
+@etcd
+@slow
+def test_a_drill_holds_nothing_and_its_rollback_is_not_recorded(pair, tmp_path):
+    _, spare = pair
+    before = stored_files(tmp_path)
+    spare.requorum.killed_at("done", "start", 1, "restore", "latest", "--drill", *spare.hosts, *ON_EMPTY_HOSTS)
+    assert stored_files(tmp_path) == before
+    spare.json("rollback", spare.requorum.run_name(), *ON_EMPTY_HOSTS)
+    assert stored_files(tmp_path) == before
