@@ -31,6 +31,7 @@ from requorum.operations.backup import hidden_data, own_runs
 from requorum.operations.backup.targets import Target, require_valid_settings
 from requorum.operations.hosts import ClusterAccess
 from requorum.reports.backup_prune import BackupPrune, PrunedBackup, PrunedStore
+from requorum.shell import shellwords
 
 __all__ = ["prune", "prune_store"]
 
@@ -216,7 +217,7 @@ def _describe(store: Store, copies: Sequence[StoredBackup], plan: PrunePlan) -> 
     notes = tuple(text for reason, text in remarks.items() if reason not in _WARNINGS)
     notes += tuple(
         f"{store.url}: keeping {copy.entry.id} for the unfinished run {run}; if that run was abandoned, run "
-        f"`requorum backup unpin {copy.entry.id}`"
+        f"`{shellwords.requorum('backup', 'unpin', copy.entry.id)}`"
         for copy in copies
         for run in copy.entry.held_by
     )
