@@ -18,6 +18,7 @@ from requorum.survey.readers import lost_keys
 
 from . import clusters, history, secured
 from .process import wait_until, warning_codes
+from .terminal import dialogue
 from .test_restore import count, served_after_rollback
 
 pytestmark = pytest.mark.etcd
@@ -146,12 +147,16 @@ def test_staged_revision_outlives_a_compaction(shop, requorum):
 
 
 @slow
-def test_resumed_run_asks_before_it_uses_data_that_cannot_be_compared(shop, requorum, on_terminal):
+def test_resumed_run_asks_before_it_uses_data_that_cannot_be_compared(shop, requorum):
     live = shop()
     requorum.killed_at("done", "restore-beside", 1, *at(live, 16), *live.yes)
     compact(live)
     requorum.fails("plan-weaker", "resume", requorum.run_name(), *live.yes)
-    code, screen = on_terminal(f"{live.confirm}\n".encode(), "resume", requorum.run_name())
+    resume, agree = ("resume", requorum.run_name()), (") to continue", live.confirm)
+    code, screen = dialogue(requorum, resume, agree, (") to continue", ""))
+    assert (code, state(live)) == (4, live.seen[23])
+    assert "Nothing is stopped yet" in screen
+    code, screen = dialogue(requorum, resume, agree, agree, agree)
     assert (code, state(live)) == (3, live.seen[16])
     assert "at most 22 writes" in screen
 

@@ -73,7 +73,11 @@ def _require_plan_holds(context: Context, agreed: Plan, survey: Survey, data: Da
         stage.cluster_of(current)
     current = lease_check.add_to(current, survey, verdict, data, agreed)
     hint = staged_early.start_over(agreed)
-    resurvey.require_acceptable(agreed, current, verdict, yes=context.yes, changed=_unchanged(agreed), hint=hint)
+    changed = _unchanged(agreed)
+    decision = resurvey.require_acceptable(agreed, current, verdict, yes=context.yes, changed=changed, hint=hint)
+    worse = "".join(f"\n  - {sentence}" for sentence in decision.weaker)
+    if worse and not context.ask(f"Nothing is stopped yet. The outcome would be worse than in the plan:{worse}"):
+        raise Refused("not confirmed", code="not-confirmed", changed=changed, hint=hint)
 
 
 def _require_staged_db_holds(context: Context, serving: Sequence[PlanMember]) -> None:

@@ -140,7 +140,7 @@ def require_acceptable(
         )
     if regressions and yes:
         raise Refused(
-            "the disks were read again in full, and the outcome would be worse than the approved plan "
+            "the disks were read again, and the outcome would be worse than the approved plan "
             f"predicted: {'; '.join(regressions)}",
             code="plan-weaker",
             changed=changed,
