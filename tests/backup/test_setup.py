@@ -14,7 +14,7 @@ from tests import suggested
 from tests.backup.recovery_site import Site, new_key, sites  # noqa: F401
 from tests.backup.signing import new_signer
 from tests.cli import history
-from tests.cli.process import Requorum, warning_codes
+from tests.cli.process import Requorum, wait_until, warning_codes
 from tests.cli.terminal import dialogue
 from tests.cli.test_on_call import follow
 
@@ -156,6 +156,23 @@ def test_set_up_that_stopped_after_the_kit_continues_with_its_keys(site, store):
     assert site.json("backup", "verify", "--all", "--kit", first["kit"], code=0)["passed"]
 
 
+def test_killed_set_ups_leave_no_backup_that_the_kit_cannot_open(site, store):
+    state, inventory = site.requorum.state, site.cluster.inventory
+    for reached in (
+        (state / "signing/prod.key").exists,
+        (state / "kits/prod.kit").exists,
+        lambda: "recipients" in inventory.read_text(),
+        lambda: any(store.glob("prod/*/manifest.json")),
+    ):
+        child = site.requorum.start("backup", "setup", *site.hosts, "--store", store, *PLAIN)
+        wait_until(reached, "the set-up gets further", 60)
+        child.kill()
+        child.communicate()
+    kit = set_up(site, store)["kit"]
+    assert len(open_inventory(inventory).backups.recipients) == 1
+    assert site.json("backup", "verify", "--all", "--kit", kit, code=0)["passed"]
+
+
 def test_kit_that_has_gone_offline_is_not_replaced(site, store, tmp_path):
     kit = Path(set_up(site, store)["kit"])
     kit.rename(tmp_path / "offline")
@@ -193,9 +210,24 @@ def test_nothing_is_written_for_a_set_up_that_cannot_work(sites, site, store, tm
     set_up(site, store, *PLAIN, "--name", "another")
 
 
+@pytest.mark.skipif(Path("/run/systemd/system").exists(), reason="a real timer would be installed")
+def test_failed_schedule_says_what_is_in_place(site, store):
+    ended = site.requorum("backup", "setup", *site.hosts, "--store", store, "--yes", code=1)
+    assert all(text in ended.err for text in ("kits/prod.kit", "a tested backup is stored", "--on HOST"))
+    (command,) = suggested.commands(ended.hint)
+    assert "--store" not in command
+    site.requorum(*shlex.split(command)[1:], code=0)
+
+
 def test_hosts_without_etcd_leave_no_inventory(laptop, store):
     laptop("backup", "setup", "--hosts", "localhost", "--store", store, *QUIET, code=1)
     assert not (laptop.state / "requorum.yaml").exists()
+
+
+def test_inventory_of_other_hosts_is_not_taken_over(laptop, store):
+    (laptop.state / "requorum.yaml").write_text("schema: requorum/Inventory/v1\nhosts: {a: {address: 127.0.0.2}}\n")
+    words = "backup", "setup", "--hosts", "localhost", "--store", store, *QUIET
+    assert "other hosts" in laptop.fails("usage", *words, code=2).err
 
 
 def test_questions_and_passphrase_on_a_terminal(site, store, tmp_path):

@@ -34,7 +34,7 @@ _OFFERS = {
 @options.ignored_checks
 @click.option(
     "--store",
-    "stores",
+    "new_stores",  # as `stores`, they would be repeated in suggested commands, and hide the inventory's other stores
     type=backup_options.STORE_URL,
     metavar="URL",
     multiple=True,
@@ -120,7 +120,7 @@ def _options_from(values: dict[str, Any]) -> SetupOptions:
     if values["no_schedule"] and schedule != ScheduleOptions():
         raise UsageError("--no-schedule cannot be combined with --on, --env-file or --image")
     return SetupOptions(
-        stores=values["stores"],
+        stores=values["new_stores"],
         name=values["name"],
         every=values["every"] or 0.0,
         archive=bool(values["archive"]),
