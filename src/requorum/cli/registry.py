@@ -41,7 +41,7 @@ COMMANDS = {
         "maintain": ("maintain", "Compact and defragment the dbs; disarm a NOSPACE alarm."),
     },
     "Back up (CHANGES only backup stores and timers)": {
-        "backup setup": ("backup", "Set up keys, a tested backup, a schedule and a recovery kit."),
+        "backup setup": ("backup", "Set up scheduled, encrypted backups and a recovery kit."),
         "backup create": ("backup", "Take a snapshot, test that it restores, and store it."),
         "backup archive": ("backup", "Ship the latest writes to the WAL archive."),
         "backup list": ("backup", "List the backups, and when each was last test-restored."),
