@@ -31,6 +31,7 @@ from requorum.procedures import (
     names,
     obstacles,
     outlines,
+    purposes,
     recover,
     repaired_survey,
     stored_backups,
@@ -65,8 +66,6 @@ __all__ = [
     "save",
     "survey_for_plan",
 ]
-
-BACKUP_NOTE = "note: after the run, the cluster is backed up to"
 
 
 def plan_recovery(
@@ -269,7 +268,7 @@ def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> Plan
     plan = lost_writes.add_to(plan, judged.survey, files_of(world.connections))
     plan = lease_check.add_to(plan, judged.survey, judged.verdict, files_of(world.connections))
     urls = ", ".join(store.url for store in world.inventory.backups.stores)
-    notes: tuple[str, ...] = (f"{BACKUP_NOTE} {urls}",) if plan.source and urls and not plan.is_drill else ()
+    notes: tuple[str, ...] = (f"{purposes.BACKUP_NOTE} {urls}",) if plan.source and urls and not plan.is_drill else ()
     if stages_early(plan) and (why := disk_probe.obstacle_to_early_staging(plan, judged.survey, world.connections)):
         plan = outlines.with_phases(plan, outlines.REBUILD)
         notes += (f"note: the data is staged only after etcd has stopped, because {why}",)

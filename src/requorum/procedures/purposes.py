@@ -6,7 +6,6 @@ Invariant: a drill never stops a cluster that is the original, and changes nothi
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.deployments.controlplane import programs
 from requorum.errors import Refused
 from requorum.evidence import identity
 from requorum.evidence.model import Survey
@@ -15,7 +14,9 @@ from requorum.messages.long_lists import abridged
 from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.procedures.model import Plan, Purpose
 
-_CONTROLLERS = tuple(name for name in programs.COMPONENTS if name != programs.API_SERVER)
+BACKUP_NOTE = "note: after the run, the cluster is backed up to"
+"""The beginning of a plan's note that does not apply to a drill."""
+_CONTROLLERS = ("kube-controller-manager", "kube-scheduler")
 _UNDECLARED = (
     "the data is from other hosts, and this is neither a `--move` nor a `--drill`; the copy does not replace the "
     "original in the backup store"

@@ -62,7 +62,7 @@ class Sites(History):
         self.ship()
         if writes:
             refusal = self._run("restore", "latest", "--dry-run", *self._all_keys(), codes=DONE_OR_FAILED)
-            if error_code(refusal.report) != UNDECIDED:
+            if refusal.code != 4 or "may both be alive" not in refusal.err:
                 raise Finding("chosen", "a restore chose between two timelines that may be alive", refusal)
             self._settle()
 

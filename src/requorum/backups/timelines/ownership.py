@@ -20,7 +20,6 @@ from requorum.backups.manifest import format_time
 from requorum.backups.selection import LATEST, LIST_HINT, Backup
 from requorum.backups.timelines.history import History
 from requorum.errors import Refused, UsageError
-from requorum.evidence.stores import StoredTimeline
 from requorum.messages import rival_timelines
 from requorum.messages.hint import Hint
 from requorum.messages.reasons import Reason
@@ -29,18 +28,24 @@ from requorum.messages.suggestion import suggest
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Branch:
-    """A timeline that no stored one replaces, its ``head``, with the ``timelines`` that lead to it.
+    """A timeline that no stored one replaces, its head, with the ``timelines`` that lead to it.
 
+    - ``id``: the head's name.
     - ``latest``: the head's latest usable backup. ``revision`` and ``until`` include the WAL archive.
     - ``is_copy``: whether the head was restored from another branch, and has stored no write of its own.
     """
 
-    head: str
+    id: str
     timelines: frozenset[str]
     latest: Backup
     revision: int
-    until: float
+    until: str
     is_copy: bool
+
+    @property
+    def hosts(self) -> tuple[str, ...]:
+        """The addresses of the head's members."""
+        return addresses_of(self.latest)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,7 +60,7 @@ class Choice:
 
     history: History
     backups: Sequence[Backup]
-    rivals: tuple[StoredTimeline, ...] = ()
+    rivals: tuple[Branch, ...] = ()
     undecided: bool = False
     copies: Sequence[Backup] = ()
 
@@ -104,7 +109,7 @@ def choose(history: History, hosts: ClusterIdentity | None, timeline: str = "") 
     return Choice(
         history=view,
         backups=[backup for backup in view.backups if backup.id in ids],
-        rivals=tuple(map(_summarize, sorted(alive, key=lambda it: it.head))) if len(alive) > 1 else (),
+        rivals=tuple(sorted(alive, key=lambda it: it.id)) if len(alive) > 1 else (),
         undecided=len(alive) > 1 and chosen is None,
         copies=[branch.latest for branch in branches if branch not in alive and branch is not chosen],
     )
@@ -146,7 +151,7 @@ def current_elsewhere(history: History, hosts: ClusterIdentity, backup: Backup) 
 def is_superseded(history: History, hosts: ClusterIdentity) -> bool:
     """Return whether the cluster ID on the hosts is that of a timeline which has moved away, or of a mere copy."""
     timelines = [history.lineage.accepted(f"{cluster_id:x}") for cluster_id in hosts.cluster_ids]
-    copies = {branch.head for branch in branches_of(history) if branch.is_copy}
+    copies = {branch.id for branch in branches_of(history) if branch.is_copy}
     return bool(timelines) and all(name in copies or history.lineage.successors(name) for name in timelines)
 
 
@@ -212,11 +217,11 @@ def _branch(history: History, head: str, timelines: set[str], latest: Backup) ->
     )
     from_stored = bool(record.fork.backup) or 0 < record.fork.revision <= history.revision_of(record.parent)
     return Branch(
-        head=head,
+        id=head,
         timelines=frozenset(timelines),
         latest=latest,
         revision=revision,
-        until=max([latest.date, *(span.until for span in history.spans_with(latest))]),
+        until=format_time(max([latest.date, *(span.until for span in history.spans_with(latest))])),
         is_copy=from_stored and bool(record.parent) and record.parent not in timelines and revision <= began,
     )
 
@@ -237,8 +242,8 @@ def _branch_on(history: History, branches: Sequence[Branch], hosts: ClusterIdent
 def _has_every_write(history: History, branch: Branch, other: Branch) -> bool:
     """Return whether ``branch`` is ``other``, or left it after its last stored write."""
     lineage = history.lineage
-    kept = itertools.takewhile(lambda record: not lineage.is_given_up(record.timeline), lineage.ancestry(branch.head))
-    forks = (record for record in kept if record.parent == other.head)
+    kept = itertools.takewhile(lambda record: not lineage.is_given_up(record.timeline), lineage.ancestry(branch.id))
+    forks = (record for record in kept if record.parent == other.id)
     return branch is other or any(record.fork.revision >= other.revision for record in forks)
 
 
@@ -253,10 +258,6 @@ def _named(history: History, prefix: str) -> str:
         problem = f"{prefix!r} matches {len(names)} timelines" if names else f"no backup is on the timeline {prefix!r}"
         raise UsageError(problem, changed="nothing was changed", hint=LIST_HINT)
     return names.pop()
-
-
-def _summarize(branch: Branch) -> StoredTimeline:
-    return StoredTimeline(id=branch.head, hosts=addresses_of(branch.latest), until=format_time(branch.until))
 
 
 def addresses_of(backup: Backup) -> tuple[str, ...]:

@@ -92,7 +92,8 @@ def _record(
     from requorum.operations.backup import own_runs
 
     plan, failures = journal.plan, {}
-    searches = [*filter(None, [inventory and recovery_stores.search_for(inventory, at.stores), plan.stores])]
+    own = recovery_stores.search_for(inventory, at.stores) if inventory else None
+    searches = [search for search in (own, plan.stores) if search]
     for name in dict.fromkeys(search.name for search in searches) if plan.source else ():
         record = functools.partial(recording.record_runs, cluster=name, runs=[own_runs.run_of(journal)])
         for settings in dict.fromkeys(store for search in searches for store in search.stores):

@@ -87,7 +87,7 @@ def list_backups(target: Target) -> BackupList:
 
 def _timelines(history: History) -> tuple[ListedTimeline, ...]:
     lineage, listed = history.lineage, []
-    copies = {branch.head for branch in branches_of(history) if branch.is_copy}
+    copies = {branch.id for branch in branches_of(history) if branch.is_copy}
     for name, event in sorted(lineage.began.items(), key=lambda item: item[1].date):
         record = event.record
         state: TimelineState = "replaced"

@@ -10,7 +10,6 @@ from requorum.evidence.stores import id_in
 from requorum.messages.long_lists import abridged
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
-from requorum.operations.plan import BACKUP_NOTE
 from requorum.procedures import purposes, restore
 from requorum.procedures.model import Plan
 from requorum.reports.contents import Kept
@@ -68,7 +67,7 @@ def ask_for_purpose(access: ClusterAccess, planned: PlanReport, operator: Operat
     )
     is_move = operator.ask_yes_no("Is this a move? Answer no for a drill.")
     plan = purposes.declare(planned.plan, planned.survey, chosen.other_hosts, "move" if is_move else "drill")
-    notes = tuple(note for note in planned.notes if is_move or not note.startswith(BACKUP_NOTE))
+    notes = tuple(note for note in planned.notes if is_move or not note.startswith(purposes.BACKUP_NOTE))
     return replace(planned, plan=runbook.with_commands(plan), notes=notes)
 
 

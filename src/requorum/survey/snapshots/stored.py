@@ -25,6 +25,7 @@ from requorum.evidence.stores import (
     BackupElsewhere,
     BackupSummary,
     MissedBackup,
+    StoredTimeline,
     StoreEvidence,
     StoreProblem,
     cluster_in,
@@ -283,7 +284,7 @@ class StoredBackups:
             unsigned=left_out,
             rivals=tuple(map(path_of, ownership.of_different_clusters(self.history.current(owned)))),
             other_selector=self.restore_args(disks, others[0]) if len(others) == 1 else (),
-            timelines=choice.rivals,
+            timelines=tuple(StoredTimeline(id=it.id, hosts=it.hosts, until=it.until) for it in choice.rivals),
             undecided=choice.undecided,
             elsewhere=elsewhere,
         )
