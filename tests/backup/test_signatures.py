@@ -182,7 +182,7 @@ def test_an_unsigned_backup_is_used_only_by_name(start):
 
 def test_an_old_store_is_signed_and_its_signer_replaced(start):
     site = start()
-    site.configure("every: 1d")
+    site.add_setting("every: 1d")
     site.rounds(2)
     before = site.inventory.read_text()
     assert "not an etcd host" in site("backup", "schedule", "--sign", "--on", "typo", code=2).err

@@ -252,7 +252,7 @@ def test_a_running_archiver_notices_a_deleted_base_a_hole_and_a_new_key(start):
 @pytest.mark.slow
 def test_an_archive_with_another_key_is_reported(start):
     site = start()
-    site.configure("archive: {every: 1h}")
+    site.add_setting("archive: {every: 1h}")
     site.rounds(1)
     site.write(1)
     other = str(pyrage.x25519.Identity.generate().to_public())
