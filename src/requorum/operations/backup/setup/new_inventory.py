@@ -10,6 +10,7 @@ from requorum.inventory.inventory import Inventory
 from requorum.inventory.workloads import WorkloadSelection
 from requorum.operations.hosts import HostSelection
 from requorum.serialization import yaml_writer
+from requorum.shell.shellwords import quote
 
 
 def from_kit(at: HostSelection, path: Path) -> None:
@@ -36,7 +37,7 @@ def require_same_hosts(at: HostSelection, path: Path) -> None:
     if _addresses(plain.inventory()) != _addresses(select(plain, path).inventory()):
         raise UsageError(
             f"./{path} already exists, and lists other hosts",
-            hint=f"to use that inventory, name it with `-i {path}` instead; otherwise use another directory",
+            hint=f"to use that inventory, name it with `-i {quote(str(path))}` instead; otherwise use another directory",
         )
 
 
