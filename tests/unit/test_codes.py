@@ -37,7 +37,14 @@ from requorum.evidence.model import (
 from requorum.evidence.packing import Packing
 from requorum.evidence.salvage import SalvageSummary
 from requorum.evidence.shutdown_record import ShutdownRecord
-from requorum.evidence.stores import ArchivedWal, MissedBackup, StoreEvidence, StoreProblem
+from requorum.evidence.stores import (
+    ArchivedWal,
+    BackupElsewhere,
+    MissedBackup,
+    StoredTimeline,
+    StoreEvidence,
+    StoreProblem,
+)
 from requorum.hosts.system.ending import Ending, Probe
 from requorum.hosts.system.hidden_data import HidingMount
 from requorum.verdict import codes
@@ -298,6 +305,16 @@ CASES = [
     ("wal-recreated excluded:rejoined", m1(log={"born_term": 2, "founders": THREE})),
     ("excluded:restored doubt:restored-member-joined", with_sound_peers(restored(1, 100, 190))),
     ("rule:restored-on-one-member doubt:restored-alone", with_sound_peers(restored(1, 3, 500))),
+    (
+        "rule:stored-backup-conflicts cluster-moved timelines-undecided",
+        replace(
+            with_sound_peers(sound(1)),
+            stores=StoreEvidence(
+                elsewhere=BackupElsewhere(path="demo/b", hosts=("10.1.0.1:2380",), moved=True),
+                timelines=tuple(StoredTimeline(id=name, hosts=(name,), until="2027-01-01T00:00:00Z") for name in "ab"),
+            ),
+        ),
+    ),
     (
         (
             "rule:stored-backup-conflicts backup-not-on-disks store-not-read backup-skipped backup-other-cluster "
