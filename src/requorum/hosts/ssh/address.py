@@ -28,6 +28,11 @@ class Address:
     workload: Target | None = None
 
     @property
+    def place(self) -> tuple[str, str]:
+        """What tells two members' places apart, whichever login reaches them."""
+        return self.host, self.workload.name if self.workload else ""
+
+    @property
     def uses_ssh(self) -> bool:
         """Whether requorum logs in to ``host``."""
         return not self.local and (self.workload is None or self.workload.over_ssh)

@@ -42,5 +42,4 @@ def require_same_hosts(at: HostSelection, path: Path) -> None:
 
 
 def _addresses(inventory: Inventory) -> set[tuple[str, str]]:
-    addresses = [host.address for host in inventory.hosts]
-    return {(address.host, address.workload.name if address.workload else "") for address in addresses}
+    return {host.address.place for host in inventory.hosts}
