@@ -221,6 +221,8 @@ def _plan(
     origin = other_hosts.find_origin(world, judged, location, search if stored else None)
     may_replace = request.from_other_cluster or named_in_full or origin.may_replace
     plan = _make_plan(world, judged, location, route, off, excluded, from_other_cluster=may_replace)
+    assert plan.restore
+    plan = replace(plan, restore=replace(plan.restore, other_timeline=origin.timeline))
     plan = purposes.declare(
         plan, judged.survey, origin.urls, request.purpose, with_controllers=request.with_controllers
     )

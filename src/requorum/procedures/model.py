@@ -233,6 +233,7 @@ class Restore:
     - ``replace_keys``: whether the operator asked for the backup's CAs and keys in place of the hosts' own.
     - ``selector``: the arguments that chose the data, if its revision is not known exactly.
     - ``other_hosts``: the peer URLs of the cluster that the data is from, if that cluster is not on these hosts.
+      ``other_timeline`` is its latest timeline in the stores, if the data is a stored backup.
     - ``with_controllers``: whether a drill starts Kubernetes' controllers too.
     """
 
@@ -248,6 +249,7 @@ class Restore:
     replace_keys: bool = False
     selector: tuple[str, ...] = ()
     other_hosts: tuple[str, ...] = ()
+    other_timeline: str = ""
     purpose: Purpose = ""
     with_controllers: bool = False
 

@@ -53,9 +53,8 @@ def carry_over(agreed: Plan, current: Plan) -> Plan:
     before, after = agreed.restore, current.restore
     assert before
     assert after
-    restore = replace(
-        after, other_hosts=before.other_hosts, purpose=before.purpose, with_controllers=before.with_controllers
-    )
+    restore = replace(after, other_hosts=before.other_hosts, other_timeline=before.other_timeline)
+    restore = replace(restore, purpose=before.purpose, with_controllers=before.with_controllers)
     reasons = [it for it in reasons_of(current) if not (before.purpose and it.code == "backup-other-cluster")]
     reasons += [it for it in reasons_of(agreed) if it.code == "restore-other-hosts"]
     token = agreed.token if agreed.is_drill else current.token

@@ -3,7 +3,7 @@
 Invariants:
 - A cluster that has diverged from the store gets a timeline only through a run, or because the operator accepts it.
 - A record says that a timeline follows others only if its cluster serves when the record is written. The
-  exception is a move, which always replaces the timeline that it restored.
+  exception is a move, which always replaces the timeline that it restored, and the one that was then the latest.
 - A timeline replaces one at other addresses only if the operator has said so.
 - A drill leaves no record.
 """
@@ -162,7 +162,8 @@ def _unrecorded(listing: Listing, history: History, runs: Sequence[Run], serving
         known.add(name)
         record = _with_parent(run, history)
         if name != serving and (name, record.cause) not in present:
-            yield replace(record, follows=(record.parent,)) if record.moved and source else record
+            follows = tuple(dict.fromkeys((*record.follows, record.parent)))
+            yield replace(record, follows=follows) if record.moved and source else record
         if run.rolled_back and (name, "rollback") not in present:
             for timeline in dict.fromkeys((history.lineage.accepted(name), name)):
                 yield replace(record, timeline=timeline, cause="rollback")

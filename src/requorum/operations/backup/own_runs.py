@@ -46,6 +46,7 @@ def run_of(journal: "Journal") -> Run:
     plan, source = journal.plan, journal.plan.source
     assert source
     backup = id_in(source.db) if source.db_origin == "stored-backup" else ""
+    move = plan.restore if plan.restore and plan.restore.purpose == "move" else None
     record = Record(
         timeline=f"{built_cluster_id(plan):x}",
         cause="restore" if plan.restore else "rebuild",
@@ -55,7 +56,8 @@ def run_of(journal: "Journal") -> Run:
         run=plan.run,
         first_revision=plan.least_revision,
         after_loss=plan.restore.lineage.shared < source.revision if plan.restore else source.from_snapshot,
-        moved=plan.restore is not None and plan.restore.purpose == "move",
+        moved=move is not None,
+        follows=(move.other_timeline,) if move and move.other_timeline else (),
         peer_urls=tuple(sorted(url for member in plan.members for url in member.config.peer_urls)),
     )
     return Run(

@@ -26,10 +26,12 @@ class Origin:
     """Where the data to restore is from.
 
     - ``urls``: the peer URLs of its cluster, unless that is the one on these hosts.
+    - ``timeline``: that cluster's latest timeline in the stores, if it is known.
     - ``may_replace``: whether the hosts' data has other peer URLs, but is only a drill, a copy or another state of it.
     """
 
     urls: tuple[str, ...] = ()
+    timeline: str = ""
     may_replace: bool = False
 
 
@@ -46,7 +48,8 @@ def find_origin(access: ClusterAccess, judged: SurveyAndVerdict, location: str, 
         is_spare = is_related and (current is None or ownership.is_superseded(history, disks.identity))
         urls = sorted(current.manifest.identity.peer_urls) if current else []
         is_at_stake = identity.has_data(judged.survey.members) and disks.identity.differs_from(backup.manifest.identity)
-        return Origin(urls=(*urls,), may_replace=is_at_stake and (is_drill or is_spare))
+        timeline = history.lineage.timeline_of(current) if current else ""
+        return Origin(urls=(*urls,), timeline=timeline, may_replace=is_at_stake and (is_drill or is_spare))
     db = restore.usable_snapshot(judged.survey, judged.verdict, location).readable_db
     assert db is not None
     theirs = identity.of_db(db)
