@@ -25,7 +25,7 @@ class Sites(World):
     """``copies`` has every copy so far, and ``running`` the one that serves on each spare site."""
 
     def __init__(self, rng):
-        self.copies, self.running, self.left_behind = [], {}, []
+        self.copies, self.running, self.left_behind, self.settled = [], {}, [], []
         super().__init__(rng)
 
     # -- what the checks need to know
@@ -39,18 +39,20 @@ class Sites(World):
         return any(store in copy.written or store is self.offsite for copy in self.copies for store in stores)
 
     def may_name_copy(self, cluster, site, stores):
-        """Return whether ``cluster`` is a copy that has every write which the stores have of its original.
+        """Return whether ``latest`` may name ``cluster``, although it is a copy.
 
-        That counts only on the copy's own site, or if a prune has left the stores nothing else of the original.
+        On its own site, it must have every stored write of the live cluster, or be of data that the live one never had.
+        Elsewhere, a prune must have left the stores nothing of the live cluster.
         """
         copy = next((copy for copy in self.copies if copy.cluster is cluster), None)
-        if copy is None or (original := self.origins[copy.source.id]) not in self.accepted:
+        if copy is None:
             return False
         last = next(it for it in reversed(self.accepted) if any(store in it.stored for store in stores))
-        if self.accepted.index(original) > self.accepted.index(last):
+        original = self.origins[copy.source.id]
+        if last is not self.accepted[-1] and original not in self.accepted[: self.accepted.index(last) + 1]:
             return True
-        reached = max(last.stored.get(store, 0) for store in stores)
-        return cluster.site == site and original is last and copy.source.index >= reached
+        has_all = original is last and copy.source.index >= max(last.stored.get(store, 0) for store in stores)
+        return cluster.site == site and (has_all or cluster.born != last.born)
 
     def may_restore(self, cluster):
         return all(copy.cluster is not cluster for copy in self.copies)
@@ -115,6 +117,14 @@ class Sites(World):
             self.back_up(make_current=True)
             for copy in self.copies:
                 copy.written -= set(self.present)
+            self.settled.append((self.live, [*self.copies]))
+
+    def roll_back(self):
+        """The choice among the timelines is undone with the cluster that made it."""
+        super().roll_back()
+        for cluster, copies in self.settled:
+            for copy in copies if cluster not in self.accepted else ():
+                copy.written |= set(self.stores)
 
     def replace_host(self):
         """Give one member a new address. An operator takes a backup before the next one."""

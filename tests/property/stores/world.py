@@ -26,12 +26,16 @@ SKEWS = (0, 0, 5, -5, 600, -600, 86400, -86400, 3e7, -3e7)
 
 @dataclass(eq=False)
 class Cluster:
-    """One raft log. Each entry is a write, and is known by its request ID. ``stored`` has each store's last index."""
+    """One raft log. Each entry is a write, and is known by its request ID. ``stored`` has each store's last index.
+
+    ``born`` tells apart the clusters whose data began with different bootstraps.
+    """
 
     id: str
     uid: str
     first_revision: int
     site: int = 0
+    born: int = 0
     log: list = field(default_factory=list)
     stored: dict = field(default_factory=dict)
 
@@ -169,13 +173,17 @@ class World:
 
     def restore(self, site=None):
         """Restore any backup of the live cluster. On another ``site``, that is a move."""
-        backups = read_history([store.listing() for store in self.present]).backups
-        if not (backups := [backup for backup in backups if self.may_restore(self.origins[backup.id])]):
+        history = read_history([store.listing() for store in self.present])
+        if not (backups := [backup for backup in history.backups if self.may_restore(self.origins[backup.id])]):
             return
         source = self.rng.choice([backups[0], self.rng.choice(backups)]).manifest
         disks_lost = site is not None or self.rng.random() < 0.5
         built, run = self.build(source, self.live.site if site is None else site, "" if disks_lost else self.live.id)
         record = replace(run.record, after_loss=disks_lost or self.diverged, moved=site is not None)
+        if site is not None and (
+            left := ownership.current_elsewhere(history, self.hosts(site), history.backup(source.id))
+        ):
+            record = replace(record, follows=(history.lineage.timeline_of(left),))
         for store in self.stores if self.diverged else ():
             if not (store.away or self.unrecorded[store]):
                 self.protected.add((store, self.latest_in([store.listing()]).id))
@@ -193,7 +201,9 @@ class World:
     def build(self, source, site, parent=""):
         """Return the cluster that a restore builds, and its run."""
         revision = source.revision + self.rng.choice([0, 10**9])
-        built = Cluster(f"{self.rng.getrandbits(60):x}", source.kubernetes_uid, revision, site)
+        built = Cluster(
+            f"{self.rng.getrandbits(60):x}", source.kubernetes_uid, revision, site, self.origins[source.id].born
+        )
         record = Record(
             timeline=built.id,
             cause="restore",
@@ -225,7 +235,7 @@ class World:
         self.hidden, self.undo = self.rng.choice([self.live, None, None]), []
         cluster_id = self.rng.choice([self.live.id, self.live.id, "a0", f"{self.rng.getrandbits(60):x}"])
         passes = len(self.live.log) + 10
-        self.live = Cluster(cluster_id, self.live.uid and f"uid{self.requests}", 1, self.live.site)
+        self.live = Cluster(cluster_id, self.live.uid and f"uid{self.requests}", 1, self.live.site, self.requests)
         self.write(self.rng.choice([1, passes]))
 
     def decide(self):

@@ -171,7 +171,8 @@ def _compare_with_predecessor(history: History, live: Live) -> str:
     record = run.record if run and not event else event.record if event else None
     if record and ours.revision < record.first_revision:
         return f"the cluster with this ID began at revision {record.first_revision}, but this one is at {ours.revision}"
-    if event and history.lineage.timeline_of(newest) in event.follows:
+    # After a rollback, a copy on other hosts may have the only backups that are left.
+    if event and (history.lineage.timeline_of(newest) in event.follows or not ours.shares_addresses(newest.manifest)):
         return recorded_wipe(history, ours)
     if run and (run.record.parent == newest.manifest.cluster_id or _is_from(history, live, run, newest)):
         # Repairing a wiped cluster's disks is no decision to give up the data from before the wipe.

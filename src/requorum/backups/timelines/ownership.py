@@ -99,13 +99,13 @@ def choose(history: History, hosts: ClusterIdentity | None, timeline: str = "") 
         return Choice(history=view, backups=with_related(view, view.backups[:1]))
     seeds = [backup for backup in history.backups if hosts and hosts.same_cluster(backup.manifest.identity)]
     ours = with_related(history, seeds or history.backups[:1])
-    ids = {backup.id for backup in ours}
-    branches = [branch for branch in branches if branch.latest.id in ids]
+    branches = [branch for branch in branches if _have_one_history(history, branch.latest, ours[0])]
     alive = [branch for branch in branches if not branch.is_copy] or branches
     chosen = _branch_on(history, branches, hosts)
     if not (chosen and all(_has_every_write(history, chosen, other) for other in alive)):
         chosen = alive[0] if len(alive) == 1 else None
     view = _only(history, chosen, branches) if chosen else history
+    ids = {backup.id for backup in (*ours, *with_related(view, [chosen.latest] if chosen else []))}
     return Choice(
         history=view,
         backups=[backup for backup in view.backups if backup.id in ids],
@@ -126,17 +126,22 @@ def with_related(history: History, seeds: Sequence[Backup]) -> list[Backup]:
     """Return ``seeds`` and the other backups of the first one's cluster, wherever it has run, latest first."""
     if not seeds:
         return []
-    ids, lineage = {backup.id for backup in seeds}, history.lineage
-
-    def origin(backup: Backup) -> str:
-        return lineage.origin(lineage.timeline_of(backup), across_wipes=True)
+    ids = {backup.id for backup in seeds}
 
     def is_related(backup: Backup) -> bool:
         # The operator may have accepted a wipe on the hosts that the cluster moved to.
-        is_successor = history.outranks(backup, seeds[0]) and origin(backup) == origin(seeds[0])
+        is_successor = history.outranks(backup, seeds[0]) and _have_one_history(history, backup, seeds[0])
         return is_successor or history.same_cluster(backup, seeds[0])
 
     return [backup for backup in history.backups if backup.id in ids or is_related(backup)]
+
+
+def _have_one_history(history: History, backup: Backup, other: Backup) -> bool:
+    """Return whether two backups are of one cluster, or of clusters that have replaced each other on the same hosts."""
+    first, second = (
+        history.lineage.origin(history.lineage.timeline_of(it), across_wipes=True) for it in (backup, other)
+    )
+    return first == second or history.same_cluster(backup, other)
 
 
 def current_elsewhere(history: History, hosts: ClusterIdentity, backup: Backup) -> Backup | None:
@@ -204,7 +209,7 @@ def branches_of(history: History) -> list[Branch]:
     return [
         _branch(history, name, timelines, newest[name])
         for name, timelines in heads.items()
-        if any(other != name and history.same_cluster(newest[other], newest[name]) for other in heads)
+        if any(other != name and _have_one_history(history, newest[other], newest[name]) for other in heads)
     ]
 
 
