@@ -143,3 +143,23 @@ def test_readme_sets_up_drills_moves_and_fails_back(up, tmp_path, etcd_dir, monk
         Lab.remove(name)
     print(*operator.typed, f"{len(acknowledged)} writes; lost: {lost}", sep="\n")
     assert (len(operator.typed), lost) == (6, {"drill": 0, "move": 0, "failback": 0})
+
+
+def test_readme_sets_up_plain_hosts_and_restores_them_from_the_kit(up, tmp_path, monkeypatch):
+    set_up = re.findall(r"(?m)^\$ requorum (.*?)(?: +#.*)?$", README)[0]
+    site = up(hosts=HOSTS)
+    install_unless_copied(site)
+    with s3_store(site, monkeypatch) as (_, aws_keys):
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"https://{subnet_prefix(site.lab.name)}.1:9000")
+        monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "s3/pki/ca.pem"))
+        operator = Operator(site.lab, tmp_path, aws_keys, ssh_to_both(site.lab, site.lab))
+        operator.new_machine()
+        report = operator.type(set_up, site)
+        assert [timer["state"] for timer in report["schedule"]["timers"]] == ["active"] * HOSTS
+        operator.kit = Path(report["kit"]).rename(tmp_path / "offline.kit")
+        site.lab.etcdctl("put", "/after/the/backup", "shipped")
+        operator.wait_for_shipment()
+        make_blank(site)
+        operator.new_machine()
+        assert operator.type("restore latest --kit FILE", site)["backup"]["state"] == "created"
+        assert site.lab.etcdctl("get", "/after/the/backup")["count"] == 1
