@@ -13,6 +13,7 @@ from requorum.cli.terminal import console, shown
 from requorum.operations import hosts
 from requorum.operations.hosts import HostSelection
 from requorum.operations.support import contents, forks, unused_snapshots
+from requorum.proof import next_step
 from requorum.proof.actions import Action, Answers, Ask, Fix, Run, Wait, Way
 from requorum.reports.contents import Fork
 from requorum.verdict import model
@@ -46,7 +47,7 @@ def print_proposal(where: HostSelection, look: Look, action: Action, used_rows: 
         named=named,
         kept=_describe_kept(where, look, named) if is_recovery else "",
         to_fix=action.findings if isinstance(action, Fix) else (),
-        with_fix=not repairs and not _has_own_fix(action, look),
+        with_fix=not repairs and not _has_own_fix(_after_password(action, look), look),
         with_state=_topic(action) != "powered off" and action.command.needs != "store",
     )
     guided.print_overview(screen, overview, print_action, used_rows())
@@ -70,6 +71,13 @@ def _cause_to_show(look: Look, action: Action) -> model.Cause | None:
     cause = look.judged.verdict.cause
     is_stale = cause and cause.code == "unknown" and isinstance(action, Run) and shown.has("overview")
     return None if is_stale else cause
+
+
+def _after_password(action: Action, look: Look) -> Action:
+    """Return the action, or the one that follows it if it only asks for the password."""
+    if _topic(action) != "password":
+        return action
+    return next_step.next_action(replace(look.now, answers=look.now.answers.settle("password")))
 
 
 def _has_own_fix(action: Action, look: Look) -> bool:
