@@ -120,7 +120,7 @@ def test_old_snapshot_restored_on_one_of_three_masters(up):
     assert_serving(world)
     faults.assert_kubernetes_works(world, objects)
     assert not re.search(r"node1[^.;:]* newer", transcript.text)
-    assert re.search(r"only on \d \(node2, node3\): [^:]*3 ConfigMaps and 3 Secrets", transcript.text)
+    assert re.search(r"only on \d \(node2, node3\): [^:]*3 ConfigMaps(,| and) 3 Secrets", transcript.text)
     assert_short(transcript, ordinary=False)
 
 
