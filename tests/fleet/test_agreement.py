@@ -97,7 +97,7 @@ def test_a_fleet_ignores_a_named_start_check(sites, tmp_path):
 
 
 SINGLE_ONLY = {
-    *("--inventory", "--hosts", "--cluster"),  # the fleet file selects the hosts
+    *("--inventory", "--hosts", "--cluster", "--kit"),  # the fleet file selects the hosts
     *("--statefulset", "--compose", "--container", "--helper-image"),  # each cluster's inventory has these as keys
     "--pod-overlay",  # and this one
     *("--explain", "--nagios", "--ready"),  # other reports
