@@ -190,6 +190,8 @@ class Trial:
             return False
         if not any(f"{outcome} The cluster is serving." in dialog.result.screen for outcome in self._outcomes):
             self._fail("false_alarms", f"on-call does not report a recovered cluster: {dialog}")
+        if "$ requorum fence" in dialog.result.screen.partition(" is done; ")[2]:
+            self._fail("false_alarms", f"on-call stops the cluster that it has repaired: {dialog}")
         if not ready:
             self._fail("other_failures", f"an API server was not ready when {dialog}")
         if case.layout.plane and self._was_rebuilt() and not plane_stopped:

@@ -152,6 +152,28 @@ def test_the_record_of_a_rebuild_replaces_the_estimate(records, expected):
     assert rule_code_for(member(3, db(90), log(3, 90, commit=90)), *rebuilt) == expected
 
 
+@pytest.mark.parametrize(
+    ("rebuilt_id", "listed", "old_db", "expected"),
+    [
+        (0xBAD, (1, 2), GONE, "quorum-running"),
+        (0xBAD, (1, 2), db(284, revision=90, of=peers(7, 8, 9)), "quorum-running"),
+        (0xBAD, (1, 2), db(284, revision=300, of=peers(7, 8, 9)), "disk-may-be-ahead-of-live"),
+        (0xBAD, (1, 2, 3), GONE, "disk-may-be-ahead-of-live"),
+        (0xF00, (1, 2), GONE, "disk-may-be-ahead-of-live"),
+    ],
+)
+def test_snap_file_from_before_a_rebuild_is_not_ahead(rebuilt_id, listed, old_db, expected):
+    """The WAL is destroyed, so only the .snap file has an index."""
+    run = LeftoverRun(run="r", path="/r", cluster="c", state="finished", holds=())
+    record = Leftovers(runs=(replace(run, rebuilt_cluster_id=rebuilt_id, source_revision=90),))
+    rebuilt = []
+    for n in (1, 2):
+        live = replace(alive(n, cluster=0xBAD), members=peers(*listed))
+        rebuilt.append(member(n, db(53, revision=100), log(n, 53, cluster=0xBAD), live=live))
+    wal = replace(log(3, 1, cluster=0), member_id=0, runs=(), last_index=0, commit=284, voter_sets=())
+    assert rule_code_for(member(3, old_db, wal), replace(rebuilt[0], around=record), rebuilt[1]) == expected
+
+
 def test_no_disk_is_ahead_without_a_live_cluster():
     evidence = survey(sound(1), sound(2), sound(3, 300))
     assert reason_to_keep_disk(evidence, evidence.members[2]) == ""

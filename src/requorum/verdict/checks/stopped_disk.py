@@ -65,6 +65,13 @@ class _LiveCluster:
         return [member.wal for member in self.members if member.wal]
 
     @property
+    def was_rebuilt(self) -> bool:
+        """Whether requorum created this cluster. A member that joined later has no record of that."""
+        clusters = {status.cluster_id for status in self.statuses} - {0}
+        runs = [run for member in self.members if member.leftovers for run in member.leftovers.runs]
+        return any(run.rebuilt_cluster_id in clusters for run in runs)
+
+    @property
     def recorded_restore(self) -> int:
         """The revision from which requorum rebuilt this cluster, or 0 unless every serving member recorded the rebuild."""
         clusters = {status.cluster_id for status in self.statuses} - {0}
@@ -218,12 +225,18 @@ def _compare(survey: Survey, member: MemberEvidence, running: _LiveCluster, *, e
 def _is_from_other_cluster(member: MemberEvidence, running: _LiveCluster) -> bool:
     """Return whether the disk belongs to a cluster other than the live one.
 
-    Compare the cluster ID in the WAL or, if there is no WAL, the member IDs in the db.
+    Compare the cluster ID in the WAL or, if there is no WAL, the member IDs in the db. A WAL that has lost its cluster
+    ID counts as the live cluster's, unless requorum has rebuilt that. A rebuild numbers its entries from 1, so any old
+    .snap file would seem to be ahead. A disk without any ID is then an old one if the rebuild left its member out.
     """
-    if member.wal:
+    if member.wal and (member.wal.cluster_id or not running.was_rebuilt):
         return member.wal.cluster_id not in {0, *(status.cluster_id for status in running.statuses)}
     db_member_ids = {peer.id for peer in member.readable_db.peers} if member.readable_db else set()
-    return bool(db_member_ids and running.ids) and not db_member_ids & running.ids
+    if db_member_ids:
+        return bool(running.ids) and not db_member_ids & running.ids
+    own = member.known_config.peer_urls if member.wal and member.known_config else ()
+    listed = {url for status in running.statuses for peer in status.members for url in peer.peer_urls}
+    return bool(own and listed) and listed.isdisjoint(own)
 
 
 def _check_divergence(
@@ -285,7 +298,7 @@ def _check_other_cluster(member: MemberEvidence, running: _LiveCluster, writes_s
         )
     if revision <= running.revision:
         return None
-    id_note = f" (ID {member.wal.cluster_id:x})" if member.wal else ""
+    id_note = f" (ID {member.wal.cluster_id:x})" if member.wal and member.wal.cluster_id else ""
     return _possibly_ahead(
         member,
         "disk may be ahead",
