@@ -1,5 +1,7 @@
 """etcd runs as an ordinary user, and root has touched its files."""
 
+import re
+
 import pytest
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
@@ -29,6 +31,20 @@ def test_replacement_gives_a_data_dir_that_it_creates_to_etcd(up):
     world.lab.boot()
     world.lab.wait_healthy()
     world.lab.ssh("node3", "systemctl stop etcd && rm -rf /var/lib/etcd")
+    world.requorum("member", "replace", "node3", *world.yes, codes=(0, 3))
+    world.lab.wait_healthy()
+    world.audit_writes()
+
+
+def test_replacement_says_how_to_create_a_deleted_parent_of_the_data_dir(up):
+    world = up(user="etcd")
+    world.write_until_cut()
+    world.lab.boot()
+    world.lab.wait_healthy()
+    nested = "sed -i 's|^ETCD_DATA_DIR=.*|&/default.etcd|' /etc/etcd.env"
+    world.lab.ssh("node3", f"systemctl stop etcd && {nested} && rm -rf /var/lib/etcd")
+    refused = world.requorum("member", "replace", "node3", *world.yes, "-o", "json", codes=(1,)).answer
+    world.lab.ssh("node3", re.search(r"on node3, run `(.+)`", refused["hint"])[1])
     world.requorum("member", "replace", "node3", *world.yes, codes=(0, 3))
     world.lab.wait_healthy()
     world.audit_writes()

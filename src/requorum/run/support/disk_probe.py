@@ -35,6 +35,7 @@ def probe_disk(context: Context, member: PlanMember, needed_bytes: int) -> None:
         if reason := host.call(
             member_files.probe_set_aside, Path(part.directory), Path(part.work), 0 if part.is_wal else needed_bytes
         ):
+            _require_parent(host, member, Path(part.work).parents[1])
             can_skip = context.plan.kind != "replace member" and len(context.plan.members) > 2
             skip_hint = f"; or add `--without {quote(member.name)}` to continue without this member" if can_skip else ""
             raise RequorumError(
@@ -46,6 +47,16 @@ def probe_disk(context: Context, member: PlanMember, needed_bytes: int) -> None:
             f"{member.name}: {path} is immutable or append-only (chattr +i or +a), but must be changed to fence "
             "and start etcd",
             hint=f"run `chattr -i -a {quote(path)}`, then rerun the command",
+        )
+
+
+def _require_parent(host: Connection, member: PlanMember, directory: Path) -> None:
+    """Raise RequorumError if the directory above a member's files is gone. It may be on a disk that is not mounted."""
+    if not host.call(files.check_exists, directory):
+        command = f"mkdir -p -m 0755 {quote(str(directory))}"
+        raise RequorumError(
+            f"{member.name}: {directory} does not exist",
+            hint=f"mount its disk if it has one; if it was deleted, then on {member.host}, run `{command}`",
         )
 
 
