@@ -99,6 +99,11 @@ def lost_writes(site, acknowledged):
     return len(acknowledged.items() - config_map_revisions(site, "node1").items())
 
 
+def control_plane(site):
+    """Return the names of the control plane's programs that run."""
+    return {*re.findall(r"(?m)^(kube-[\w-]+) ", site.lab.ssh("node1", "ps -eo args"))}
+
+
 def test_readme_sets_up_drills_moves_and_fails_back(up, tmp_path, etcd_dir, monkeypatch):
     set_up, drill, move, set_up_again = re.findall(r"(?m)^\$ requorum (.*?)(?: +#.*)?$", README)
     main = up(kubeadm=True, hosts=HOSTS)
@@ -127,7 +132,9 @@ def test_readme_sets_up_drills_moves_and_fails_back(up, tmp_path, etcd_dir, monk
             assert (report["drill"]["seconds"] > 0, report.get("backup")) == (True, None)
             assert {*(tmp_path / "s3/data/backups").glob("etcd/*/timelines/*")} == stored
             lost = {"drill": lost_writes(second, acknowledged)}
-            cleanup = operator.machine.start("cleanup", report["run"], *second.yes, inventory=False)
+            assert control_plane(second) == {"kube-apiserver"}
+            confirm = ("--yes", "--confirm", report["cluster"])
+            cleanup = operator.machine.start("cleanup", report["run"], *confirm, inventory=False)
             operator.machine.end(cleanup, codes=(0, 3))
             make_blank(second)
 
