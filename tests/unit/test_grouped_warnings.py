@@ -2,7 +2,7 @@
 
 import pytest
 
-from requorum.messages.long_lists import group_subjects, grouped_warnings
+from requorum.messages.long_lists import group_subjects, grouped_fixes, grouped_warnings
 from requorum.messages.reasons import Reason
 
 
@@ -24,3 +24,22 @@ def test_equal_findings_are_merged_in_order() -> None:
 def test_warnings_merge_only_if_they_differ_in_the_leading_subject(template: str, expected: list[str]) -> None:
     reasons = [Reason(code="member-off", subject=name, text=template.format(name)) for name in ("m1", "m2")]
     assert grouped_warnings(reasons) == expected
+
+
+@pytest.mark.parametrize(
+    ("fixes", "expected"),
+    [
+        (["on a, run `x`", "on b, run `x`", "on c, run `x`"], ["on a, b and c, run `x`"]),
+        (["on a, run `x`; see y; on b, run `x`; see y"], ["on a and b, run `x`; see y"]),
+        (["on a, run `x`", "on b, run `x y`"], ["on a, run `x`", "on b, run `x y`"]),
+        (["on a, run x; on b, run xy"], ["on a, run x; on b, run xy"]),
+        (["on a, stop", "on b, mount", "on c, stop"], ["on a, stop", "on b, mount", "on c, stop"]),
+        (
+            ["on a, stop; then on b, stop; then on a, mount; then on b, mount; then wait"],
+            ["on a and b in turn, stop; then on a and b in turn, mount; then wait"],
+        ),
+        (["", "add memory", "add memory"], ["add memory"]),
+    ],
+)
+def test_a_step_is_stated_once_for_its_hosts(fixes, expected):
+    assert grouped_fixes(fixes) == expected

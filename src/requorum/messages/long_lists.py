@@ -1,9 +1,11 @@
 """Shorten long lists of hosts and warnings for display. JSON output and stored data keep the full lists."""
 
+import re
 from collections import Counter
 from collections.abc import Hashable, Iterable, Sequence
 from typing import TypeVar
 
+from requorum.messages.phrases import join_names
 from requorum.messages.reasons import Reason
 
 K = TypeVar("K", bound=Hashable)
@@ -11,6 +13,8 @@ FIRST = 10
 LAST = 20
 """The number of names to keep at the end of a shortened list. Host lists end with the control plane and etcd hosts."""
 _PER_WORKER = ("certificate-expiring", "host-not-off", "node-not-ready", "nodes-not-drained", "worker-unreachable")
+_SAME_STEP = re.compile(r"\bon \S+, (?P<step>.+?)(?:; (?P<then>then )?on \S+, (?P=step)(?=;|$))+", re.DOTALL)
+"""One step of a fix, followed by the same step for other hosts."""
 
 
 def abridged(names: Sequence[str]) -> str:
@@ -25,6 +29,22 @@ def group_subjects(findings: Iterable[tuple[str, K]]) -> list[tuple[str, K]]:
     for subject, finding in findings:
         subjects.setdefault(finding, []).append(subject)
     return [(", ".join(dict.fromkeys(names)), finding) for finding, names in subjects.items()]
+
+
+def grouped_fixes(fixes: Iterable[str]) -> list[str]:
+    """Return the fixes with each step stated once for all of its hosts. Only neighbors merge, so the order stays."""
+    groups: list[str] = []
+    for fix in dict.fromkeys(filter(None, fixes)):
+        if groups and _SAME_STEP.fullmatch(f"{groups[-1]}; {fix}"):
+            groups[-1] += f"; {fix}"
+        else:
+            groups.append(fix)
+    return [_SAME_STEP.sub(_merged_step, group) for group in groups]
+
+
+def _merged_step(match: re.Match[str]) -> str:
+    hosts = re.findall(rf"on (\S+), {re.escape(match['step'])}", match[0])
+    return f"on {join_names(hosts)}{' in turn' if match['then'] else ''}, {match['step']}"
 
 
 def grouped_warnings(reasons: Iterable[Reason]) -> list[str]:

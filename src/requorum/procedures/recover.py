@@ -25,6 +25,7 @@ from requorum.verdict.explain.text import describe_kept_until
 from requorum.verdict.loss.quorum_proof import start_loss
 from requorum.verdict.model import Source, StartAsIs, Verdict
 
+ONE_HOST_AT_A_TIME = ". Power on and replace one host at a time, or the old members can form a second cluster"
 QUOTA_NOTE = (
     "a db has reached its quota, so etcd rejects all writes. Once the members are serving, requorum compacts "
     "and defragments their dbs. If that does not free enough space, it raises the quota"
@@ -273,7 +274,7 @@ def _rebuild_plan(
     caution = ""
     voters = verdict.basis.voters if verdict.basis else len(survey.members) + len(unsurveyed)
     if len(unsurveyed) >= majority(voters):  # nothing has fenced them
-        caution = ". Power on and replace one host at a time, or the old members can form a second cluster"
+        caution = ONE_HOST_AT_A_TIME
     warnings = [
         Reason(
             code="member-dropped",

@@ -13,6 +13,7 @@ from requorum.cli.terminal import console, shown
 from requorum.operations import hosts
 from requorum.operations.hosts import HostSelection
 from requorum.operations.support import contents, forks, unused_snapshots
+from requorum.procedures import gates
 from requorum.proof import next_step
 from requorum.proof.actions import Action, Answers, Ask, Fix, Run, Wait, Way
 from requorum.reports.contents import Fork
@@ -41,14 +42,17 @@ def print_proposal(where: HostSelection, look: Look, action: Action, used_rows: 
         action, Run | Ask
     )
     repairs = now.choices.renew_certificates or now.choices.change_address or _topic(action) in ("address", "renewal")
+    has_own_fix = _has_own_fix(_after_password(action, look), look)
+    # Before a fix, the state only repeats the cause, unless it says which members serve.
+    may_change = _topic(action) == "powered off" or (has_own_fix and not gates.members_with_leader(now.survey))
     overview = guided.Overview(
         survey=look.judged.survey,
         verdict=replace(now.verdict, cause=_cause_to_show(look, action)),
         named=named,
         kept=_describe_kept(where, look, named) if is_recovery else "",
         to_fix=action.findings if isinstance(action, Fix) else (),
-        with_fix=not repairs and not _has_own_fix(_after_password(action, look), look),
-        with_state=_topic(action) != "powered off" and action.command.needs != "store",
+        with_fix=not repairs and not has_own_fix,
+        with_state=not may_change and action.command.needs != "store",
     )
     guided.print_overview(screen, overview, print_action, used_rows())
 
@@ -157,5 +161,4 @@ def _print_fix(screen: console.Screen, look: Look, fix: Fix) -> None:
         screen.print(console.styled(("blocked: ", "yellow"), fix.problem))
     if fix.refusal and fix.refusal.exit_code == errors.StoppedMidway.exit_code and fix.refusal.changed:
         screen.print(*f"changed: {fix.refusal.changed}".split("\n"), sep="\n")
-    if fix.remedy:
-        screen.print(f"  fix: {fix.remedy}")
+    guided.print_fix_texts(screen, [fix.remedy])

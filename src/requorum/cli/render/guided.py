@@ -14,6 +14,7 @@ from requorum.cli.render import finding_groups
 from requorum.cli.render.verdict import MAX_ROWS, file_state, member_table, print_cause, verdict_line
 from requorum.cli.terminal import console, shown
 from requorum.evidence.model import Survey
+from requorum.messages.long_lists import grouped_fixes
 from requorum.verdict import model
 from requorum.verdict.cause import FILE_DAMAGE, UNKNOWN
 from requorum.verdict.codes import FINDINGS
@@ -104,7 +105,12 @@ def print_fixes(screen: console.Screen, findings: Sequence[Finding], cause: mode
     unsaid = [it for it in unsaid if not (cause and cause.code == "unknown" and it.code == "restart-loop")]
     finding_groups.print_findings(screen, [replace(it, fix="") for it in unsaid])
     _take_new(findings)
-    for fix in dict.fromkeys(finding.fix for finding in findings if finding.fix):
+    print_fix_texts(screen, [finding.fix for finding in findings])
+
+
+def print_fix_texts(screen: console.Screen, fixes: Iterable[str]) -> None:
+    """Print fixes. A step that is the same on several hosts is printed once."""
+    for fix in grouped_fixes(fixes):
         screen.print(f"  fix: {fix}")
 
 
@@ -120,14 +126,23 @@ def _print_cause(screen: console.Screen, overview: Overview, cut: _Cut) -> None:
     cause = overview.verdict.cause
     if cause is None or (cause.code in _OWN_DOING and shown.has("overview")):
         return
-    if not shown.is_new("cause", (cause.code, cause.subject)):
+    # Once some members are repaired, the same cause comes back with the rest. It is news only if it has a fix for them.
+    new_members = [name for name in _hosts_of(overview.survey, cause) if shown.is_new(("cause", name), cause.code)]
+    has_changed = shown.is_new("cause", (cause.code, cause.subject))
+    if not (has_changed and (new_members or (cause.fix and overview.with_fix))):
         return
     print_cause(screen, cause)
     # The survey has seen damage to a file itself, so etcd's log line adds nothing.
     if cause.evidence and cause.code not in FILE_DAMAGE and cut < _Cut.EVIDENCE and cause.evidence not in cause.text:
         screen.print(f"  evidence: {cause.evidence}")
-    if cause.fix and overview.with_fix:
-        screen.print(f"  fix: {cause.fix}")
+    if overview.with_fix:
+        print_fix_texts(screen, [cause.fix])
+
+
+def _hosts_of(survey: Survey, cause: model.Cause) -> list[str]:
+    """Return the subjects of a cause by host. A blank host's member has a name only once etcd is installed."""
+    hosts = {member.name: member.host for member in survey.members}
+    return [hosts.get(name, name) for name in cause.subject.split(", ")]
 
 
 def _new_findings(overview: Overview, *, with_table: bool) -> list[Finding]:
@@ -226,8 +241,9 @@ def _print_verdict(screen: console.Screen, overview: Overview) -> None:
     if overview.named or verdict.start or verdict.kind == model.REBUILD:
         _print_recovery(screen, overview)
         return
-    # A running cluster's summary has revisions, which change with every survey.
-    states = [(it.member, it.state) for it in verdict.member_states]
+    # A running cluster's summary has revisions, which change with every survey. While a quorum serves, each action
+    # says which member is left.
+    states = [] if verdict.has_quorum else [(it.member, it.state) for it in verdict.member_states]
     if overview.with_state and verdict.kind != model.HEALTHY and shown.is_new("verdict", (verdict.rule_code, states)):
         screen.print(console.styled("state: ", (verdict.summary, "bold")))
 
@@ -247,7 +263,7 @@ def _print_recovery(screen: console.Screen, overview: Overview) -> None:
         return
     screen.print(console.styled("  loss: ", (headline.loss.removesuffix(f": {headline.reason}"), "bold")))
     stated = headline.reason in verdict.summary or any(
-        it.text == headline.reason for it in verdict.findings if it.level == "danger"
+        headline.reason.endswith(it.text) for it in verdict.findings if it.level == "danger"
     )
     if headline.confidence == "unproven" and not stated:
         screen.print(f"  unproven: {headline.reason}")

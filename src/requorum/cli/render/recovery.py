@@ -1,6 +1,6 @@
 """Print the plan and the outcome of a recovery, restore or member replacement."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from requorum import errors
@@ -18,7 +18,7 @@ from requorum.messages.phrases import format_count, format_duration, join_names
 from requorum.messages.reasons import Reason, reasons_of
 from requorum.procedures import discarded, key_files, leased_keys, outage, repairs, restore
 from requorum.procedures.model import Plan
-from requorum.procedures.recover import QUOTA_NOTE
+from requorum.procedures.recover import ONE_HOST_AT_A_TIME, QUOTA_NOTE
 from requorum.reports.plan import PlanReport
 from requorum.reports.runs import DrillResult, Recovery
 from requorum.run.engine import runbook
@@ -111,8 +111,17 @@ def _print_new_warnings(screen: console.Screen, reasons: Iterable[Reason]) -> No
     """Print warnings. In the guide, omit those that were printed before, or that its screen and its next offer cover."""
     if shown.is_guided():
         reasons = [it for it in reasons if it.code not in _COVERED_BY_THE_GUIDE and shown.is_new(it.key, it.text)]
+        _print_left_out(screen, [it for it in reasons if it.code == "member-dropped"])
+        reasons = [it for it in reasons if it.code != "member-dropped"]
     for warning in grouped_warnings(reasons):
         screen.print(f"warning: {warning}")
+
+
+def _print_left_out(screen: console.Screen, dropped: Sequence[Reason]) -> None:
+    """Warn of the members that a rebuild leaves out. The guide has asked about each, and later offers its return."""
+    if dropped:
+        caution = ONE_HOST_AT_A_TIME if dropped[0].text.endswith(ONE_HOST_AT_A_TIME) else ""
+        screen.print(f"warning: {format_count(len(dropped), 'member')} will be left out until replaced{caution}")
 
 
 def _print_run(screen: console.Screen, plan: Plan, *, phases: bool) -> None:
