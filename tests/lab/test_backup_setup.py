@@ -104,6 +104,22 @@ def control_plane(site):
     return {*re.findall(r"(?m)^(kube-[\w-]+) ", site.lab.ssh("node1", "ps -eo args"))}
 
 
+def assert_check_reports_a_broken_timer(operator, site):
+    def warnings():
+        checked = operator.machine.end(operator.machine.start("check", "-o", "json", inventory=False), codes=(0, 3))
+        return [it["text"] for it in checked.answer["findings"] if it["code"] == "backup-would-fail"]
+
+    assert warnings() == []
+    unit = site.lab.ssh("node1", "basename /etc/systemd/system/requorum-backup-*.timer .timer").strip()
+    site.lab.ssh("node1", f"rm /etc/requorum-backup/*/signing.key; systemctl start {unit}.service || :")
+    (failing,) = warnings()
+    assert "signing.key" in failing
+    site.lab.ssh("node1", f"systemctl stop {unit}.timer")
+    (stopped,) = warnings()
+    operator.run(*shlex.split(re.search(r"`requorum (.+)`", stopped)[1]))
+    assert warnings() == []
+
+
 def test_readme_sets_up_drills_moves_and_fails_back(up, tmp_path, etcd_dir, monkeypatch):
     set_up, drill, move, set_up_again = re.findall(r"(?m)^\$ requorum (.*?)(?: +#.*)?$", README)
     main = up(kubeadm=True, hosts=HOSTS)
@@ -163,6 +179,7 @@ def test_readme_sets_up_plain_hosts_and_restores_them_from_the_kit(up, tmp_path,
         operator.new_machine()
         report = operator.type(set_up, site)
         assert [timer["state"] for timer in report["schedule"]["timers"]] == ["active"] * HOSTS
+        assert_check_reports_a_broken_timer(operator, site)
         operator.kit = Path(report["kit"]).rename(tmp_path / "offline.kit")
         site.lab.etcdctl("put", "/after/the/backup", "shipped")
         operator.wait_for_shipment()

@@ -97,6 +97,7 @@ def examine(world: ClusterAccess, answers: Answers) -> tuple[CheckResult, Situat
             *cron.findings(),
             *_hook_findings(world),
             *_absent_store_findings(stored, backups.result()),
+            *_timer_findings(world, assessment.survey),
             *_trend_findings(world, assessment.survey, proof),
             *_memory_findings(world, assessment.survey),
             *v2_keys.findings(world, assessment.survey),
@@ -129,6 +130,17 @@ def _absent_store_findings(stored: StoreEvidence, backups: BackupFreshness | Non
             yield Finding(
                 code="backup-store-unreadable", level="warning", subject="cluster", text=text, name="backup-store"
             )
+
+
+def _timer_findings(access: ClusterAccess, survey: Survey) -> Iterator[Finding]:
+    """Report the installed backup timers that are stopped or failing."""
+    if not access.inventory.backups.every:
+        return
+    from requorum.operations.backup.schedule import status  # slow to import
+
+    for obstacle in status.obstacles(access, {member.host for member in survey.members if member.reachable}):
+        text = f"the next scheduled backup may fail: {obstacle}"
+        yield Finding(code="backup-would-fail", level="warning", subject="cluster", text=text, name="backup")
 
 
 def comparison_summary(world: ClusterAccess, survey: Survey) -> tuple[Proof | None, str, Level]:

@@ -286,8 +286,7 @@ def _show(machine: Machine, inventory: Inventory) -> Result:
     elif inventory.backups.archive and timer.state != "absent":
         problems.append(Reason(code="not-scheduled", text=f"{machine.name}: no archiver is installed; {repair}"))
     if timer.state == "inactive":
-        text = f"{machine.name}: the timer is stopped, disabled or incomplete; {repair}"
-        problems.append(Reason(code="timer-inactive", text=text))
+        problems.append(Reason(code="timer-inactive", text=status.describe_inactive(machine)))
     elif timer.state == "active":
         problems += plan.changed_settings(timer.files[0].text, inventory, machine)
     return timer, problems

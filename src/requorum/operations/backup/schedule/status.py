@@ -1,7 +1,7 @@
 """Read the state of an installed schedule, and run its service once."""
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 
 from requorum import errors
@@ -9,8 +9,12 @@ from requorum.backups.schedule import units
 from requorum.backups.schedule.units import Paths
 from requorum.errors import RequorumError
 from requorum.hosts import activity
+from requorum.hosts.connection import LocalConnection
+from requorum.hosts.parallel import parallel_map
 from requorum.messages.reasons import Reason
+from requorum.operations.backup.schedule import plan
 from requorum.operations.backup.schedule.machines import Machine
+from requorum.operations.hosts import ClusterAccess
 from requorum.reports.backup_schedule import Outcome, ScheduleFile, State, Timer
 from requorum.runtime.polling import attempts
 from requorum.shell import shellwords
@@ -47,6 +51,34 @@ def read(machine: Machine, paths: Paths) -> Timer:
         files=files,
         archiver=_archiver_state(machine, paths),
     )
+
+
+def describe_inactive(machine: Machine) -> str:
+    """Say that a machine's timer will not fire, and how to repair it."""
+    return f"{machine.name}: the timer is stopped, disabled or incomplete; run `{plan.command_for(machine)}`"
+
+
+def obstacles(access: ClusterAccess, reachable: Collection[str]) -> list[str]:
+    """Return why the timers on this machine and on the ``reachable`` etcd hosts may take no further backup.
+
+    A timer opens the stores with its own credentials several times in each period, so its last run shows a fault
+    before the next backup is due. A machine that cannot be asked is left out.
+    """
+    paths = Paths(access.inventory.backup_name)
+    nodes = [host for host in access.inventory.hosts if host.name in reachable and not host.address.workload]
+    chosen = [Machine(access.connections[host.name], host) for host in nodes if not host.address.local]
+
+    def examine(machine: Machine) -> list[str]:
+        with contextlib.suppress(RequorumError, OSError):
+            timer = read(machine, paths) if machine.exists(paths.service) else None
+            if timer and timer.state == "inactive":
+                return [describe_inactive(machine)]
+            if timer and timer.outcome == "failed":
+                return [problem.text for problem in run_problems(machine, paths, timer.outcome)]
+        return []
+
+    found = parallel_map(examine, [Machine(LocalConnection("this machine")), *chosen])
+    return [text for texts in found for text in texts]
 
 
 def _archiver_state(machine: Machine, paths: Paths) -> State:
