@@ -78,7 +78,9 @@ def test_move_stops_the_originals_backups_until_it_is_rolled_back(pair, tmp_path
     main, second = pair
     second.configure()
     report = second.json("restore", "latest", "--move", "--store", tmp_path / "store", *ON_EMPTY_HOSTS)
-    assert "cluster-diverged" in check_codes(main, "danger")
+    checked = main.requorum.json("check", *main.hosts, code=1, answers=True)
+    assert finding_codes(checked, "danger") == ["cluster-moved"]
+    assert not [step for step in checked["next"] if "restore" in step["argv"]]
     main.fails("store-other-cluster", "backup", "create")
     second.json("rollback", report["run"], *second.yes)
     main.back_up()

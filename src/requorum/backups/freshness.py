@@ -71,6 +71,7 @@ class StoreFreshness:
     - ``diverged``: why the serving cluster does not continue this store's history, if it does not.
     - ``unsigned``: the directories with objects that have no valid signature.
     - ``interim_seconds``: for at least how long the only new backups have been the archiver's interim bases.
+    - ``moved_to``: the addresses of the cluster that has replaced this one, if it has ``diverged`` through a move.
     - ``refusal``: any other reason than ``diverged`` why the next backup to this store would fail.
     """
 
@@ -93,6 +94,7 @@ class StoreFreshness:
     work: RestoreWork | None = None
     interim_seconds: int = 0
     refusal: str = ""
+    moved_to: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -33,11 +33,7 @@ def findings(backups: BackupFreshness | None) -> Iterator[Finding]:
         yield _warning("backup-settings-invalid", "backup-settings", f"no backup can be taken: {backups.problem}")
         return
     for store in [store for store in backups.stores if store.diverged][:1]:
-        text = (
-            f"the cluster does not continue backup {store.latest} in {store.store}: {store.diverged}; if it lost its "
-            f"data, run `requorum restore latest`; {ACCEPT}"
-        )
-        yield Finding(code="cluster-diverged", level="danger", subject="cluster", text=text)
+        yield _divergence(store)
     text, recent = _describe(backups.verified), backups.is_recent(backups.verified)
     if any(store.error for store in backups.stores):
         text += " (not every store could be read)"
@@ -72,6 +68,21 @@ def findings(backups: BackupFreshness | None) -> Iterator[Finding]:
                 "with the old settings"
             )
             yield _warning("wal-archive-other-key", "wal-archive", text)
+
+
+def _divergence(store: StoreFreshness) -> Finding:
+    if store.moved_to:
+        text = (
+            f"the cluster has moved to {abridged(store.moved_to)}, but still serves here, so two clusters may be "
+            "accepting writes; stop this one with `requorum fence`; to move it back instead, stop it there and run "
+            "`requorum restore latest --move`"
+        )
+        return Finding(code="cluster-moved", level="danger", subject="cluster", text=text)
+    text = (
+        f"the cluster does not continue backup {store.latest} in {store.store}: {store.diverged}; if it lost its "
+        f"data, run `requorum restore latest`; {ACCEPT}"
+    )
+    return Finding(code="cluster-diverged", level="danger", subject="cluster", text=text)
 
 
 def _archive_finding(store: StoreFreshness, limit: float) -> Finding:

@@ -12,6 +12,7 @@ from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Denied, Store
 from requorum.backups.timelines.history import History
 from requorum.backups.timelines.records import Record
+from requorum.messages.long_lists import abridged
 
 DRILL = "this cluster was restored as a drill"
 _MAX_STALE_ENTRIES = 1000
@@ -101,6 +102,13 @@ def is_unaccepted_drill(history: History, live: Live) -> bool:
     return bool(live.since_drill) and history.lineage.began.keys().isdisjoint(accepted)
 
 
+def moved_to(history: History, live: Live) -> tuple[str, ...]:
+    """Return the peer URLs to which a cluster has moved, or nothing unless a move has replaced it."""
+    later = [event.record for event in history.lineage.successors(history.lineage.accepted(live.state.cluster_id))]
+    urls = later[-1].peer_urls if any(record.moved for record in later) else ()
+    return urls if live.state.identity.peer_urls.isdisjoint(urls) else ()
+
+
 def _compare(history: History, live: Live, archived: tuple[int, str] | None) -> str:
     lineage, cluster_id = history.lineage, live.state.cluster_id
     timeline = lineage.accepted(cluster_id)
@@ -108,6 +116,8 @@ def _compare(history: History, live: Live, archived: tuple[int, str] | None) -> 
         return ""
     if timeline in lineage.rolled_back:
         return "the run that built this cluster was rolled back"
+    if urls := moved_to(history, live):
+        return f"the cluster with this ID has moved to {abridged(urls)}"
     if successors := lineage.successors(timeline):
         record = successors[-1].record
         return f"the cluster with this ID was replaced {f'by run {record.run}' if record.run else f'at {record.time}'}"

@@ -130,6 +130,7 @@ def _with_refusal(
             return found
         was_here = any(live.state.shares_addresses(backup.manifest) for backup in history.backups)
         if was_here and not continuity.is_unaccepted_drill(history, live):
+            found = replace(found, moved_to=continuity.moved_to(history, live))
             return freshness.with_divergence(found, history, reason, time.time())
         return replace(found, refusal=reason)
     return found
