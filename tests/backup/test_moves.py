@@ -102,6 +102,7 @@ def test_no_command_chooses_between_a_busy_copy_and_its_original(pair):
         refusal = main.requorum(*command, *main.hosts, code=4)
         assert words in refusal.err
     hint = main.fails("timelines-undecided", "restore", "latest", *ON_EMPTY_HOSTS)
+    main.requorum.fails("usage", "restore", "--at", "5", "--timeline", "1", *main.hosts, "--dry-run", code=2)
     original = next(it["id"] for it in listing["timelines"] if it["cause"] == "start")
     advice = next(command for command in printed_commands(hint) if original in command)
     main.requorum(*advice, *ON_EMPTY_HOSTS, code=(0, 3))

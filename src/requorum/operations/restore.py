@@ -168,8 +168,10 @@ def plan_restore(
     Raises UsageError if ``snapshot`` names several files, NoSource if it is damaged, and Refused if a safety check
     fails or ``at`` is out of reach.
     """
-    if timeline and snapshot.rpartition("/")[2] not in ("", LATEST):
-        raise UsageError("--timeline applies only to `latest`", changed=procedure.UNCHANGED)
+    from_latest = snapshot.rpartition("/")[2] == LATEST or (not snapshot and at_time is not None)
+    if timeline and not from_latest:
+        hint = "name `latest` as the snapshot, or omit --timeline"
+        raise UsageError("--timeline applies only to `latest`", changed=procedure.UNCHANGED, hint=hint)
     if with_controllers and purpose != "drill":
         raise UsageError("--with-controllers applies only to --drill", changed=procedure.UNCHANGED)
     request = _Request(
