@@ -84,7 +84,7 @@ class Choice:
         """Raise Refused if the operator must choose. ``command`` is a command that accepts ``--timeline``, if any."""
         if not self.undecided:
             return
-        hint = Hint("run ", suggest("backup", "list"), " to see the backups, and name one by its ID")
+        hint = Hint("run ", suggest("backup", "list"), f" and name a backup, or {rival_timelines.SETTLE}")
         if command:
             hint = rival_timelines.ways_to_name(self.rivals, *command)
         text = rival_timelines.describe(self.rivals)
