@@ -267,8 +267,7 @@ def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> Plan
     disk_probe.require_space(plan, judged.survey)
     plan = lost_writes.add_to(plan, judged.survey, files_of(world.connections))
     plan = lease_check.add_to(plan, judged.survey, judged.verdict, files_of(world.connections))
-    urls = ", ".join(store.url for store in world.inventory.backups.stores)
-    notes: tuple[str, ...] = (f"{purposes.BACKUP_NOTE} {urls}",) if plan.source and urls and not plan.is_drill else ()
+    notes = purposes.backup_notes(plan, [store.url for store in world.inventory.backups.stores])
     if stages_early(plan) and (why := disk_probe.obstacle_to_early_staging(plan, judged.survey, world.connections)):
         plan = outlines.with_phases(plan, outlines.REBUILD)
         notes += (f"note: the data is staged only after etcd has stopped, because {why}",)

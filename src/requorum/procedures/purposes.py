@@ -14,8 +14,6 @@ from requorum.messages.long_lists import abridged
 from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.procedures.model import Plan, Purpose
 
-BACKUP_NOTE = "note: after the run, the cluster is backed up to"
-"""The beginning of a plan's note that does not apply to a drill."""
 _CONTROLLERS = ("kube-controller-manager", "kube-scheduler")
 _UNDECLARED = (
     "the data is from other hosts, and this is neither a `--move` nor a `--drill`; the copy does not replace the "
@@ -59,6 +57,13 @@ def carry_over(agreed: Plan, current: Plan) -> Plan:
     reasons += [it for it in reasons_of(agreed) if it.code == "restore-other-hosts"]
     token = agreed.token if agreed.is_drill else current.token
     return with_warnings(replace(current, restore=restore, token=token), reasons)
+
+
+def backup_notes(plan: Plan, stores: Sequence[str]) -> tuple[str, ...]:
+    """Return the note on the backup that follows a run, if one does."""
+    if plan.source and stores and not plan.is_drill:
+        return (f"note: after the run, the cluster is backed up to {', '.join(stores)}",)
+    return ()
 
 
 def holds_drill(survey: Survey) -> bool:

@@ -70,8 +70,9 @@ def ask_for_purpose(access: ClusterAccess, planned: PlanReport, operator: Operat
     )
     is_move = operator.ask_yes_no("Is this a move? Answer no for a drill.")
     plan = purposes.declare(planned.plan, planned.survey, chosen.other_hosts, "move" if is_move else "drill")
-    notes = tuple(note for note in planned.notes if is_move or not note.startswith(purposes.BACKUP_NOTE))
-    return replace(planned, plan=runbook.with_commands(plan), notes=notes)
+    stores = [store.url for store in access.inventory.backups.stores]
+    others = [note for note in planned.notes if note not in purposes.backup_notes(planned.plan, stores)]
+    return replace(planned, plan=runbook.with_commands(plan), notes=(*purposes.backup_notes(plan, stores), *others))
 
 
 def drill_result(report: Recovery, plan: Plan, seconds: float, kept: Kept | None = None) -> DrillResult:
