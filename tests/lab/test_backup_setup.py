@@ -149,6 +149,12 @@ def test_readme_sets_up_drills_moves_and_fails_back(up, tmp_path, etcd_dir, monk
             assert {*(tmp_path / "s3/data/backups").glob("etcd/*/timelines/*")} == stored
             lost = {"drill": lost_writes(second, acknowledged)}
             assert control_plane(second) == {"kube-apiserver"}
+            spare = ("--hosts", ",".join(host.address for host in second.hosts))
+            assert not [
+                step
+                for step in operator.run("check", *spare, "--kit", operator.kit)["next"]
+                if "--lift" in step["argv"]
+            ]
             confirm = ("--yes", "--confirm", report["cluster"])
             cleanup = operator.machine.start("cleanup", report["run"], *confirm, inventory=False)
             operator.machine.end(cleanup, codes=(0, 3))

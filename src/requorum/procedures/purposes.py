@@ -13,6 +13,7 @@ from requorum.evidence.timelines import DRILL_SUFFIX, is_drill_token
 from requorum.messages.long_lists import abridged
 from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.procedures.model import Plan, Purpose
+from requorum.verdict.model import Verdict
 
 _CONTROLLERS = ("kube-controller-manager", "kube-scheduler")
 _UNDECLARED = (
@@ -70,6 +71,11 @@ def holds_drill(survey: Survey) -> bool:
     """Return whether a drill built every member."""
     configs = [member.known_config for member in survey.members]
     return bool(configs) and all(config and is_drill_token(config.token) for config in configs)
+
+
+def serves_drill(survey: Survey, verdict: Verdict) -> bool:
+    """Return whether a drill serves. Any fence that is left then keeps its controllers stopped on purpose."""
+    return verdict.all_serving and holds_drill(survey)
 
 
 def held_programs(plan: Plan) -> tuple[str, ...]:

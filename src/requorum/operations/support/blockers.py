@@ -15,7 +15,7 @@ from requorum.messages.hint import Hint
 from requorum.messages.suggestion import suggest
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.support.probes import first_response
-from requorum.procedures import names
+from requorum.procedures import names, purposes
 from requorum.procedures.replace import is_serving_voter
 from requorum.proof import next_step
 from requorum.proof.actions import NO_ANSWERS, Answers, Leftover, Situation
@@ -279,6 +279,8 @@ class Blockers:
             )
         if self.standing(run).forgotten:
             return "a run that most members have no record of"
+        if purposes.serves_drill(self.survey, self.verdict):
+            return "a drill, so that nothing acts on the original's cloud resources"
         return "a shutdown" if run.endswith(SHUTDOWN) else "a run that has ended"
 
     def _fence_items(self) -> Iterator[Item]:
