@@ -103,9 +103,9 @@ def is_unaccepted_drill(history: History, live: Live) -> bool:
 
 
 def moved_to(history: History, live: Live) -> tuple[str, ...]:
-    """Return the peer URLs to which a cluster has moved, or nothing unless a move has replaced it."""
+    """Return the peer URLs to which a cluster has moved, or nothing unless it was replaced at other addresses."""
     later = [event.record for event in history.lineage.successors(history.lineage.accepted(live.state.cluster_id))]
-    urls = later[-1].peer_urls if any(record.moved for record in later) else ()
+    urls = later[-1].peer_urls if later and later[-1].cause != "new-cluster" else ()
     return urls if live.state.identity.peer_urls.isdisjoint(urls) else ()
 
 
