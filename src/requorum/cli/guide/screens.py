@@ -42,12 +42,13 @@ def print_proposal(where: HostSelection, look: Look, action: Action, used_rows: 
         action, Run | Ask
     )
     repairs = now.choices.renew_certificates or now.choices.change_address or _topic(action) in ("address", "renewal")
+    cause = look.judged.verdict.cause
     has_own_fix = _has_own_fix(_after_password(action, look), look)
     # Before a fix, the state only repeats the cause, unless it says which members serve.
     may_change = _topic(action) == "powered off" or (has_own_fix and not gates.members_with_leader(now.survey))
     overview = guided.Overview(
         survey=look.judged.survey,
-        verdict=replace(now.verdict, cause=_cause_to_show(look, action)),
+        verdict=replace(now.verdict, cause=guided.cause_for_command(cause) if isinstance(action, Run) else cause),
         named=named,
         kept=_describe_kept(where, look, named) if is_recovery else "",
         to_fix=action.findings if isinstance(action, Fix) else (),
@@ -68,13 +69,6 @@ def print_other_failure(answers: Answers, action: Action) -> None:
 
 def _topic(action: Action) -> str:
     return action.topic if isinstance(action, Ask) else ""
-
-
-def _cause_to_show(look: Look, action: Action) -> model.Cause | None:
-    """Return the cause. After a fix, etcd's last exit stays on record as an unknown cause, which no command needs."""
-    cause = look.judged.verdict.cause
-    is_stale = cause and cause.code == "unknown" and isinstance(action, Run) and shown.has("overview")
-    return None if is_stale else cause
 
 
 def _after_password(action: Action, look: Look) -> Action:

@@ -93,6 +93,11 @@ def print_overview(
     print_all(next(filter(fits, _Cut), _Cut.DANGER_TEXT))
 
 
+def cause_for_command(cause: model.Cause | None) -> model.Cause | None:
+    """Return the cause to show with a command. After a fix, etcd's last exit stays on record as an unknown cause."""
+    return None if cause and cause.code == "unknown" and shown.has("overview") else cause
+
+
 def print_dangers(screen: console.Screen, findings: Iterable[Finding]) -> None:
     """Print the dangers that are new."""
     dangers = _take_new(it for it in findings if it.level == "danger" and it.code not in _OWN_DOING)

@@ -98,7 +98,8 @@ def _print_guided_plan(screen: console.Screen, proposal: PlanReport) -> None:
     if plan.kind == "replace member":  # its quick survey shows less than the guide's did
         guided.print_dangers(screen, proposal.verdict.findings)
     else:
-        overview = guided.Overview(survey=proposal.survey, verdict=proposal.verdict)
+        verdict = replace(proposal.verdict, cause=guided.cause_for_command(proposal.verdict.cause))
+        overview = guided.Overview(survey=proposal.survey, verdict=verdict)
         kept = describe_kept(proposal.kept) if proposal.kept else ""
         guided.print_overview(screen, replace(overview, named=plan.source if plan.named else None, kept=kept))
     for line in runbook.hook_lines(plan):
