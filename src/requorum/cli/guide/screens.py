@@ -46,6 +46,7 @@ def print_proposal(where: HostSelection, look: Look, action: Action, used_rows: 
     has_own_fix = _has_own_fix(_after_password(action, look), look)
     # Before a fix, the state only repeats the cause, unless it says which members serve.
     may_change = _topic(action) == "powered off" or (has_own_fix and not gates.members_with_leader(now.survey))
+    is_blocker = isinstance(action, Fix) and action.problem == now.verdict.summary
     overview = guided.Overview(
         survey=look.judged.survey,
         verdict=replace(now.verdict, cause=guided.cause_for_command(cause) if isinstance(action, Run) else cause),
@@ -53,7 +54,7 @@ def print_proposal(where: HostSelection, look: Look, action: Action, used_rows: 
         kept=_describe_kept(where, look, named) if is_recovery else "",
         to_fix=action.findings if isinstance(action, Fix) else (),
         with_fix=not repairs and not has_own_fix,
-        with_state=not may_change and action.command.needs != "store",
+        with_state=not (may_change or is_blocker) and action.command.needs != "store",
     )
     guided.print_overview(screen, overview, print_action, used_rows())
 

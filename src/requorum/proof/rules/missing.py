@@ -22,9 +22,10 @@ def members_are_not_examined(now: Situation) -> Action | None:
 
 
 def with_known_cause(now: Situation, fix: Fix) -> Fix:
-    """Return the fix for members that were not examined, or a better one if they only listen on the wrong URLs."""
+    """Return the fix for members that were not examined, or a better one if their URLs or certificates explain that."""
     unexamined = {member.name for member in now.survey.members if not is_examined(member)}
-    causes = tuple(it for it in problems(now, "settings-not-in-effect") if it.subject in unexamined)
+    known = problems(now, "settings-not-in-effect", "certificate-name-mismatch")
+    causes = tuple(finding for finding in known if finding.subject in unexamined)
     return replace(fix, findings=causes, problem="", remedy="") if causes else fix
 
 
