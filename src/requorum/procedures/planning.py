@@ -77,14 +77,19 @@ def new_plan(
         full=any(is_at_quota(member) for member in survey.members),
         auth_enabled=authentication.user_store(survey).enabled,
         earlier_runs=_earlier_runs(survey),
-        hosts=tuple(
-            PlanHost(name=host.name, roles=host.roles, address=host.address, services=host.services, pods=host.pods)
-            for host in survey.hosts
-            if not host.unreachable
-        ),
+        hosts=hosts_of(survey),
     )
     warnings = (*_control_plane_warnings(survey), *_restart_warnings(survey, {member.name for member in serving}))
     return with_warnings(plan, (*warnings, *([Reason(code="nodes-cordoned", text=cordoned)] if cordoned else [])))
+
+
+def hosts_of(survey: Survey) -> tuple[PlanHost, ...]:
+    """Return the hosts that were reached, with their Kubernetes components."""
+    return tuple(
+        PlanHost(name=host.name, roles=host.roles, address=host.address, services=host.services, pods=host.pods)
+        for host in survey.hosts
+        if not host.unreachable
+    )
 
 
 def _restart_warnings(survey: Survey, names: set[str]) -> list[Reason]:

@@ -5,18 +5,24 @@ import os
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from requorum.deployments.controlplane.programs import API_SERVER
 from requorum.errors import RequorumError, UsageError
+from requorum.hosts import activity
+from requorum.hosts.parallel import parallel_map
 from requorum.operations import check, hosts, join, plan
 from requorum.operations import replace as replacement
 from requorum.operations.check import CheckResult
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.operations.support.blockers import Blockers
+from requorum.procedures import planning
 from requorum.procedures.choices import Choices
+from requorum.procedures.model import PlanHost
 from requorum.proof import access
 from requorum.proof.actions import Answers, Run, Situation
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import precheck
+from requorum.run.steps.common import start_services
 from requorum.verdict.checks import packing
 
 
@@ -80,6 +86,20 @@ def run_check(where: HostSelection, answers: Answers) -> Look:
     with hosts.open_cluster(where, answers.choices.powered_off) as cluster:
         checked, now = check.examine(cluster, answers)
     return Look(judged=checked.judged, now=now, checked=checked)
+
+
+def wait_for_control_plane(where: HostSelection, look: Look) -> list[str]:
+    """Wait for the API servers to reconnect, as a run does at its end. Return why any component does not work."""
+    servers = [host for host in planning.hosts_of(look.now.survey) if any(host.running([API_SERVER]))]
+    if not servers:
+        return []
+    with hosts.open_cluster(where, look.now.choices.powered_off) as cluster:
+
+        def wait(host: PlanHost) -> tuple[str, ...]:
+            with activity.waiting(host.name, lambda: "wait for the control plane"):
+                return start_services.wait_until_ready(cluster.connections[host.name], host)
+
+        return [problem for problems in parallel_map(wait, servers) for problem in problems]
 
 
 def require_opened_backup(before: Look, after: Look) -> None:

@@ -52,6 +52,7 @@ class _Guide:
 
     - ``ran``: the names of the commands that may have changed something.
     - ``warned``: whether any of them ended with a warning.
+    - ``fixed_by_hand``: whether the operator has acted since the last recovery, which waits for the control plane.
     - ``used_rows``: the rows above the first screen.
     """
 
@@ -59,6 +60,7 @@ class _Guide:
     answers: Answers = NO_ANSWERS
     ran: tuple[str, ...] = ()
     warned: bool = False
+    fixed_by_hand: bool = False
     used_rows: int = 1
 
     @property
@@ -103,6 +105,7 @@ class _Guide:
                 if not prompts.wants_another_look():
                     err.message, err.hint = _STOPPED, self._how_to_continue()
                     raise self._with_changes(err) from None
+                self.fixed_by_hand = True
 
     def _propose(self, look: Look) -> tuple[Look, Action]:
         """Return the next action, with the look that it follows from. Only a check can end the guide."""
@@ -139,7 +142,7 @@ class _Guide:
         elif isinstance(action, Ask):
             after = prompts.reply_to(action, self.answers)
         else:
-            after = prompts.wait_for(action)
+            after, self.fixed_by_hand = prompts.wait_for(action), True
         if after is None:
             return None
         before, self.answers = self.answers, after
@@ -171,6 +174,7 @@ class _Guide:
         if failure is None or failure.exit_code == errors.StoppedMidway.exit_code:
             self.ran += (name,)
         if failure is None and name in _RECOVERIES:
+            self.fixed_by_hand = False
             self.answers = self.answers.after_recovery(tuple(host.name for host in look.now.survey.powered_off))
         self.answers = self.answers.after_command(action.args, failure)
         try:
@@ -209,6 +213,9 @@ class _Guide:
         report, screen = look.checked.report, console.console()
         self._show(suggest("check", *replace(self.answers.choices, source="", snapshots=()).args), again=True)
         guided.print_reminders(screen, report.findings)
+        not_ready = looking.wait_for_control_plane(self.where, look) if self.fixed_by_hand else []
+        for problem in not_ready:
+            screen.print(f"warning: {problem}")
         for host in look.now.survey.powered_off:
             if self.answers.fates.get(host.name) == "gone":
                 screen.print(f"note: remove {host.name} from your list of hosts, and add a host in its place")
@@ -219,8 +226,9 @@ class _Guide:
             console.print_lines(f"next: {self._complete(step).command}")
         outcome = "Done." if self.ran else "Nothing was changed."
         outcome += " A danger remains." if report.state == "critical" else " The cluster is serving."
+        outcome += " Kubernetes is not ready." if not_ready else ""
         prompts.say(outcome + (" Run that check for details." if report.state != "ok" else ""))
-        code = _CHECK_CODES[report.state]
+        code = _CHECK_CODES[report.state] or (errors.DONE_WITH_WARNINGS if not_ready else errors.DONE)
         if not self.ran:
             return code
         # The check's code 1 would mean that nothing was changed.
