@@ -23,7 +23,7 @@ from requorum.operations.backup import monitor, v2_keys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.support import cron, ups
 from requorum.operations.support.blockers import Blockers
-from requorum.procedures import authentication, purposes, shutdown
+from requorum.procedures import authentication, shutdown
 from requorum.procedures.choices import Choices
 from requorum.procedures.replace import is_serving_voter
 from requorum.proof import access, trends
@@ -212,7 +212,7 @@ def _blocker_findings(blockers: Blockers) -> Iterator[Finding]:
             yield Finding(
                 code="run-unfinished", level=level, subject="cluster", text=f"run {item.run} {item.what}; {advice}"
             )
-        elif item.kind == "fence" and purposes.serves_drill(blockers.survey, blockers.verdict):
+        elif blockers.is_intended(item):
             yield Finding(code="fence-left", level="info", subject=item.host, text=f"{item.run}: {item.what}")
         elif item.kind == "fence" and not item.live:
             yield Finding(

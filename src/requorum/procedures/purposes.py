@@ -13,7 +13,6 @@ from requorum.evidence.timelines import DRILL_SUFFIX, is_drill_token
 from requorum.messages.long_lists import abridged
 from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.procedures.model import Plan, Purpose
-from requorum.verdict.model import Verdict
 
 _CONTROLLERS = ("kube-controller-manager", "kube-scheduler")
 _UNDECLARED = (
@@ -73,9 +72,9 @@ def holds_drill(survey: Survey) -> bool:
     return bool(configs) and all(config and is_drill_token(config.token) for config in configs)
 
 
-def serves_drill(survey: Survey, verdict: Verdict) -> bool:
-    """Return whether a drill serves. Any fence that is left then keeps its controllers stopped on purpose."""
-    return verdict.all_serving and holds_drill(survey)
+def is_held_by_drill(survey: Survey, fenced: Sequence[str]) -> bool:
+    """Return whether some fenced units, containers or pods are only the controllers that a drill keeps stopped."""
+    return holds_drill(survey) and all(any(program in name for program in _CONTROLLERS) for name in fenced)
 
 
 def held_programs(plan: Plan) -> tuple[str, ...]:

@@ -56,9 +56,17 @@ class Blockers:
             self._items = [*unfinished, *self._fence_items(), *self._lock_items()]
         return [*self._items]
 
+    def is_intended(self, item: Item) -> bool:
+        """Return whether an item is the fence that a finished drill leaves on the controllers."""
+        fences = [fence for fence in self.fences if (fence.host, fence.run) == (item.host, item.run)]
+        return item.kind == "fence" and any(map(self._is_held_by_drill, fences))
+
+    def _is_held_by_drill(self, fence: traces.Fence) -> bool:
+        return purposes.is_held_by_drill(self.survey, fence.programs) and not self.is_unfinished(fence.run)
+
     def situation(self, answers: Answers = NO_ANSWERS) -> Situation:
         """Return the facts from which the next action is chosen."""
-        items = self.items()
+        items = [item for item in self.items() if not self.is_intended(item)]
         # A run that has lost its fences and locks still blocks a recovery if it has set data aside.
         unlisted = [run for run in unfinished_run_findings(self.survey) if not self.is_holding(run)]
         items += [self.unfinished(run) for run in unlisted if self.is_unfinished(run)]
@@ -279,13 +287,13 @@ class Blockers:
             )
         if self.standing(run).forgotten:
             return "a run that most members have no record of"
-        if purposes.serves_drill(self.survey, self.verdict):
-            return "a drill, so that nothing acts on the original's cloud resources"
         return "a shutdown" if run.endswith(SHUTDOWN) else "a run that has ended"
 
     def _fence_items(self) -> Iterator[Item]:
         for fence in self.fences:
             origin = "manually" if fence.run.startswith(MANUAL_FENCE_PREFIX) else f"by {self.origin(fence.run)}"
+            if self._is_held_by_drill(fence):
+                origin = "by a drill, so that nothing acts on the original's cloud resources"
             yield Item(
                 kind="fence",
                 host=fence.host,

@@ -7,7 +7,7 @@ from requorum.evidence.model import MemberEvidence, Survey
 from requorum.messages.hint import Hint
 from requorum.messages.phrases import join_names
 from requorum.messages.suggestion import suggest
-from requorum.procedures import gates, names, obstacles, purposes
+from requorum.procedures import gates, names, obstacles
 from requorum.procedures.planning import is_at_quota
 from requorum.procedures.replace import is_serving_voter
 from requorum.proof import member_commands, quorum
@@ -133,7 +133,7 @@ def _disks_to_keep(survey: Survey) -> list[MemberEvidence]:
 
 
 def fence_or_lock_is_left(now: Situation) -> Action | None:
-    if not now.verdict.has_quorum or purposes.serves_drill(now.survey, now.verdict):
+    if not now.verdict.has_quorum:
         return None
     for item in now.leftovers:
         # Any other command returns a fenced member to the cluster, which is for the next rule.
