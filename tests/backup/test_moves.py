@@ -125,3 +125,10 @@ def test_guide_asks_for_the_timeline_and_records_the_failback(pair):
     assert followed.code in (0, 3)
     assert main.served() == second.keys
     assert [it["moved"] for it in main.json("backup", "list")["timelines"] if it["state"] == "current"] == [True]
+
+
+def test_drill_of_a_copys_backup_never_replaces_the_original(pair):
+    main, spare = pair
+    copied = spare.json("restore", "latest", *ON_EMPTY_HOSTS)["backup"]["id"]
+    main.fails("drill-on-original", "restore", f"prod/{copied}", "--drill", *main.yes)
+    spare.json("restore", "latest", "--drill", "--dry-run")

@@ -232,6 +232,7 @@ class Restore:
     - ``from_other_cluster``: whether the operator allowed another cluster's snapshot to replace this one's data.
     - ``replace_keys``: whether the operator asked for the backup's CAs and keys in place of the hosts' own.
     - ``selector``: the arguments that chose the data, if its revision is not known exactly.
+    - ``replaces_own``: whether the store shows that the hosts have a live timeline of the cluster that is restored.
     - ``other_hosts``: the peer URLs of the cluster that the data is from, if that cluster is not on these hosts.
       ``other_timeline`` is its latest timeline in the stores, if the data is a stored backup.
     - ``with_controllers``: whether a drill starts Kubernetes' controllers too.
@@ -248,6 +249,7 @@ class Restore:
     from_other_cluster: bool = False
     replace_keys: bool = False
     selector: tuple[str, ...] = ()
+    replaces_own: bool = False
     other_hosts: tuple[str, ...] = ()
     other_timeline: str = ""
     purpose: Purpose = ""

@@ -29,7 +29,7 @@ def declare(
     ``other_hosts`` has the peer URLs of the cluster that the data is from, unless it is the one on these hosts.
     """
     assert plan.restore
-    if purpose == "drill" and not other_hosts and identity.has_data(survey.members) and not holds_drill(survey):
+    if purpose == "drill" and (plan.restore.replaces_own or not other_hosts) and identity.has_data(survey.members) and not holds_drill(survey):
         raise Refused(
             f"these hosts hold the data of {plan.cluster} itself, which a drill would stop and replace",
             code="drill-on-original",
@@ -52,6 +52,7 @@ def carry_over(agreed: Plan, current: Plan) -> Plan:
     assert before
     assert after
     restore = replace(after, other_hosts=before.other_hosts, other_timeline=before.other_timeline)
+    restore = replace(restore, replaces_own=before.replaces_own)
     restore = replace(restore, purpose=before.purpose, with_controllers=before.with_controllers)
     reasons = [it for it in reasons_of(current) if not (before.purpose and it.code == "backup-other-cluster")]
     reasons += [it for it in reasons_of(agreed) if it.code == "restore-other-hosts"]

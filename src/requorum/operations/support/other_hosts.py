@@ -28,11 +28,13 @@ class Origin:
     - ``urls``: the peer URLs of its cluster, unless that is the one on these hosts.
     - ``timeline``: that cluster's latest timeline in the stores, if it is known.
     - ``may_replace``: whether the hosts' data has other peer URLs, but is only a drill, a copy or another state of it.
+    - ``is_on_hosts``: whether the hosts have a timeline of that cluster which may be alive, whatever the ``urls``.
     """
 
     urls: tuple[str, ...] = ()
     timeline: str = ""
     may_replace: bool = False
+    is_on_hosts: bool = False
 
 
 def find_origin(access: ClusterAccess, judged: SurveyAndVerdict, location: str, search: StoreSearch | None) -> Origin:
@@ -45,11 +47,17 @@ def find_origin(access: ClusterAccess, judged: SurveyAndVerdict, location: str, 
         current = ownership.current_elsewhere(history, disks.identity, backup)
         own = [it for it in history.backups if disks.identity.same_cluster(it.manifest.identity)]
         is_related = any(history.same_cluster(backup, it) for it in own)
-        is_spare = is_related and (current is None or ownership.is_superseded(history, disks.identity))
+        is_superseded = ownership.is_superseded(history, disks.identity)
+        is_spare = is_related and (current is None or is_superseded)
         urls = sorted(current.manifest.identity.peer_urls) if current else []
         is_at_stake = identity.has_data(judged.survey.members) and disks.identity.differs_from(backup.manifest.identity)
         timeline = history.lineage.timeline_of(current) if current else ""
-        return Origin(urls=(*urls,), timeline=timeline, may_replace=is_at_stake and (is_drill or is_spare))
+        return Origin(
+            urls=(*urls,),
+            timeline=timeline,
+            may_replace=is_at_stake and (is_drill or is_spare),
+            is_on_hosts=is_related and not is_superseded,
+        )
     db = restore.usable_snapshot(judged.survey, judged.verdict, location).readable_db
     assert db is not None
     theirs = identity.of_db(db)
