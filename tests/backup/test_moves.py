@@ -132,3 +132,12 @@ def test_drill_of_a_copys_backup_never_replaces_the_original(pair):
     copied = spare.json("restore", "latest", *ON_EMPTY_HOSTS)["backup"]["id"]
     main.fails("drill-on-original", "restore", f"prod/{copied}", "--drill", *main.yes)
     spare.json("restore", "latest", "--drill", "--dry-run")
+
+
+def test_drill_stays_a_drill_after_a_move_onto_it_is_rolled_back(pair):
+    main, spare = pair
+    spare.json("restore", "latest", "--drill", *ON_EMPTY_HOSTS)
+    report = spare.json("restore", "latest", "--move", *spare.yes)
+    spare.json("rollback", report["run"], *spare.yes)
+    assert "drill" in spare.fails("store-other-cluster", "backup", "create")
+    assert [it["state"] for it in main.json("backup", "list")["timelines"]].count("current") == 1

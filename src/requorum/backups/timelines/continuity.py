@@ -33,6 +33,11 @@ class Run:
     is_drill: bool = False
     source_urls: frozenset[str] = frozenset()
 
+    @property
+    def is_in_place(self) -> bool:
+        """Whether the data is that of the cluster which was on the same hosts."""
+        return not (self.source_urls or self.record.moved)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Live:
@@ -56,7 +61,7 @@ class Live:
         for run in reversed(self.runs):
             if run.record.timeline == ids[-1] and run.is_drill:
                 return ids
-            if run.record.timeline == ids[-1] and not (run.source_urls or run.record.moved):
+            if run.record.timeline == ids[-1] and run.is_in_place:
                 ids.append(run.record.parent)
         return ids[:1] if self.has_drill_token else []
 

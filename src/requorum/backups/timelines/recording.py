@@ -149,6 +149,7 @@ def _unrecorded(listing: Listing, history: History, runs: Sequence[Run], serving
     known = {*map(records.cluster_id_in, history.timelines), serving} - {""}
     present = {(it.record.timeline, it.record.cause) for it in listing.records if not it.problem}
     backups = {entry.id for entry in listing.entries}
+    runs = _without_drills(runs, known - {serving})
     # The backup that a run restored may be pruned by now. A later run on the same disks still shows whose run it was.
     for run in reversed(runs) if backups else ():
         if run.record.timeline in known and run.record.parent:
@@ -157,7 +158,7 @@ def _unrecorded(listing: Listing, history: History, runs: Sequence[Run], serving
         name = run.record.timeline
         source = source_of(history, run)
         is_related = run.record.parent in known or run.record.fork.backup in backups or (run.record.moved and source)
-        if name not in known and (run.is_drill or not (run.finished and is_related)):
+        if name not in known and not (run.finished and is_related):
             continue
         known.add(name)
         record = _with_parent(run, history)
@@ -167,6 +168,15 @@ def _unrecorded(listing: Listing, history: History, runs: Sequence[Run], serving
         if run.rolled_back and (name, "rollback") not in present:
             for timeline in dict.fromkeys((history.lineage.accepted(name), name)):
                 yield replace(record, timeline=timeline, cause="rollback")
+
+
+def _without_drills(runs: Sequence[Run], stored: set[str]) -> list[Run]:
+    """Leave out the drills that a store has not accepted, and their rebuilds. A record would count as acceptance."""
+    drills: set[str] = set()
+    for run in runs:
+        if run.record.timeline not in stored and (run.is_drill or (run.is_in_place and run.record.parent in drills)):
+            drills.add(run.record.timeline)
+    return [run for run in runs if run.record.timeline not in drills]
 
 
 def _with_parent(run: Run, history: History) -> Record:
