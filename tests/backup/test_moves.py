@@ -1,5 +1,7 @@
 """A restore onto other hosts is a move, a drill, or a script's copy. The store's records then decide what is latest."""
 
+import shutil
+
 import pytest
 
 from tests.backup.recovery_site import new_key, sites
@@ -141,3 +143,16 @@ def test_drill_stays_a_drill_after_a_move_onto_it_is_rolled_back(pair):
     spare.json("rollback", report["run"], *spare.yes)
     assert "drill" in spare.fails("store-other-cluster", "backup", "create")
     assert [it["state"] for it in main.json("backup", "list")["timelines"]].count("current") == 1
+
+
+def test_drill_stays_a_drill_after_a_rebuild_without_its_wal(pair, tmp_path):
+    _, spare = pair
+    report = spare.json("restore", "latest", "--drill", *ON_EMPTY_HOSTS)
+    spare.json("cleanup", report["run"], *spare.yes)
+    spare.cut()
+    shutil.rmtree(next(spare.cluster.root.glob("m*/data/member/wal")))
+    before = stored_files(tmp_path)
+    sources = spare.json("survey", "--verify", code=(0, 1, 3, 6))["verdict"]["sources"]
+    spare.json("recover", "--source", next(it["id"] for it in sources if it["member"]), *ON_EMPTY_HOSTS)
+    assert stored_files(tmp_path) == before
+    assert "-drill" in spare.cluster.members[0].config.read_text()

@@ -38,6 +38,8 @@ def declare(
         )
     restore = replace(plan.restore, other_hosts=(*other_hosts,), purpose=purpose, with_controllers=with_controllers)
     plan = replace(plan, restore=restore)
+    if purpose:  # a rebuild of a drill has the suffix already
+        plan = replace(plan, token=plan.token.removesuffix(DRILL_SUFFIX))
     if purpose == "drill":
         plan = replace(plan, token=plan.token + DRILL_SUFFIX, hooks=())
     if purpose:  # the operator has said that the peer URLs differ
@@ -56,7 +58,7 @@ def carry_over(agreed: Plan, current: Plan) -> Plan:
     restore = replace(restore, purpose=before.purpose, with_controllers=before.with_controllers)
     reasons = [it for it in reasons_of(current) if not (before.purpose and it.code == "backup-other-cluster")]
     reasons += [it for it in reasons_of(agreed) if it.code == "restore-other-hosts"]
-    token = agreed.token if agreed.is_drill else current.token
+    token = agreed.token if before.purpose else current.token
     return with_warnings(replace(current, restore=restore, token=token), reasons)
 
 

@@ -5,9 +5,9 @@ from dataclasses import replace
 
 from requorum.etcd.versions import parse
 from requorum.evidence.model import Deployment, DiskLayout, MemberEvidence, Survey, Unknown, held_by
-from requorum.evidence.timelines import TOKEN_PREFIX
+from requorum.evidence.timelines import DRILL_SUFFIX, TOKEN_PREFIX
 from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
-from requorum.procedures import authentication, gates, names, stored_backups
+from requorum.procedures import authentication, gates, names, purposes, stored_backups
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.outlines import REBUILD as REBUILD
 from requorum.procedures.outlines import START as START
@@ -309,6 +309,7 @@ def _rebuild_plan(
     if snapshot and (newer := versions.newer_data_minor(survey)):
         text = f"the data that is set aside was written by etcd {newer}; install etcd {newer} again before a rollback"
         warnings.append(Reason(code="minor-downgrade", text=text))
+    stays_drill = purposes.holds_drill(survey) and not source.from_snapshot
     plan = new_plan(survey, verdict, run, bin_dir, members, powered_off)
     plan = replace(
         plan,
@@ -316,7 +317,7 @@ def _rebuild_plan(
         source=source,
         source_on=builder.name,
         auth_enabled=auth_enabled,
-        token=f"{TOKEN_PREFIX}{run}",
+        token=f"{TOKEN_PREFIX}{run}{DRILL_SUFFIX if stays_drill else ''}",
         bump=bump,
         least_revision=_min_revision(survey, source, bump),
         loss_at_most=source.loss.at_most,

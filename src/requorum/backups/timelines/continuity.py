@@ -63,7 +63,7 @@ class Live:
                 return ids
             if run.record.timeline == ids[-1] and run.is_in_place:
                 ids.append(run.record.parent)
-        return ids[:1] if self.has_drill_token else []
+        return ids if self.has_drill_token else []
 
     @property
     def built_by(self) -> Run | None:
