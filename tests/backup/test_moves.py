@@ -1,5 +1,6 @@
 """A restore onto other hosts is a move, a drill, or a script's copy. The store's records then decide what is latest."""
 
+import json
 import shutil
 
 import pytest
@@ -156,3 +157,11 @@ def test_drill_stays_a_drill_after_a_rebuild_without_its_wal(pair, tmp_path):
     spare.json("recover", "--source", next(it["id"] for it in sources if it["member"]), *ON_EMPTY_HOSTS)
     assert stored_files(tmp_path) == before
     assert "-drill" in spare.cluster.members[0].config.read_text()
+
+
+def test_suggested_restore_is_still_a_drill(pair, tmp_path):
+    _, spare = pair
+    settings = json.loads(spare.cluster.inventory.read_text().partition("backups:")[2])
+    spare.configure(**settings | {"stores": [*settings["stores"], tmp_path / "unmounted/store"]})
+    (command,) = printed_commands(spare.fails("store-not-read", "restore", "latest", "--drill", *ON_EMPTY_HOSTS))
+    assert spare.requorum.json(*command, *ON_EMPTY_HOSTS, code=(0, 3))["drill"]

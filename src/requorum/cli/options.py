@@ -236,7 +236,8 @@ def _selection(func: F, *, with_credentials: bool) -> F:
             key: kwargs[key]
             for key in kwargs.keys() & {"snapshots", "stores", "seen_revision", "ignored_checks", "drop_leased_keys"}
         }
-        current_call.remember([*selection_args(where), *source_args(**evidence)])
+        purpose = [f"--{key.replace('_', '-')}" for key in ("move", "drill", "with_controllers") if kwargs.get(key)]
+        current_call.remember([*selection_args(where), *source_args(**evidence), *purpose])
         return func(*args, where=where, **kwargs)
 
     command: Any = _kit(identities(wrapped))

@@ -26,6 +26,7 @@ _HOSTS = {*_SELECTORS, "--cluster", "-u", "--private-key", "--etcd-dir", "-K", "
 _FLEET = {"-f", "--engine", "--kubeconfig", "--context", "-n", "--image"}
 _EVIDENCE = {"--snapshot", "--seen-revision"}
 _DROP = "--drop-leased-keys"
+_PURPOSE = {"--move", "--drill", "--with-controllers"}
 _PRESENTATION = {"--yes", "--confirm", "-o", "--explain", "-v", "--log-json"}
 _SAME_REQUEST = {*_PRESENTATION, "-l", "-j", "--logins", "--timeout", "--textfile"}
 """The options that cannot turn a refused command into an accepted one, unless it only lacked a confirmation."""
@@ -92,7 +93,7 @@ class CallOptions:
         accepted = {flag for param in call.command.params for flag in param.opts} - self._unwanted(call)
         rest, missing = iter(self.args), list[str]()
         for flag in rest:
-            option = (flag,) if flag in ("-K", _DROP, auth_options.PROMPT_FLAG) else (flag, next(rest))
+            option = (flag,) if flag in ("-K", _DROP, auth_options.PROMPT_FLAG, *_PURPOSE) else (flag, next(rest))
             if flag in accepted and option not in call.options and option != ("--cluster", "all"):
                 missing += option
         return missing
@@ -113,6 +114,8 @@ class CallOptions:
             unwanted |= _EVIDENCE
         if "--plan" in call.flags:  # the plan records it
             unwanted.add(_DROP)
+        if call.flags & _PURPOSE:
+            unwanted |= _PURPOSE
         if call.name == "backup schedule":
             unwanted.add("--store")
         if call.name in _READ_FILES and call.operands:
