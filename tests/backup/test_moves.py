@@ -64,6 +64,7 @@ def test_failback_brings_the_second_sites_writes_onto_the_old_disks(pair):
     main.cut()
     suggested = second.json("survey", code=(0, 1, 3, 6))["next"][0]["argv"]
     assert suggested[1:3] == ["restore", "prod/latest"]
+    assert second.json("restore", "latest", "--move", "--dry-run")["restore"]["selector"] == ["latest"]
     second.json("restore", "latest", "--move", *ON_EMPTY_HOSTS)
     second.write()
     second.json("backup", "archive")

@@ -233,7 +233,9 @@ def _plan(
     plan = _with_key_repairs(plan, repairs, search, replace_keys=replace_keys)
     if stored:
         plan = add_warnings(replace(plan, stores=search), *stored.caveats, *archive_warnings)
-    if plan.restore and route and not route.source.revision_exact:  # a hint cannot name it by its revision
+    # A hint cannot name the data by a revision that is not exact. The archive may grow until ``latest`` is repeated.
+    is_latest = stored and snapshot.rpartition("/")[2] == LATEST and at is None and request.at_time is None
+    if plan.restore and (is_latest or (route and not route.source.revision_exact)):
         point = () if request.at_time is None else ("--at", datetime.fromtimestamp(request.at_time, UTC).isoformat())
         selector = (
             *filter(None, [request.snapshot]),

@@ -152,7 +152,8 @@ def require_latest_known(text: str, planned: PlanReport, at: str = "") -> None:
         return
     command = suggest("restore", source.db.partition("/")[2])
     if plan.restore and plan.restore.at and plan.stores:  # an ID would restore the backup alone, without the archive
-        command = suggest("restore", *filter(None, [text]), *(("--at", at) if at else ()))
+        selector = plan.restore.selector or (*filter(None, [text]), *(("--at", at) if at else ()))
+        command = suggest("restore", *selector)
         for readable in plan.stores.stores:
             if all(readable.url != store.subject for store in unread):
                 command = command.with_options("--store", readable.url)

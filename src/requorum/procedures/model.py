@@ -231,7 +231,7 @@ class Restore:
     - ``at``: set if the restore goes to a revision.
     - ``from_other_cluster``: whether the operator allowed another cluster's snapshot to replace this one's data.
     - ``replace_keys``: whether the operator asked for the backup's CAs and keys in place of the hosts' own.
-    - ``selector``: the arguments that chose the data, if its revision is not known exactly.
+    - ``selector``: the arguments that chose the data, if they are ``latest`` or its revision is not known exactly.
     - ``replaces_own``: whether the store shows that the hosts have a live timeline of the cluster that is restored.
     - ``other_hosts``: the peer URLs of the cluster that the data is from, if that cluster is not on these hosts.
       ``other_timeline`` is its latest timeline in the stores, if the data is a stored backup.
