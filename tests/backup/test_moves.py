@@ -101,6 +101,7 @@ def test_no_command_chooses_between_a_busy_copy_and_its_original(pair):
     words = next(it["text"] for it in listing["warning_reasons"] if it["code"] == "timelines-undecided")
     words = words.rpartition("; run ")[0]
     assert listing["latest"] == ""
+    assert "No backup is usable" not in main.requorum("backup", "list", *main.hosts, code=3).out
     main.wipe()
     for command in (["restore", "latest", *ON_EMPTY_HOSTS], ["recover", *ON_EMPTY_HOSTS], ["backup", "verify"]):
         refusal = main.requorum(*command, *main.hosts, code=4)

@@ -54,6 +54,8 @@ def print_list(report: BackupList, *, wide: bool) -> None:
     screen.print(table)
     _print_timelines(report.timelines if wide else report.timelines[-_TIMELINES:])
     latest = next((backup for backup in report.backups if backup.id == report.latest), None)
+    if latest is None and any(reason.code == "timelines-undecided" for reason in report.warning_reasons):
+        return  # the warning says why
     if latest is None and any(backup.relation == "other-cluster" for backup in report.backups):
         screen.print(
             "The cluster that is now on these hosts has no usable backup. If it lost its data, preview a restore with "
