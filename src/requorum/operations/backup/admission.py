@@ -7,7 +7,7 @@ from dataclasses import replace
 from requorum.backups import empty_stores
 from requorum.backups.manifest import Manifest
 from requorum.backups.stores import signed
-from requorum.backups.stores.base import Store
+from requorum.backups.stores.base import Denied, Store
 from requorum.backups.stores.opening import open_stores
 from requorum.backups.timelines import continuity, recording
 from requorum.backups.timelines.continuity import Live
@@ -86,7 +86,12 @@ def admit(
 
     Unless ``new_cluster`` is set, raises Refused if the cluster has diverged from that history.
     """
-    listing = listing or list_recent(store, live.state.cluster)
+    try:
+        listing = listing or list_recent(store, live.state.cluster)
+    except Denied:  # a caller that may only write would go on
+        if live.since_drill and not new_cluster:
+            raise drill_refusal(store) from None
+        raise
     configured = access.inventory.backups.stores if access else ()
     others = [settings for settings in configured if settings.url != store.url]
     try:
