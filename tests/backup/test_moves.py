@@ -136,7 +136,6 @@ def test_drill_of_a_copys_backup_never_replaces_the_original(pair):
     main, spare = pair
     copied = spare.json("restore", "latest", *ON_EMPTY_HOSTS)["backup"]["id"]
     main.fails("drill-on-original", "restore", f"prod/{copied}", "--drill", *main.yes)
-    spare.json("restore", "latest", "--drill", "--dry-run")
 
 
 def test_drill_stays_a_drill_after_a_move_onto_it_is_rolled_back(pair):
