@@ -147,9 +147,14 @@ def _combine(stored: Iterable[StoredRecord]) -> dict[str, Event]:
     return {name: _event(group) for name, group in groups.items()}
 
 
+def _gaps(stored: StoredRecord) -> tuple[bool, ...]:
+    """Return what a record lacks, worst first. Its writer may not have known the run, or had the restored backup."""
+    record = stored.record
+    return bool(stored.problem), not record.run, record.cause == "start", not record.fork.revision, not record.parent
+
+
 def _event(group: Sequence[StoredRecord]) -> Event:
-    # A writer that did not know the run says only that it found the cluster.
-    best = min(group, key=lambda it: (bool(it.problem), not it.record.run, it.record.cause == "start", it.date, it.key))
+    best = min(group, key=lambda it: (*_gaps(it), it.date, it.key))
     return Event(
         best.record,
         min(it.date for it in group),

@@ -182,6 +182,9 @@ def _without_drills(runs: Sequence[Run], stored: set[str]) -> list[Run]:
 def _with_parent(run: Run, history: History) -> Record:
     record, source = run.record, source_of(history, run)
     parent = history.lineage.timeline_of(source) if source else history.lineage.accepted(record.parent)
+    if source and record.fork.backup not in ("", source.id):
+        # The restored backup is not here, and may be from before this parent. Its revision says nothing about that.
+        record = replace(record, fork=Fork(backup=record.fork.backup))
     return replace(record, parent=parent, last_backup=history.latest.id if history.latest else "")
 
 
