@@ -14,7 +14,10 @@ from .world import Cluster, World, recent
 
 @dataclass(eq=False)
 class Copy:
-    """A cluster that a script has restored from ``source`` without saying why. ``written`` has the stores with its writes."""
+    """A cluster that a script has restored from ``source`` without saying why.
+
+    ``written`` has the stores that got writes from it: its own, or those of a source that the store lacks.
+    """
 
     cluster: Cluster
     source: object
@@ -166,4 +169,5 @@ class Sites(World):
                     manifest = replace(live.state, timeline=place.timeline, reset_time=place.reset_time, by_run=by_run)
                     stored.upload(store, manifest)
                     self.origins[manifest.id] = copy.cluster
-                    copy.written |= set() if by_run else {store}
+                    is_news = not by_run or copy.source.id not in store.listing().loaded
+                    copy.written |= {store} if is_news else set()

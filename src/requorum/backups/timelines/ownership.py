@@ -146,7 +146,11 @@ def _have_one_history(history: History, backup: Backup, other: Backup) -> bool:
 
 def current_elsewhere(history: History, hosts: ClusterIdentity, backup: Backup) -> Backup | None:
     """Return the latest backup of the cluster that ``backup`` leads to, unless that cluster is the one on ``hosts``."""
-    ours = with_related(seen_from(history, backup.manifest.identity), [backup])
+    branches, timeline = branches_of(history), history.lineage.timeline_of(backup)
+    heirs = [branch for branch in branches if timeline in branch.timelines and not branch.is_copy]
+    # A copy may run at the backup's addresses by now.
+    view = _only(history, heirs[0], branches) if len(heirs) == 1 else seen_from(history, backup.manifest.identity)
+    ours = with_related(view, [backup])
     if hosts.same_cluster(backup.manifest.identity):
         ours = with_related(seen_from(history, hosts), [backup]) or ours
     current = next((it for it in ours if it.id == backup.id or history.outranks(it, backup)), backup)
