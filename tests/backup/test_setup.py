@@ -274,3 +274,21 @@ def test_recovery_without_backups_ends_by_suggesting_the_set_up(site, store):
     assert dialogue(site.requorum, [*shlex.split(last)[2:], "--no-schedule"], *script)[0] == 0
     history.stop(site.cluster)
     assert "backup setup" not in site.requorum("recover", *site.hosts, *site.yes, code=(0, 3)).out
+
+
+def test_store_on_a_host_is_reached_through_that_hosts_login(tmp_path):
+    (file := tmp_path / "requorum.yaml").write_text(
+        "schema: requorum/Inventory/v1\nhosts: {cp1: {address: 127.0.0.9, user: ubuntu, port: 2222}}\n"
+        "backups: {name: prod, stores: ['cp1:/backups']}\n"
+    )
+    at = HostSelection(inventory_path=file, typed=True)
+    inventory = at.inventory()
+    (tmp_path / "signing").write_bytes(signatures.new_key())
+    signing = Signing(signers=(signatures.SigningKey(tmp_path / "signing").public,), key=str(tmp_path / "signing"))
+    choice = keys.KitChoice(path=tmp_path / "kit", identities=(str(pyrage.x25519.Identity.generate()),))
+    keys.write_kit(choice, inventory, replace(inventory.backups, signing=signing), "")
+
+    def store_with(hosts):
+        return HostSelection(kit=choice.path, hosts=hosts).inventory().backups.stores[0].url
+
+    assert [*map(store_with, ("", "127.0.0.8"))] == ["cp1:/backups", "root@127.0.0.9:/backups"]

@@ -6,6 +6,7 @@ Invariant: a kit's hosts are used only if the operator names no others, and no i
 import json
 import os
 import socket
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -72,6 +73,24 @@ def _host_here(kit: Kit, entry: object, user: str, key: str) -> object:
 
 
 def open_kit(path: Path, user: str = "", key: str = "") -> Inventory:
+    """Return the inventory in a kit, for use on the kit's hosts. Raises UsageError."""
+    inventory = as_written(path, user, key)
+    return replace(inventory, backups=_through_hosts(inventory.backups, inventory.hosts))
+
+
+def _through_hosts(settings: BackupSettings, hosts: Sequence[Host]) -> BackupSettings:
+    """Name each store that is on one of ``hosts`` by that host, whose login may need sudo, a port or a bastion."""
+
+    def renamed(store: StoreSettings) -> StoreSettings:
+        login, _, path = store.url.partition(":/")
+        address = login.removeprefix("root@").strip("[]") if login.startswith("root@") else ""
+        names = [host.name for host in hosts if host.address.uses_ssh and host.address.host == address]
+        return replace(store, url=f"{names[0]}:/{path}") if len(names) == 1 else store
+
+    return replace(settings, stores=tuple(map(renamed, settings.stores)))
+
+
+def as_written(path: Path, user: str = "", key: str = "") -> Inventory:
     """Return the inventory in a kit. Its signing key is the kit itself. Raises UsageError."""
     kit = kit_file.load(path)
     document = document_here(kit, user, key) | {backup_section.KEY: kit.inventory[backup_section.KEY]}
@@ -110,7 +129,7 @@ def with_kit(inventory: Inventory, path: Path) -> Inventory:
 
     The kit's own inventory keeps its settings, because they are newer: a signer may have been removed since.
     """
-    ours, kits = inventory.backups, open_kit(path).backups
+    ours, kits = inventory.backups, _through_hosts(as_written(path).backups, inventory.hosts)
     assert kits.signing is not None
     if is_kit_of(path, inventory) and ours.stores and ours.signing and not ours.problem:
         if os.path.exists(ours.signing.key):

@@ -187,15 +187,14 @@ def _with_address(store: StoreSettings, inventory: Inventory) -> str:
     for host in inventory.hosts:
         if path and host.name == name and not host.address.local:
             address = f"[{host.address.host}]" if ":" in host.address.host else host.address.host
-            user = user or host.address.user
-            return f"{user}@{address}:{path}" if user else f"{address}:{path}"
+            return f"{user or 'root'}@{address}:{path}"  # a host's own connection writes as root
     return store.url
 
 
 def kit_problems(path: Path, inventory: Inventory) -> Iterator[Reason]:
     """Yield a warning if a kit lacks something that a restore needs, or if others can read it."""
     kit, settings = kit_file.load(path), inventory.backups
-    kits = kit_inventory.open_kit(path).backups
+    kits = kit_inventory.as_written(path).backups
     current = _portable(inventory, settings)[1]
     outdated = {
         "hosts": _places(kit.inventory["hosts"]) != _places(kit_inventory.to_document(inventory, current)["hosts"]),
