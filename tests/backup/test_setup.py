@@ -178,7 +178,9 @@ def test_kit_that_has_gone_offline_is_not_replaced(site, store, tmp_path):
     kit.rename(tmp_path / "offline")
     report = set_up(site, store, code=3)
     assert (warning_codes(report), report["added"], kit.exists()) == (["kit-not-tested"], [], False)
-    assert set_up(site, store, *PLAIN, "--save-kit", tmp_path / "second")["added"] == ["recipients"]
+    assert warning_codes(set_up(site, tmp_path / "offsite", code=3)) == ["kit-outdated", "kit-not-tested"]
+    report = set_up(site, store, *PLAIN, "--save-kit", tmp_path / "second", code=3)
+    assert (report["added"], warning_codes(report)) == (["recipients"], ["kit-new-key"])
     for path in ("offline", "second"):
         site.json("backup", "verify", "--kit", tmp_path / path, code=0)
 

@@ -138,6 +138,7 @@ WARNINGS: Mapping[str, str] = {
     "backup-not-found": "No usable backup was found for one of the selected clusters.",
     "backups-gone": "This machine has seen backups in a store that no longer has them. A mount may be missing.",
     "store-nearby": "A backup started a new store next to one that has the cluster's backups.",
+    "kit-new-key": "The new recovery kit opens no backup that was taken before it.",
     "kit-not-tested": "No recovery kit was at hand, so `backup setup` did not test one.",
     "kit-outdated": "The recovery kit has other hosts, stores or signers than the inventory.",
     "kit-readable": "Other users can read the recovery kit.",

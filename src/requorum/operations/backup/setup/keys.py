@@ -191,23 +191,31 @@ def _with_address(store: StoreSettings, inventory: Inventory) -> str:
     return store.url
 
 
-def kit_problems(path: Path, inventory: Inventory) -> Iterator[Reason]:
-    """Yield a warning if a kit lacks something that a restore needs, or if others can read it."""
+def kit_problems(path: Path, inventory: Inventory, options: Sequence[str] = ()) -> Iterator[Reason]:
+    """Yield a warning if a kit lacks something that a restore needs, or if others can read it.
+
+    ``options`` are added to the command that writes a new kit.
+    """
     kit, settings = kit_file.load(path), inventory.backups
     kits = kit_inventory.as_written(path).backups
     current = _portable(inventory, settings)[1]
-    outdated = {
+    differences = {
         "hosts": _places(kit.inventory["hosts"]) != _places(kit_inventory.to_document(inventory, current)["hosts"]),
         "stores": {(it.url, it.endpoint) for it in kits.stores} != {(it.url, it.endpoint) for it in current.stores},
         "signers": _signers(kits) != _signers(settings),
     }
-    if names := [name for name, differs in outdated.items() if differs]:
-        command = shellwords.requorum("backup", "setup", "--kit", str(path), "--save-kit", "FILE")
-        text = f"the kit has other {join_names(names)} than the inventory; run `{command}` to write a new kit"
-        yield Reason(code="kit-outdated", subject=str(path), text=f"{text} with the same key")
+    if names := [name for name, differs in differences.items() if differs]:
+        yield outdated(str(path), names, options)
     if path.is_file() and path.stat().st_mode & 0o077:
         text = f"other users can read the kit; run `{shellwords.join(['chmod', '600', str(path)])}`"
         yield Reason(code="kit-readable", subject=str(path), text=text)
+
+
+def outdated(kit: str, settings: Sequence[str], options: Sequence[str]) -> Reason:
+    """Return the warning that a kit has other ``settings`` than the inventory."""
+    command = shellwords.requorum("backup", "setup", "--kit", kit, "--save-kit", "FILE", *options)
+    text = f"the kit has other {join_names(settings)} than the inventory; run `{command}` to write a new kit"
+    return Reason(code="kit-outdated", subject=kit, text=f"{text} with the same key")
 
 
 def _places(hosts: dict[str, dict[str, object]]) -> dict[str, object]:

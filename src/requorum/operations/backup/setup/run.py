@@ -9,7 +9,6 @@ Invariants:
 import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from pathlib import Path
 
 from requorum.backups import catalog
 from requorum.backups.create_options import CreateOptions
@@ -36,6 +35,9 @@ from requorum.survey.member.endpoint import Denied
 
 __all__ = ["setup"]
 
+_IN_KITS_AND_TIMERS = frozenset({"stores", "recipients", "signers"})
+"""The settings of which a kit and each host's timer have their own copy."""
+
 
 def setup(at: HostSelection, options: SetupOptions) -> BackupSetup:
     """Set up encrypted, signed and scheduled backups of every cluster in an inventory file. Raises RequorumError.
@@ -44,7 +46,7 @@ def setup(at: HostSelection, options: SetupOptions) -> BackupSetup:
     """
     plain = replace(at, kit=None, cluster="", mention_others=False)
     inventory = plain.inventory()
-    wanted = settings.wanted(inventory, at.kit, options)
+    before, wanted = inventory.backups, settings.wanted(inventory, at.kit, options)
     choice = keys.choose_kit(at, inventory, wanted, options)
     _test_first(plain, inventory, wanted, has_kit=bool(choice.existing))
 
@@ -73,7 +75,10 @@ def setup(at: HostSelection, options: SetupOptions) -> BackupSetup:
         at.tell("installing the schedule")
         with _after("a tested backup is stored, but the schedule is not in place"):
             report = replace(report, schedule=manage.install(replace(plain, identities=()), options.schedule))
-    return with_warnings(report, dict.fromkeys(_warnings(report, inventory, choice.path)))
+    warnings = [*_warnings(report), *_kit_warnings(report, before, inventory, choice, options)]
+    if before.stores and _IN_KITS_AND_TIMERS.intersection(added):
+        warnings += _outdated_timers(plain)
+    return with_warnings(report, dict.fromkeys(warnings))
 
 
 @contextlib.contextmanager
@@ -148,7 +153,7 @@ def _restore(at: HostSelection, backups: Sequence[BackupCreate]) -> tuple[Backup
     return tuple(reports)
 
 
-def _warnings(report: BackupSetup, inventory: Inventory, kit: Path | None) -> Iterator[Reason]:
+def _warnings(report: BackupSetup) -> Iterator[Reason]:
     yield from (reason for backup in report.backups for reason in backup.warning_reasons)
     yield from (reason for archive in report.archives for reason in archive.warning_reasons)
     yield from (reason for restore in report.restores for reason in restore.warning_reasons)
@@ -156,12 +161,35 @@ def _warnings(report: BackupSetup, inventory: Inventory, kit: Path | None) -> It
     for copy in (copy for restore in report.restores for copy in restore.copies if copy.result == "not-checked"):
         text = f"the copy in {copy.store} was not restored: {copy.problem}"
         yield Reason(code="backup-copy-not-checked", subject=copy.store, text=text)
-    if kit:
-        yield from keys.kit_problems(kit, inventory)
+
+
+def _kit_warnings(
+    report: BackupSetup, before: BackupSettings, inventory: Inventory, choice: keys.KitChoice, options: SetupOptions
+) -> Iterator[Reason]:
+    again = _same_schedule(options)
+    if choice.is_new and before.recipients and "recipients" in report.added:
+        text = "this kit has a new key, which opens no earlier backup; keep the old kit too, under another name"
+        yield Reason(code="kit-new-key", subject=report.kit, text=text)
+    if choice.path:
+        yield from keys.kit_problems(choice.path, inventory, again)
         return
-    new_kit = shellwords.requorum("backup", "setup", "--save-kit", "FILE")
+    if changed := [name for name in ("stores", "signers") if name in report.added]:
+        yield keys.outdated("FILE", changed, again)
+    new_kit = shellwords.requorum("backup", "setup", "--save-kit", "FILE", *again)
     text = (
         f"no recovery kit was tested; to test yours, add `--kit FILE`; if you have none, run `{new_kit}`, which adds "
         "a key for the backups from then on"
     )
     yield Reason(code="kit-not-tested", text=text)
+
+
+def _same_schedule(options: SetupOptions) -> tuple[str, ...]:
+    """Return the options with which another set-up installs its timers in the same places."""
+    return (*shellwords.repeated("--on", options.schedule.on),) if options.schedule else ("--no-schedule",)
+
+
+def _outdated_timers(at: HostSelection) -> list[Reason]:
+    """Return a warning for each host whose timer still has the old keys or stores."""
+    with contextlib.suppress(RequorumError):  # a StatefulSet has no hosts
+        return [it for it in manage.show(at, [hosts.ALL]).warning_reasons if it.code == "settings-changed"]
+    return []
