@@ -128,7 +128,14 @@ def with_keys(settings: BackupSettings, choice: KitChoice) -> BackupSettings:
 def _signing(settings: BackupSettings, kit: Kit | None) -> Signing:
     current = signers.with_environment(settings.signing)
     if current and (kit is None or (os.path.isfile(current.key) and not kit_file.is_kit(Path(current.key)))):
-        signed.load_key(current)
+        try:
+            signed.load_key(current)
+        except UsageError as err:
+            err.hint = (
+                "add `--kit FILE` to copy the kit's signing key to this machine. A kit rejects the backups of a new "
+                f"signer, so only if you have no kit, {err.hint}"
+            )
+            raise
         return settings.signing or current
     path = _save_signing_key(settings.name, kit.signing_key.encode() if kit else None)
     signing = Signing(signers=current.signers if current else (signatures.SigningKey(path).public,), key=str(path))
