@@ -294,3 +294,22 @@ def test_store_on_a_host_is_reached_through_that_hosts_login(tmp_path):
         return HostSelection(kit=choice.path, hosts=hosts).inventory().backups.stores[0].url
 
     assert [*map(store_with, ("", "127.0.0.8"))] == ["cp1:/backups", "root@127.0.0.9:/backups"]
+
+
+def test_another_clusters_kit_changes_nothing(sites, site, store, laptop):  # noqa: F811
+    kit, staging = set_up(site, store)["kit"], Site(sites("staging").cluster, laptop)
+    before = staging.cluster.inventory.read_text()
+    staging.fails("store-other-cluster", "backup", "setup", "--kit", kit, *QUIET)
+    assert (staging.cluster.inventory.read_text(), [*laptop.state.glob("signing")]) == (before, [])
+
+
+def test_backups_resume_in_a_new_store_if_the_kits_is_lost(site, tmp_path, laptop):
+    before = site.cluster.inventory.read_text()
+    kit = lose_machine(site, set_up(site, tmp_path / "disk/store")["kit"], laptop)
+    site.cluster.inventory.write_text(before)
+    (tmp_path / "disk").rename(tmp_path / "moved")
+    (tmp_path / "disk").touch()
+    words, site = ("backup", "setup", "--kit", kit, *QUIET), Site(site.cluster, laptop)
+    assert "--store URL" in site.fails("store-failed", *words, code=1)
+    report = site.json(*words, "--store", tmp_path / "moved/store", code=3)
+    assert (warning_codes(report), len(report["backups"][0]["stores"])) == (["kit-outdated"], 1)

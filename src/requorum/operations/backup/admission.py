@@ -103,9 +103,22 @@ def admit(
     except IsDrill:
         raise drill_refusal(store) from None
     except Diverged as err:
-        stored = f"the newest backup of {live.state.cluster}, {err.backup}," if err.backup else "the WAL archive"
-        text = f"{store.url}: {stored} seems to be of another cluster: {err}"
-        raise Refused(text, code="store-other-cluster", hint=HINT) from None
+        raise _refusal(store, live, err) from None
+
+
+def require_continuity(store: Store, live: Live, *, changed: str) -> None:
+    """Raise Refused if :func:`admit` would refuse the cluster. Nothing is recorded."""
+    history = own_history(list_recent(store, live.state.cluster), live)
+    if reason := continuity.divergence(history, live, continuity.last_request(store, history, live.state.cluster_id)):
+        refusal = _refusal(store, live, Diverged(reason, history.backups[0].id if history.backups else ""))
+        refusal.changed = changed
+        raise refusal
+
+
+def _refusal(store: Store, live: Live, cause: Diverged) -> Refused:
+    stored = f"the newest backup of {live.state.cluster}, {cause.backup}," if cause.backup else "the WAL archive"
+    text = f"{store.url}: {stored} seems to be of another cluster: {cause}"
+    return Refused(text, code="store-other-cluster", hint=HINT)
 
 
 def drill_refusal(store: Store) -> Refused:

@@ -16,16 +16,16 @@ from requorum.backups.stores import signatures, signed
 from requorum.backups.stores.base import Store, StoreError
 from requorum.backups.stores.opening import open_stores
 from requorum.errors import Refused, RequorumError
-from requorum.inventory.backups import BackupSettings
+from requorum.inventory.backups import BackupSettings, StoreSettings
 from requorum.inventory.inventory import Inventory
 from requorum.messages.reasons import Reason, with_warnings
-from requorum.operations import hosts
-from requorum.operations.backup import create, members, probe, targets, verify
+from requorum.operations import hosts, recovery_stores
+from requorum.operations.backup import admission, create, members, probe, targets, verify
 from requorum.operations.backup.archive import run as archiving
 from requorum.operations.backup.schedule import manage
 from requorum.operations.backup.setup import keys, settings
 from requorum.operations.backup.setup.options import SetupOptions
-from requorum.operations.hosts import HostSelection
+from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.reports.backup_archive import BackupArchive
 from requorum.reports.backup_create import BackupCreate
 from requorum.reports.backup_setup import BackupSetup
@@ -35,6 +35,7 @@ from requorum.survey.member.endpoint import Denied
 
 __all__ = ["setup"]
 
+_UNWRITTEN = "no key or setting was written"
 _IN_KITS_AND_TIMERS = frozenset({"stores", "recipients", "signers"})
 """The settings of which a kit and each host's timer have their own copy."""
 
@@ -48,7 +49,7 @@ def setup(at: HostSelection, options: SetupOptions) -> BackupSetup:
     inventory = plain.inventory()
     before, wanted = inventory.backups, settings.wanted(inventory, at.kit, options)
     choice = keys.choose_kit(at, inventory, wanted, options)
-    _test_first(plain, inventory, wanted, has_kit=bool(choice.existing))
+    wanted = _test_first(plain, inventory, wanted, options, has_kit=bool(choice.existing))
 
     with _after("only keys and the recovery kit may have been written"):
         wanted = keys.with_keys(wanted, choice)
@@ -92,20 +93,42 @@ def _after(state: str) -> Iterator[None]:
         raise
 
 
-def _test_first(at: HostSelection, inventory: Inventory, wanted: BackupSettings, *, has_kit: bool) -> None:
-    """Raise RequorumError unless the cluster serves, and every store can take its backups."""
+def _test_first(
+    at: HostSelection, inventory: Inventory, wanted: BackupSettings, options: SetupOptions, *, has_kit: bool
+) -> BackupSettings:
+    """Return the settings without the kit's lost stores. Raises RequorumError unless the cluster can be backed up."""
     with hosts.open_cluster(at) as access:
         try:
-            members.find(access, "")
+            source = members.find(access, "").sources[0]
         except Denied as err:
             raise Refused(err.message, code=err.code, hint=err.advice) from err
-        with open_stores(wanted.stores, access.connections) as opened:
-            stores = tuple(map(signed.unchecked, opened))
-            for result in probe.probe(targets.Target(cluster=wanted.name, stores=stores)).stores:
-                if result.problem:
-                    raise StoreError(result.problem, hint=result.hint, changed="no key or setting was written")
-            if not (has_kit or inventory.backups.signing):
-                _require_no_other_keys(stores, wanted.name)
+        wanted = replace(wanted, stores=_working_stores(access, wanted, options))
+        with open_stores(wanted.stores, access.connections) as stores:
+            if has_kit and not inventory.backups.stores:  # the kit's name would tie these hosts to its history
+                live = admission.observe_now(wanted.name, source)
+                for store in stores:
+                    admission.require_continuity(store, live, changed=_UNWRITTEN)
+            elif not (has_kit or inventory.backups.signing):
+                _require_no_other_keys([*map(signed.unchecked, stores)], wanted.name)
+    return wanted
+
+
+def _working_stores(access: ClusterAccess, wanted: BackupSettings, options: SetupOptions) -> tuple[StoreSettings, ...]:
+    """Raise StoreError if a store fails. One that only the kit knows is left out if the operator has named another."""
+    named = {store.url for store in (*access.inventory.backups.stores, *recovery_stores.named((), options.stores))}
+    with open_stores(wanted.stores, access.connections) as opened:
+        target = targets.Target(cluster=wanted.name, stores=tuple(map(signed.unchecked, opened)))
+        results = probe.probe(target).stores
+    working = []
+    for store, result in zip(wanted.stores, results, strict=True):
+        if not result.problem:
+            working.append(store)
+        elif named and store.url not in named:
+            access.where.tell(f"warning: the kit's store is left out: {result.problem}")
+        else:
+            hint = result.hint if named else f"{result.hint}; if the store is lost, name another with `--store URL`"
+            raise StoreError(result.problem, hint=hint, changed=_UNWRITTEN)
+    return tuple(working)
 
 
 def _require_no_other_keys(stores: Sequence[Store], name: str) -> None:
@@ -115,7 +138,7 @@ def _require_no_other_keys(stores: Sequence[Store], name: str) -> None:
             raise Refused(
                 f"{store.url} already has signed backups named {name}",
                 code="store-other-cluster",
-                changed="no key or setting was written",
+                changed=_UNWRITTEN,
                 hint="if they are this cluster's, add `--kit FILE` to continue with their keys; otherwise choose "
                 "another name with `--name NAME`",
             )
