@@ -37,7 +37,7 @@ def require_same_hosts(at: HostSelection, path: Path) -> None:
     if _addresses(plain.inventory()) != _addresses(select(plain, path).inventory()):
         raise UsageError(
             f"./{path} already exists, and lists other hosts",
-            hint=f"to use that inventory, name it with `-i {quote(str(path))}` instead; otherwise use another directory",
+            hint=f"for these hosts, move that file aside or use another directory; for its hosts, use `-i {quote(str(path))}`",
         )
 
 
