@@ -313,3 +313,8 @@ def test_backups_resume_in_a_new_store_if_the_kits_is_lost(site, tmp_path, lapto
     assert "--store URL" in site.fails("store-failed", *words, code=1)
     report = site.json(*words, "--store", tmp_path / "moved/store", code=3)
     assert (warning_codes(report), len(report["backups"][0]["stores"])) == (["kit-outdated"], 1)
+
+
+def test_passphrase_for_an_existing_kit_is_refused(site, store):
+    set_up(site, store)
+    assert "--save-kit" in site.fails("usage", "backup", "setup", *PLAIN, "--passphrase", code=2)

@@ -149,6 +149,11 @@ def load(path: Path, ask: Callable[[str], str] | None = None) -> Kit:
     return _OPENED[raw]
 
 
+def has_passphrase(path: Path) -> bool:
+    """Return whether a kit is encrypted. Raises UsageError."""
+    return _body(path, _read(path))[:1] == [_AGE_BEGIN]
+
+
 def require_intact(path: Path, kit: Kit, passphrase: str) -> None:
     """Raise UsageError unless a file that was just written reads back as ``kit``."""
     raw = _read(path)

@@ -204,7 +204,14 @@ def _passphrase(where: HostSelection, chosen: SetupOptions, *, wanted: bool, ask
         path = keys.kit_path(planned.name, chosen)
         if (chosen.save_kit or not where.kit) and kit_file.is_kit(path):
             options.open_kit(path)
+        kit = where.kit if where.kit and not chosen.save_kit else path
+        if wanted and not (kit_file.is_kit(kit) and kit_file.has_passphrase(kit)):
+            raise UsageError(
+                "--passphrase applies only to a new kit, because no kit is ever replaced",
+                hint="add `--kit FILE --save-kit NEW` to write a copy with a passphrase, and then delete the old file",
+            )
         return ""
+    wanted = wanted or bool(where.kit and kit_file.has_passphrase(where.kit))  # a copy is as safe as its original
     if passphrase := kit_file.passphrase_from_environment():
         return passphrase
     if not (wanted or (ask and click.confirm("Protect the recovery kit with a passphrase?", err=True))):
