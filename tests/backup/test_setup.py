@@ -4,12 +4,18 @@ import json
 import re
 import shlex
 import stat
+from dataclasses import replace
 from pathlib import Path
 
+import pyrage
 import pytest
 
+from requorum.backups.stores import signatures
 from requorum.inventory import kit_file
+from requorum.inventory.backups import Signing
 from requorum.inventory.find import open_inventory
+from requorum.operations.backup.setup import keys
+from requorum.operations.hosts import HostSelection
 from tests import suggested
 from tests.backup.recovery_site import Site, new_key, sites  # noqa: F401
 from tests.backup.signing import new_signer

@@ -29,7 +29,12 @@ def declare(
     ``other_hosts`` has the peer URLs of the cluster that the data is from, unless it is the one on these hosts.
     """
     assert plan.restore
-    if purpose == "drill" and (plan.restore.replaces_own or not other_hosts) and identity.has_data(survey.members) and not holds_drill(survey):
+    if (
+        purpose == "drill"
+        and (plan.restore.replaces_own or not other_hosts)
+        and identity.has_data(survey.members)
+        and not holds_drill(survey)
+    ):
         raise Refused(
             f"these hosts hold the data of {plan.cluster} itself, which a drill would stop and replace",
             code="drill-on-original",

@@ -13,6 +13,7 @@ from dataclasses import replace
 from requorum.backups import catalog
 from requorum.backups.create_options import CreateOptions
 from requorum.backups.stores import signatures, signed
+from requorum.backups.stores.base import Denied as ReadDenied
 from requorum.backups.stores.base import Store, StoreError
 from requorum.backups.stores.opening import open_stores
 from requorum.errors import Refused, RequorumError
@@ -107,7 +108,8 @@ def _test_first(
             if has_kit and not inventory.backups.stores:  # the kit's name would tie these hosts to its history
                 live = admission.observe_now(wanted.name, source)
                 for store in stores:
-                    admission.require_continuity(store, live, changed=_UNWRITTEN)
+                    with contextlib.suppress(ReadDenied):  # a writer may lack permission to read
+                        admission.require_continuity(store, live, changed=_UNWRITTEN)
             elif not (has_kit or inventory.backups.signing):
                 _require_no_other_keys([*map(signed.unchecked, stores)], wanted.name)
     return wanted
