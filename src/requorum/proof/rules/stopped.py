@@ -38,6 +38,9 @@ _BACKUP_QUESTION = "Your newest backup (file, directory or HOST:/path) or kit (E
 def etcd_was_not_found(now: Situation) -> Action | None:
     if not (data_dirs := data_dirs_to_survey(now.survey)):
         return None
+    # A container engine that is down hides etcd's container, but not its volumes.
+    if any(member.engine for member in now.survey.members) and (fix := host_cannot_start_etcd(now)):
+        return fix
     command = suggest("survey", "--verify", *data_dirs, purpose="read the data dirs that were found")
     return fix_refusal(now, recovery_refusal(now) or Refused(now.verdict.summary, code="config-unknown"), command)
 
