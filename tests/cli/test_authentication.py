@@ -2,6 +2,7 @@
 
 import gzip
 import os
+import shutil
 import subprocess
 
 import pytest
@@ -328,6 +329,21 @@ def test_on_call_asks_once(requorum, make):
     assert code == 0, shown
     assert MARK not in shown
     assert "--ask-etcd-pass" in shown
+
+
+def test_on_call_asks_for_the_password_of_a_backup(requorum, make):
+    live = make(size=1)
+    live.ctl("snapshot", "save", live.saved)
+    live.kill()
+    shutil.rmtree(live.members[0].data_dir / "member")
+    script = [("Your newest backup", str(live.saved)), ("Do you have", "y"), ("Password for", PASSWORD)]
+    script += [
+        ("Recover the", "y"),
+        ("Begin the", "y"),
+        (") to continue", "secured-00000000"),
+    ]
+    code, shown = dialogue(requorum, ["on-call", "-i", live.inventory], *script)
+    assert (code, "no credentials" in shown) == (3, False), shown
 
 
 def test_python_api_uses_credentials_without_exposing_them(make, tmp_path, monkeypatch):

@@ -73,6 +73,8 @@ def survey(where: HostSelection, answers: Answers) -> Look:
         )
         repaired, _ = plan.with_repairs(cluster, judged, choices)
         problem = access.check_on_disk(judged.survey, cluster.connections)
+        if problem is None and (source := judged.verdict.source) and source.from_snapshot:
+            problem = access.check_on_disk(judged.survey, cluster.connections, source)
         now = replace(
             Blockers(cluster, repaired).situation(answers),
             needs_password=problem is not None and problem.kind == "missing",
