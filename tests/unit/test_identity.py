@@ -183,3 +183,10 @@ def test_shared_disk_belongs_to_the_member_whose_id_it_has() -> None:
     broken = survey(with_peers(member(1, db(90), log(1, 100, hole=40))), second, third)
     with pytest.raises(Refused, match="m2 and m3 share a data dir"):
         make_plan(broken, decide(broken), run="20260101-000000-abcd", bin_dir="/opt")
+
+
+def test_a_serving_copy_is_the_cause_while_its_original_waits_for_a_leader():
+    first = dataclasses.replace(with_peers(sound(1)), live=alive(1))
+    original = dataclasses.replace(with_peers(sound(2)), live=alive(2, leader=0))
+    cause = decide(survey(first, original, dataclasses.replace(copied(3, of=2), live=alive(2)))).cause
+    assert (cause.code, cause.subject) == ("copied-disk", "m3")

@@ -82,7 +82,8 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
     damage = [finding for finding in about_down if _stops_its_member(finding, down)]
     damage += _damage_in_logs([member for member in down if crashed_on_unread_files(member)])
     damage += _blank_hosts(survey)
-    damage += serving_copies(survey, findings)
+    copies = serving_copies(survey, findings)
+    damage += copies
     broken = {finding.subject for finding in damage}
     intact = [member for member in down if member.reachable and member.name not in broken]
     # etcd starts with a server certificate for the wrong names, but then no client accepts it.
@@ -94,6 +95,7 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
         _measured_obstacle(survey, findings, about_down)
         or _stopped_on_purpose(survey, down)
         or (_lost_or_damaged(down, about_down, damage) if too_few_left or not intact else None)
+        or _first(("copied-disk",), copies)  # its original gets no messages, although its files are intact
         or _scaled_away(intact, about_down)
         or _dropped(survey, intact)
         or _first((*_SUPERVISOR, *_ENDINGS), about_down)
