@@ -151,7 +151,8 @@ def current_elsewhere(history: History, hosts: ClusterIdentity, backup: Backup) 
     # A copy may run at the backup's addresses by now.
     view = _only(history, heirs[0], branches) if len(heirs) == 1 else seen_from(history, backup.manifest.identity)
     ours = with_related(view, [backup])
-    if hosts.same_cluster(backup.manifest.identity):
+    own = _branch_on(history, branches, hosts)
+    if hosts.same_cluster(backup.manifest.identity) and not (own and own.is_copy):
         ours = with_related(seen_from(history, hosts), [backup]) or ours
     current = next((it for it in ours if it.id == backup.id or history.outranks(it, backup)), backup)
     return current if hosts.differs_from(current.manifest.identity) else None

@@ -3,7 +3,7 @@
 Invariants:
 - A cluster that has diverged from the store gets a timeline only through a run, or because the operator accepts it.
 - A record says that a timeline follows others only if its cluster serves when the record is written. The
-  exception is a move, which always replaces the timeline that it restored, and the one that was then the latest.
+  exception is a move, which always replaces the timeline that it restored, and those at the addresses that it left.
 - A timeline replaces one at other addresses only if the operator has said so.
 - A drill leaves no record.
 """
@@ -154,7 +154,7 @@ def _unrecorded(listing: Listing, history: History, runs: Sequence[Run], serving
     for run in reversed(runs) if backups else ():
         if run.record.timeline in known and run.record.parent:
             known.add(run.record.parent)
-    for run in runs:
+    for number, run in enumerate(runs):
         name = run.record.timeline
         source = source_of(history, run)
         is_related = run.record.parent in known or run.record.fork.backup in backups or (run.record.moved and source)
@@ -163,7 +163,8 @@ def _unrecorded(listing: Listing, history: History, runs: Sequence[Run], serving
         known.add(name)
         record = _with_parent(run, history)
         if name != serving and (name, record.cause) not in present:
-            follows = tuple(dict.fromkeys((*record.follows, record.parent)))
+            left = [it.record.timeline for it in runs[:number] if run.source_urls.intersection(it.record.peer_urls)]
+            follows = tuple(dict.fromkeys((*record.follows, record.parent, *left)))
             yield replace(record, follows=follows) if record.moved and source else record
         if run.rolled_back and (name, "rollback") not in present:
             for timeline in dict.fromkeys((history.lineage.accepted(name), name)):
