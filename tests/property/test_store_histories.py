@@ -108,7 +108,9 @@ def test_rare_histories(seed):
     assert failure_of(seed) == ""
 
 
-@pytest.mark.parametrize("seed", [20, 42, 65, 74, 421, 461, 10064, 10338, 2000852, 2001769, 2002702, 2102801, 2104262, 2104747])
+@pytest.mark.parametrize(
+    "seed", [20, 42, 65, 74, 421, 461, 10064, 10338, 2000852, 2001769, 2002702, 2102801, 2103577, 2104262, 2104747]
+)
 def test_rare_histories_on_several_sites(seed):
     assert failure_of(seed, weights=SITE_STEPS) == ""
 

@@ -186,7 +186,10 @@ def _with_parent(run: Run, history: History) -> Record:
     if source and record.fork.backup not in ("", source.id):
         # The restored backup is not here, and may be from before this parent. Its revision says nothing about that.
         record = replace(record, fork=Fork(backup=record.fork.backup))
-    return replace(record, parent=parent, last_backup=history.latest.id if history.latest else "")
+    # The store's latest backup may be a copy's, which says nothing of what the run has replaced.
+    replaced = ClusterIdentity(peer_urls=run.source_urls or frozenset(record.peer_urls))
+    latest = ownership.seen_from(history, replaced).latest
+    return replace(record, parent=parent, last_backup=latest.id if latest else "")
 
 
 class _Recorder:
@@ -292,7 +295,7 @@ class _Recorder:
             peer_urls=tuple(sorted(self._ours.identity.peer_urls)),
             follows=tuple(sorted(timelines - {record.timeline})),
             earlier=tuple(sorted(earlier)[-records.MAX_EARLIER :]),
-            last_backup=latest.id if latest else "",
+            last_backup=record.last_backup or (latest.id if latest else ""),
         )
 
     def _write(self, record: Record) -> None:
