@@ -190,3 +190,11 @@ def test_a_serving_copy_is_the_cause_while_its_original_waits_for_a_leader():
     original = dataclasses.replace(with_peers(sound(2)), live=alive(2, leader=0))
     cause = decide(survey(first, original, dataclasses.replace(copied(3, of=2), live=alive(2)))).cause
     assert (cause.code, cause.subject) == ("copied-disk", "m3")
+
+
+def test_a_member_that_serves_another_cluster_counts_as_lost():
+    waiting = dataclasses.replace(with_peers(sound(1)), live=alive(1, leader=0))
+    damaged = with_peers(member(2, db(80, faults=1), log(2, 100)))
+    restored = member(3, db(4, revision=50, of=peers(7)), log(7, 4, cluster=0xBAD), live=alive(7, cluster=0xBAD))
+    cause = decide(survey(waiting, damaged, restored)).cause
+    assert (cause.code, cause.subject) == ("db-damaged", "m2")

@@ -83,13 +83,15 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
     damage += _damage_in_logs([member for member in down if crashed_on_unread_files(member)])
     damage += _blank_hosts(survey)
     copies = serving_copies(survey, findings)
-    damage += copies
+    # A member that serves another cluster is missing from this one, whose intact members may then lack a quorum.
+    strays = [it for it in findings if it.code == "other-cluster" and it.subject not in names] if down else []
+    damage += [*copies, *strays]
     broken = {finding.subject for finding in damage}
     intact = [member for member in down if member.reachable and member.name not in broken]
     # etcd starts with a server certificate for the wrong names, but then no client accepts it.
     unanswered = {member.name for member in intact if is_running(member) and member.status is None}
     # A lost or damaged minority does not explain why the other members are down too.
-    lost = len(down) - len(intact) + len(survey.powered_off)
+    lost = len(down) - len(intact) + len(survey.powered_off) + len({finding.subject for finding in strays})
     too_few_left = 2 * lost >= len(survey.members) + len(survey.powered_off)
     return (
         _measured_obstacle(survey, findings, about_down)
