@@ -43,8 +43,8 @@ def test_replacement_says_how_to_create_a_deleted_parent_of_the_data_dir(up):
     world.lab.wait_healthy()
     nested = "sed -i 's|^ETCD_DATA_DIR=.*|&/default.etcd|' /etc/etcd.env"
     world.lab.ssh("node3", f"systemctl stop etcd && {nested} && rm -rf /var/lib/etcd")
-    refused = world.requorum("member", "replace", "node3", *world.yes, "-o", "json", codes=(1,)).answer
-    world.lab.ssh("node3", re.search(r"on node3, run `(.+)`", refused["hint"])[1])
+    refused = world.requorum("member", "replace", "node3", *world.yes, codes=(1,))
+    world.lab.ssh("node3", re.search(r"on node3, run `(.+)`", refused.err)[1])
     world.requorum("member", "replace", "node3", *world.yes, codes=(0, 3))
     world.lab.wait_healthy()
     world.audit_writes()
