@@ -38,6 +38,11 @@ def test_warnings_merge_only_if_they_differ_in_the_leading_subject(template: str
             ["on a, stop; then on b, stop; then on a, mount; then on b, mount; then wait"],
             ["on a and b in turn, stop; then on a and b in turn, mount; then wait"],
         ),
+        (
+            ["replace /a.pem on m1 with x", "replace /b.pem on m2 with y", "replace /c.pem on m3 with x"],
+            ["replace /a.pem on m1 and /c.pem on m3 with x", "replace /b.pem on m2 with y"],
+        ),
+        (["run `sign a.pem now`", "run `sign b.pem now`"], ["run `sign a.pem now`", "run `sign b.pem now`"]),
         (["", "add memory", "add memory"], ["add memory"]),
     ],
 )

@@ -15,6 +15,8 @@ LAST = 20
 _PER_WORKER = ("certificate-expiring", "host-not-off", "node-not-ready", "nodes-not-drained", "worker-unreachable")
 _SAME_STEP = re.compile(r"\bon \S+, (?P<step>.+?)(?:; (?P<then>then )?on \S+, (?P=step)(?=;|$))+", re.DOTALL)
 """One step of a fix, followed by the same step for other hosts."""
+_ABOUT_A_CERTIFICATE = re.compile(r"([^`]*? )([^\s`]+\.(?:pem|crt)(?: on [^\s`]+)?)( [^`]*)")
+"""A text without a command, split around its first certificate. A cluster's certificates tend to expire together."""
 
 
 def abridged(names: Sequence[str]) -> str:
@@ -31,10 +33,22 @@ def group_subjects(findings: Iterable[tuple[str, K]]) -> list[tuple[str, K]]:
     return [(", ".join(dict.fromkeys(names)), finding) for finding, names in subjects.items()]
 
 
+def merge_certificates(texts: Sequence[str]) -> list[str]:
+    """Return each text with the certificates of all the texts that differ from it in nothing else."""
+    matches = [_ABOUT_A_CERTIFICATE.fullmatch(text) for text in texts]
+    names: dict[tuple[str, str], dict[str, None]] = {}
+    for match in filter(None, matches):
+        names.setdefault((match[1], match[3]), {})[match[2]] = None
+    return [
+        f"{match[1]}{join_names(names[match[1], match[3]])}{match[3]}" if match else text
+        for text, match in zip(texts, matches, strict=True)
+    ]
+
+
 def grouped_fixes(fixes: Iterable[str]) -> list[str]:
     """Return the fixes with each step stated once for all of its hosts. Only neighbors merge, so the order stays."""
     groups: list[str] = []
-    for fix in dict.fromkeys(filter(None, fixes)):
+    for fix in dict.fromkeys(filter(None, merge_certificates([*fixes]))):
         if groups and _SAME_STEP.fullmatch(f"{groups[-1]}; {fix}"):
             groups[-1] += f"; {fix}"
         else:

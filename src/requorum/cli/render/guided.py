@@ -14,7 +14,7 @@ from requorum.cli.render import finding_groups
 from requorum.cli.render.verdict import MAX_ROWS, file_state, member_table, print_cause, verdict_line
 from requorum.cli.terminal import console, shown
 from requorum.evidence.model import Survey
-from requorum.messages.long_lists import grouped_fixes
+from requorum.messages.long_lists import grouped_fixes, merge_certificates
 from requorum.verdict import model
 from requorum.verdict.cause import FILE_DAMAGE, UNKNOWN
 from requorum.verdict.codes import FINDINGS
@@ -108,7 +108,10 @@ def print_fixes(screen: console.Screen, findings: Sequence[Finding], cause: mode
     """Print findings in full with their fixes, except for what the cause has already said."""
     unsaid = [it for it in findings if not (cause and it.text == cause.text.removeprefix(UNKNOWN))]
     unsaid = [it for it in unsaid if not (cause and cause.code == "unknown" and it.code == "restart-loop")]
-    finding_groups.print_findings(screen, [replace(it, fix="") for it in unsaid])
+    texts = merge_certificates([finding.text for finding in unsaid])
+    finding_groups.print_findings(
+        screen, [replace(it, text=text, fix="") for it, text in zip(unsaid, texts, strict=True)]
+    )
     _take_new(findings)
     print_fix_texts(screen, [finding.fix for finding in findings])
 
