@@ -65,8 +65,8 @@ def obstacles(access: ClusterAccess, reachable: Collection[str]) -> list[str]:
     before the next backup is due. A machine that cannot be asked is left out.
     """
     paths = Paths(access.inventory.backup_name)
-    nodes = [host for host in access.inventory.hosts if host.name in reachable and not host.address.workload]
-    chosen = [Machine(access.connections[host.name], host) for host in nodes if not host.address.local]
+    nodes = [host for host in access.inventory.hosts if host.name in reachable and not host.address.local]
+    chosen = [Machine(access.connections[host.name], host) for host in nodes]
 
     def examine(machine: Machine) -> list[str]:
         with contextlib.suppress(RequorumError, OSError):
