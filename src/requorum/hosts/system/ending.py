@@ -114,7 +114,8 @@ class Ending:
             return f"was killed by SIGKILL, probably for lack of memory{limit}"
         waiting = " while it waited for a quorum" if self.no_quorum else ""
         if self.result == "start-timeout":
-            timeout = f"={self.start_timeout}" if self.start_timeout else ""
+            # The setting is read now, so it may have been lifted since.
+            timeout = f"={self.start_timeout}" if self.start_timeout not in ("", "infinity") else ""
             return f"was stopped{waiting}, because its start took longer than TimeoutStartSec{timeout}"
         if self.result == "stopped":
             probes = " or ".join(probe.name for probe in self.suspected_probes)
