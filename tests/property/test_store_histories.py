@@ -108,9 +108,11 @@ def test_rare_histories(seed):
     assert failure_of(seed) == ""
 
 
-@pytest.mark.parametrize(
-    "seed", [20, 42, 65, 74, 421, 461, 10064, 10338, 2000852, 2001769, 2002702, 2102801, 2103577, 2104262, 2104747]
-)
+RARE_ON_SITES = (20, 42, 65, 74, 421, 461, 10064, 10338, 2000852, 2001769, 2002702, 2102801, 2103577, 2104262, 2104747)
+RARE_ON_SITES += (3000371, 3001595)
+
+
+@pytest.mark.parametrize("seed", RARE_ON_SITES)
 def test_rare_histories_on_several_sites(seed):
     assert failure_of(seed, weights=SITE_STEPS) == ""
 

@@ -171,7 +171,9 @@ def _compare_with_unrecorded(history: History, live: Live) -> str:
             if newest.manifest.cluster_id in (run.record.parent, source and source.manifest.cluster_id):
                 return _compare_with_predecessor(history, live)
         if not ours.shares_addresses(newest.manifest):
-            return _other_identity(ours, newest.manifest)
+            # After a rollback, a copy on other hosts may have the only backups that are left.
+            is_copy = history.lineage.descends_from(timeline, history.lineage.accepted(ours.cluster_id))
+            return "" if is_copy else _other_identity(ours, newest.manifest)
         return _other_identity(ours, newest.manifest) or "it was taken after the cluster with this ID was replaced"
     return ""
 

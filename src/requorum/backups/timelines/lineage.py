@@ -71,6 +71,10 @@ class Lineage:
             found[timeline], timeline = event.record, event.record.parent
         return [*found.values()]
 
+    def descends_from(self, timeline: str, other: str) -> bool:
+        """Return whether a timeline got its data from ``other``, through any number of runs."""
+        return any(record.parent == other for record in self.ancestry(timeline))
+
     def origin(self, timeline: str, *, across_wipes: bool = False) -> str:
         """Return the first timeline that a timeline's data comes from. ``across_wipes`` goes on past a new cluster."""
         seen = set()
@@ -79,6 +83,8 @@ class Lineage:
             if event.record.cause in _WITH_DATA or (across_wipes and event.record.in_place):
                 # A writer that had not read the restored backup names no parent, or the ID of a wiped cluster.
                 followed = [name for name in self.began if name in event.follows and not self.is_given_up(name)]
+                # `--make-current` also puts a timeline after its own copies.
+                followed = [name for name in followed if not self.descends_from(name, timeline)]
                 is_known = event.record.parent in self.began or not followed
                 timeline = (event.record.parent or timeline) if is_known else followed[-1]
         return timeline
