@@ -1,6 +1,7 @@
 """``backup setup`` and its recovery kit, with a real etcd. No timer is installed; tests/lab does that."""
 
 import json
+import os
 import re
 import shlex
 import stat
@@ -218,8 +219,12 @@ def test_nothing_is_written_for_a_set_up_that_cannot_work(sites, site, store, tm
     set_up(site, store, *PLAIN, "--name", "another")
 
 
-@pytest.mark.skipif(Path("/run/systemd/system").exists(), reason="a real timer would be installed")
-def test_failed_schedule_says_what_is_in_place(site, store):
+def test_failed_schedule_says_what_is_in_place(site, store, tmp_path):
+    # A systemctl that reports no version stands for a machine without systemd, so no real timer is installed.
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/systemctl").write_text("#!/bin/sh\n")
+    (tmp_path / "bin/systemctl").chmod(0o755)
+    site.requorum.more = {**site.requorum.more, "PATH": f"{tmp_path}/bin:{os.environ['PATH']}"}
     ended = site.requorum("backup", "setup", *site.hosts, "--store", store, "--yes", code=1)
     assert all(text in ended.err for text in ("kits/prod.kit", "a tested backup is stored", "--on HOST"))
     (command,) = suggested.commands(ended.hint)
