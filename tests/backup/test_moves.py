@@ -58,6 +58,11 @@ def test_drill_leaves_no_trace_and_can_be_repeated(pair, tmp_path):
     assert done.out.splitlines()[-1].startswith("the drill restored revision ")
     assert spare.served() == main.keys
 
+    before = stored_files(tmp_path)
+    stopped = spare.json("shutdown", *spare.yes, code=3)
+    assert (stopped["backup"], stored_files(tmp_path)) == (None, before)
+    assert any("drill" in warning for warning in stopped["warnings"])
+
 
 def test_failback_brings_the_second_sites_writes_onto_the_old_disks(pair):
     main, second = pair
