@@ -111,8 +111,8 @@ def is_extension_of(path: str, base: str, meta_pages: bytes = b"") -> bool:
         try:
             new_buckets, old_buckets = _buckets(new), _buckets(old)
             for name in new_buckets.keys() - {b"key"}:
-                for _ in tree.leaves(new_buckets[name]):
-                    pass
+                if any(leaves.buckets for leaves in tree.leaves(new_buckets[name])):
+                    return False  # etcd nests no buckets, and panics on a value that is marked as one
             if tree.damage or b"key" not in new_buckets or b"key" not in old_buckets:
                 return False
             return _is_append_only(new, new_buckets[b"key"], old, old_buckets[b"key"], changed)
@@ -127,6 +127,8 @@ def _is_append_only(new: Bolt, new_bucket: Bucket, old: Bolt, old_bucket: Bucket
         return False
     main, sub, _ = dbfile.parse_revision(last.key)
     for item in new_items:
+        if item.is_bucket:
+            return False
         other = next(old_items, None)
         if other is not None:
             if (item.key, item.value) != (other.key, other.value):
