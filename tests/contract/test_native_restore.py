@@ -106,11 +106,15 @@ def test_files_match_etcdutl(saved, tmp_path, bump):
     run(etcdutl, "snapshot", "restore", saved.snapshot, "--data-dir", theirs, *flags)
     new = new_cluster.define(PEERS.items(), "t")
     restore_member(LocalConnection(), saved.snapshot, ours, new, "b", bump=bump, version=saved.version)
-    for read in (lambda data_dir: contents(data_dir / "member/snap/db"), decoded_wal, decoded_snap, modes):
+    for read in (decoded_wal, decoded_snap, modes):
         assert read(ours) == read(theirs)
+    expected, is_34 = contents(theirs / "member/snap/db"), saved.version.startswith("3.4.")
+    if is_34:  # etcd 3.4 stores no term, and would never update one
+        expected[b"meta"] = [item for item in expected[b"meta"] if item[0] != b"term"]
+    assert contents(ours / "member/snap/db") == expected
     # `snapshot status` runs bbolt's own integrity check, and hashes every bucket.
     statuses = [run(etcdutl, "snapshot", "status", "-wjson", path / "member/snap/db") for path in (ours, theirs)]
-    assert json.loads(statuses[0])["hash"] == json.loads(statuses[1])["hash"]
+    assert is_34 or json.loads(statuses[0])["hash"] == json.loads(statuses[1])["hash"]
 
 
 def test_etcd_serves_the_bumped_data_and_restarts(saved, tmp_path):

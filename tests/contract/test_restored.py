@@ -2,7 +2,7 @@
 
 import re
 import subprocess
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -11,12 +11,13 @@ from hypothesis import strategies as st
 
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
+from requorum.etcdfiles.bolt.editing import Edit
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile, emptydb, restored, verify
 from requorum.etcdfiles.raft import snapfile
+from requorum.hosts.system import files
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, b64
-from requorum.survey.readers.data_dir import db_evidence
 from tests.contract.test_unusual_histories import run_workload
 
 MEMBERS = [f"m{n}=https://10.0.0.{n}:2380" for n in (1, 2, 3)]
@@ -105,14 +106,18 @@ def test_correct_restore_matches_and_an_unexpected_bump_does_not(restores: Resto
         assert "not in the snapshot" in restored.describe_mismatch(bumped, str(restores.snapshot), bump=0)
 
 
-def test_db_term_is_ignored_for_etcd_3_4(restores: Restored) -> None:
-    """etcdutl writes a term into the db, but etcd 3.4 never updates it."""
-    facts = dbfile.read_facts(str(restores.plain / "member/snap/db"))
-    terms = {
-        version: db_evidence(replace(facts, term=1, cluster_version=version), None, 0).term
-        for version in ("3.4.0", "3.5.0", "")
-    }
-    assert terms == {"3.4.0": 0, "3.5.0": 1, "": 1}
+@pytest.mark.parametrize(("version", "term"), [(b"3.4.0", 0), (b"3.5.0", 1), (b"", 1)])
+def test_db_term_is_ignored_for_etcd_3_4(restores: Restored, tmp_path: Path, version: bytes, term: int) -> None:
+    """etcdutl and an earlier requorum write a term into the db, but etcd 3.4 never updates it."""
+    db = tmp_path / "db"
+    db.write_bytes((restores.plain / "member/snap/db").read_bytes())
+    with Bolt(str(db)) as bolt:
+        edit = Edit(bolt)
+        edit.replace(b"meta", edit.read(b"meta") | {b"term": (1).to_bytes(8, "big")})
+        edit.replace(b"cluster", edit.read(b"cluster") | {b"clusterVersion": version})
+        for offset, pages in edit.finish():
+            files.write_at(db, offset, pages)
+    assert dbfile.read_facts(str(db)).term == term
 
 
 def test_restore_of_another_snapshot_names_the_missing_bucket(restores: Restored, tmp_path: Path) -> None:

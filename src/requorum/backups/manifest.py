@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Literal, TypeVar
 
 from requorum.backups.identity import ClusterIdentity, parse_id
+from requorum.etcdfiles.messages import BOOTSTRAP_TERM
 from requorum.serialization import decoding
 
 SCHEMA = "requorum/Backup/v1"
@@ -183,6 +184,15 @@ class Verification:
     problem: str = ""
     etcd_version: str = ""
     compared: tuple[str, ...] = ()
+
+
+def may_have_term(term: int, recorded: int) -> bool:
+    """Return whether a backup's last entry may be of ``term``, if its manifest has the term ``recorded``.
+
+    etcd 3.4 stores no term in its db, so the manifest has the member's, which can be later than the entry's. No member
+    serves in the bootstrap term. An earlier requorum copied that one from a restored 3.4 db, so it shows nothing.
+    """
+    return term <= recorded or recorded == BOOTSTRAP_TERM
 
 
 def timestamp(text: str) -> float:

@@ -13,7 +13,7 @@ from requorum.backups.archive.layout import Piece, Series
 from requorum.backups.archive.shipments import Archived, Shipment
 from requorum.backups.catalog import Altered
 from requorum.backups.identity import parse_id
-from requorum.backups.manifest import Manifest
+from requorum.backups.manifest import Manifest, may_have_term
 from requorum.backups.stores.base import Missing, Store, StoreError
 from requorum.datafiles.archived_log import ArchivedLog, Opened, open_shipment
 from requorum.datafiles.failures import CannotUnpack
@@ -159,8 +159,8 @@ def _require_entry_of(base: Manifest, shipment: Opened) -> None:
     raw = shipment.entries[base.index - shipment.header.first]
     if base.request_id:
         matches = base.request_id == first_start.request_id_of(raw)
-    else:  # etcd 3.4 stores no term in its db, so that of a manifest can be later than its entry's
-        matches = messages.decode_entry(raw).term <= base.term
+    else:
+        matches = may_have_term(messages.decode_entry(raw).term, base.term)
     if not matches:
         raise ValueError(f"its entry {base.index} is not the last one of the backup {base.id}")
 

@@ -97,7 +97,9 @@ def db_writes(bolt: Bolt, cluster: NewCluster, bump: int) -> list[tuple[int, byt
         edit = Edit(bolt)
         meta = edit.read(b"meta")
         meta[b"consistent_index"] = struct.pack(">Q", cluster.index)
-        meta[b"term"] = struct.pack(">Q", TERM)
+        meta.pop(b"term", None)
+        if dbfile.keeps_term(edit.read(b"cluster").get(b"clusterVersion", b"").decode("ascii", "replace")):
+            meta[b"term"] = struct.pack(">Q", TERM)
         if bump:
             last = edit.last_key(b"key")
             revision = dbfile.parse_revision(last)[0] if last else 0

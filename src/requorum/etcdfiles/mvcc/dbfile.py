@@ -111,6 +111,14 @@ def parse_revision(key: Buffer) -> Tuple[int, int, bool]:
     return main, sub, size == 18
 
 
+def keeps_term(cluster_version: str) -> bool:
+    """Return whether a cluster keeps the raft term in its db up to date.
+
+    etcd 3.4 neither writes nor updates it. If such a db has a term, a restore by another program left it there.
+    """
+    return not cluster_version.startswith("3.4.")
+
+
 def has_trailer(file_size: int) -> bool:
     """Return whether a file's size indicates that ``snapshot save`` appended a SHA-256 to it.
 
@@ -201,7 +209,7 @@ def facts_of(bolt: Bolt) -> DbFacts:
         bumped=values.bumped,
         compact_revision=max(values.finished, values.scheduled),
         consistent_index=values.consistent_index,
-        term=values.term,
+        term=values.term if keeps_term(values.cluster_version) else 0,
         conf_state=values.conf_state,
         members=values.members,
         removed=values.removed,

@@ -40,8 +40,6 @@ from requorum.hosts.timeouts import composite, time_limit
 from requorum.survey.readers import applied_index, cache, causes
 from requorum.survey.readers import wal as wal_reader
 
-VERSION_WITHOUT_TERM = "3.4."
-"""The etcd version that does not save the raft term in its db. If such a db has a term, a newer etcdutl wrote it."""
 UPPER_BOUND_DOUBT = (
     "this is an upper bound: the db was not read in full, so requorum cannot tell which transactions, deletes "
     "and lease operations incremented the revision"
@@ -402,7 +400,7 @@ def db_evidence(
         compact_revision=facts.compact_revision,
         consistent_index=facts.consistent_index,
         applied_index=applied,
-        term=0 if facts.cluster_version.startswith(VERSION_WITHOUT_TERM) else facts.term,
+        term=facts.term,
         peers=tuple(wal_reader.peer_of(member) for member in facts.members),
         removed=facts.removed,
         cluster_version=facts.cluster_version,

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from requorum.backups.archive.shipments import Anchor
+from requorum.backups.manifest import may_have_term
 from requorum.errors import RequorumError
 from requorum.etcd import versions
 from requorum.etcdfiles.wal import first_start, following
@@ -123,7 +124,7 @@ def _up_to_anchor(rest: Iterator[Committed], anchor: Anchor) -> list[Committed]:
         found.append(entry)
         if entry.number == anchor.index:
             request_id = first_start.request_id_of(entry.raw)
-            if request_id != anchor.request_id if anchor.request_id else entry.term > anchor.term:
+            if not (request_id == anchor.request_id if anchor.request_id else may_have_term(entry.term, anchor.term)):
                 raise Diverged(f"has another request than the archive in entry {anchor.index}")
             return found
     raise Lacking(f"does not show that entry {anchor.index} is committed")
