@@ -109,13 +109,25 @@ def test_snap_file_is_written_and_expected_until_3_8(snapshot, tmp_path, version
     data = tmp_path / "data"
     restore_member(LocalConnection(), snapshot, data, CLUSTER, "a", version=version)
     assert len(list(data.glob("member/snap/*.snap"))) == count
+    assert start_index(data, version) == 2
+
+
+@pytest.mark.parametrize(("version", "index"), [("3.6.0", 0), ("3.7.0", 2)])
+def test_snap_file_is_needed_only_before_3_7(snapshot, tmp_path, version, index):
+    """An upgrade to 3.8 stops writing .snap files while the db still has storage version 3.7."""
+    data = tmp_path / "data"
+    restore_member(LocalConnection(), snapshot, data, CLUSTER, "a", version="3.8.0")
+    assert start_index(data, version) == index
+
+
+def start_index(data, storage_version):
+    """Return the index from which etcd would read the WAL, if the db had that storage version."""
     with Bolt(str(data / "member/snap/db")) as bolt:
         edit = Edit(bolt)
-        edit.replace(b"meta", edit.read(b"meta") | {b"storageVersion": version.encode()})
+        edit.replace(b"meta", edit.read(b"meta") | {b"storageVersion": storage_version.encode()})
         for offset, pages in edit.finish():
             files.write_at(data / "member/snap/db", offset, pages)
-    _, wal, _ = data_dir.read_member(str(data), str(data / "member/wal"), in_full=True)
-    assert wal.reads_from == 2
+    return data_dir.read_member(str(data), str(data / "member/wal"), in_full=True)[1].reads_from
 
 
 def test_snapshot_is_read_in_full_on_a_host_without_python(snapshot):

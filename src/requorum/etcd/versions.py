@@ -115,6 +115,11 @@ def has_snap_files(version: str) -> bool:
     return parse(version) < (3, 8)
 
 
+def starts_from_snap_file(version: str) -> bool:
+    """Return whether a version needs a .snap file to start. Since 3.7, the WAL's record of it is enough."""
+    return parse(version) < (3, 7)
+
+
 def may_save_index_early(version: str) -> bool:
     """Return whether a version has etcd#13766, in which a crash can leave a db's consistent index ahead of its data."""
     return _EARLY_INDEX[0] <= parse(version) <= _EARLY_INDEX[1]

@@ -316,11 +316,17 @@ def _snap_index_ahead_of_wal(layout: datadir.Layout, wal: Log, snaps: tuple[Snap
 def _start_snap(wal: Log, snaps: tuple[SnapFile, ...], facts: DbFacts | None) -> SnapFile | None:
     """Return the raft snapshot that etcd would load: the newest intact one that is recorded in the WAL and committed.
 
-    For a version without .snap files, the WAL's record is enough (etcdserver/bootstrap.go), and the path is empty.
+    Since etcd 3.7, the WAL's record is enough (etcdserver/bootstrap.go). Without a file, the path is empty. No older
+    etcd opens a db of that storage version, and a newer one leaves it there until all members are upgraded.
     """
-    if facts is not None and not versions.has_snap_files(facts.storage_version):
-        marks = [mark for mark in reversed(wal.marks) if mark.index]
-        snaps = tuple(SnapFile("", mark.index, mark.term, mark.conf_state or messages.ConfState()) for mark in marks)
+    if facts is not None and not versions.starts_from_snap_file(facts.storage_version):
+        files = {(snap.index, snap.term): snap for snap in snaps}
+        snaps = tuple(
+            files.get((mark.index, mark.term))
+            or SnapFile("", mark.index, mark.term, mark.conf_state or messages.ConfState())
+            for mark in reversed(wal.marks)
+            if mark.index
+        )
     commit = wal.hard_state.commit if wal.hard_state else 0
     recorded = {(mark.index, mark.term) for mark in wal.marks if mark.index <= commit}
     return next((snap for snap in snaps if (snap.index, snap.term) in recorded), None)
