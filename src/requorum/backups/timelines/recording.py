@@ -244,8 +244,10 @@ class _Recorder:
         if own or event:
             for wipe in self._lineage.undecided:  # the data is back, for example because its disk was mounted
                 self._write(self._after_all(replace(wipe, cause="rollback")))
-        for successor in Lineage(self._listing.records).successors(name):  # an earlier release has rolled it back
-            self._write(replace(successor.record, cause="rollback"))
+        for successor in Lineage(self._listing.records).successors(name):
+            # Only an earlier release rolls a run back without a record. A record that was just written is no such case.
+            if successor.record.timeline in self._whole.lineage.began:
+                self._write(replace(successor.record, cause="rollback"))
         # A move replaces only the clusters that were there before it, and not a copy that is made later.
         if make_current or (not own and any(it and it.record.moved for it in (run, event))):
             self._spared = set()
