@@ -174,12 +174,14 @@ def doubts(ordered: Sequence[Backup], same_cluster: Callable[[Backup, Backup], b
 def _unrecorded_resets(backups: Sequence[Backup], lineage: Lineage) -> dict[str, list[float]]:
     """Return the times at which the cluster was replaced within what the records take for one timeline."""
     times: dict[str, set[float]] = {}
+    with_earlier_release = {lineage.timeline_of(backup) for backup in backups if not backup.manifest.timeline}
     for backup in backups:
         timeline = lineage.timeline_of(backup)
         resets = times.setdefault(timeline, set())
-        # Writers that take the first backups after a run each give their own time for the same reset.
-        by_run = timeline in lineage.began and lineage.began[timeline].record.run
-        resets.add(-math.inf if by_run and backup.manifest.timeline else backup.reset)
+        # Writers that take the first backups after a run or a rollback each give their own time for the same reset.
+        event = lineage.began.get(timeline)
+        is_recorded = event and (event.record.run or timeline not in with_earlier_release)
+        resets.add(-math.inf if is_recorded and backup.manifest.timeline else backup.reset)
     return {timeline: sorted(resets)[1:] for timeline, resets in times.items()}
 
 
