@@ -135,3 +135,17 @@ def test_the_suggested_key_works_next_to_an_unusable_one(sites, tmp_path):
     refused = site.requorum("inspect", path, *site.hosts, "--identity", tmp_path / "empty", code=1)
     (line,) = (line for line in refused.err.splitlines() if line.startswith("next: "))
     site.requorum(*shlex.split(line.replace("FILE", str(key[1]), 1), comments=True)[2:], code=0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_mount_point", [False, True])
+def test_ssh_store_without_its_disk_is_not_taken_for_an_empty_one(sites, sshd, tmp_path, is_mount_point):
+    site, far = sites(), sshd.directory()
+    site.requorum.more = sshd.env
+    site.configure(stores=[tmp_path / "near", f"vault:{far}"])
+    site.back_up()
+    site.wipe()
+    far.rename(f"{far}.away")
+    if is_mount_point:
+        far.mkdir()
+    assert "missing or empty" in " ".join(site.fails("store-not-read", "restore", "latest", *WIPED).split())

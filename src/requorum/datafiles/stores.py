@@ -143,7 +143,17 @@ def _list_objects(store: Store, name: str) -> list[StoredObject]:
         with contextlib.suppress(OSError):  # the listing reports it
             if not os.listdir(store.url):
                 raise RequorumError("the directory is empty, as a mount point without its disk would be")
-    return store.objects(name)
+    objects = store.objects(name)
+    if not objects and not store.url.startswith(("/", "s3:")) and _has_nothing(store):
+        raise RequorumError("the directory is missing or empty, as it would be without its disk")
+    return objects
+
+
+def _has_nothing(store: Store) -> bool:
+    with contextlib.suppress(StoreError):  # the listing tells a missing directory from a failure
+        if store.directories():
+            return False
+    return not store.objects()
 
 
 class Stores:

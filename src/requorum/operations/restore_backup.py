@@ -212,7 +212,7 @@ def _not_found(
     urls = ", ".join(store.url for store in listed.search.stores or [recovery_stores.default_store()])
     failures = [f"cannot read {store.subject}: {store.text}" for store in listed.failures]
     message = "; ".join([f"{problem} in {urls}", *details, *failures])
-    if listed.search.stores and not (listed.paths or details or failures):  # over ssh, a missing store looks empty
+    if listed.search.stores and not (listed.paths or details or failures):
         message += "; if it should have backups, check its path, and that its disk is mounted"
     if failures:
         return RequorumError(message, code="store-failed", changed=UNCHANGED, hint=hint)
