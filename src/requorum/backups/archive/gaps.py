@@ -55,7 +55,7 @@ def _cause(earlier: Period, later: Period, spans: Sequence[Span], pieces: Mappin
     if hole := layout.hole_after(earlier.span, spans):
         return hole
     series = later.span.series
-    if later.bases[0].id != series.base:
+    if all(base.id != series.base for base in later.bases):
         return f"the backup {series.base} is gone or damaged"
     for store in pieces:
         with contextlib.suppress(StoreError):
