@@ -34,6 +34,8 @@ def findings(backups: BackupFreshness | None) -> Iterator[Finding]:
         return
     for store in [store for store in backups.stores if store.diverged][:1]:
         yield _divergence(store)
+        if store.moved_to:  # the newest backups are another site's, and this one's are refused
+            return
     text, recent = _describe(backups.verified), backups.is_recent(backups.verified)
     if any(store.error for store in backups.stores):
         text += " (not every store could be read)"

@@ -70,6 +70,8 @@ def after_check(now: Situation) -> list[Suggestion]:
     if not now.verdict.all_serving or hidden_data.affected(now.survey):  # nothing may touch or back up the wrong data
         return first
     codes = {finding.code for finding in now.findings if finding.level != "info"}
+    if "cluster-moved" in codes:  # only the operator knows which site is to stay, and the finding names both ways
+        return first
     if "backup-store-unreadable" in codes:
         first.append(proposals.survey_again(now, "store"))
     later = [suggest(*args) for args, cleared in _REMINDERS.items() if codes.intersection(cleared)]
