@@ -237,9 +237,9 @@ def _unlock(path: Path, body: list[str], ask: Callable[[str], str] | None) -> li
             hint=f"run the command in a terminal, or set {PASSPHRASE_VARIABLE} to a file that has the passphrase",
         )
     else:
-        for _ in range(_ATTEMPTS):
+        for attempt in range(_ATTEMPTS):
             with contextlib.suppress(_Locked):
-                return _decrypt(path, body, ask(f"Passphrase for {path}"))
+                return _decrypt(path, body, ask(f"{'Wrong passphrase. ' if attempt else ''}Passphrase for {path}"))
     raise UsageError(
         f"the passphrase does not open the recovery kit {path}", hint=f"correct it; if it is right, {_OTHER_COPY}"
     )

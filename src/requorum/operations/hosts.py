@@ -350,7 +350,8 @@ def absolute_snapshots(named: Sequence[str], hosts: Sequence[str]) -> tuple[str,
         if not snapshot.host and not any(map(os.path.exists, (snapshot.path, without_suffix(snapshot.path)))):
             host, colon, path = snapshot.path.partition(":")
             if colon and path.startswith("/") and "/" not in host:
-                raise UsageError(f"{snapshot}: unknown host {host}", hint=f"known hosts: {', '.join(hosts)}")
+                store = f"for a backup store on another host, rerun the command with `--store {quote(str(snapshot))}`"
+                raise UsageError(f"{snapshot}: unknown host {host}", hint=f"known hosts: {', '.join(hosts)}; {store}")
             if not backups.is_glob(snapshot.path):
                 hint = f"for a file on a host, use HOST:/PATH (known hosts: {', '.join(hosts)})" if hosts else ""
                 raise UsageError(f"{snapshot}: no such file on this machine", hint=hint)

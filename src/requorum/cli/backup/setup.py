@@ -92,9 +92,10 @@ def setup(where: HostSelection, yes: bool, passphrase: bool, output: str, **valu
     Exits with 3 if there are warnings, such as an outdated kit.
     """
     from requorum.cli.render import common as render
-    from requorum.operations.backup.setup import run
+    from requorum.operations.backup.setup import keys, run
 
     chosen = _options_from(values)
+    keys.require_kit_directory(chosen)  # before any question
     if not (yes or sys.stdin.isatty()):
         raise errors.Refused(
             "stdin is not a terminal, so no question can be asked",

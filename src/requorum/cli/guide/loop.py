@@ -156,7 +156,7 @@ class _Guide:
         except UsageError as err:
             if not isinstance(action, Ask):
                 raise
-            prompts.say(err.message)  # the reply was a wrong path, key or address
+            prompts.say(err.message, err.hint)  # the reply was a wrong path, key or address
             self.answers = before
             return look
 

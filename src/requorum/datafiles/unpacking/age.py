@@ -13,7 +13,7 @@ from requorum.datafiles.workspace import Workspace, blocks_of, head_of
 from requorum.messages.long_lists import abridged
 
 _COMMAND = "age -d -i KEY -o backup FILE"
-_ADD_KEY = "add `--identity FILE` with the backup's private key"
+_ADD_KEY = "add `--identity FILE` with the backup's private key or the recovery kit"
 
 
 def decrypt(file: IO[bytes], identities: Sequence[Path], workspace: Workspace) -> IO[bytes]:

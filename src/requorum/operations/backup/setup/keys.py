@@ -68,14 +68,19 @@ def needs_new_kit(at: HostSelection, settings: BackupSettings, options: SetupOpt
     return not at.kit and (not settings.recipients or bool(at.identities))
 
 
+def require_kit_directory(options: SetupOptions) -> None:
+    """Raise UsageError if ``--save-kit`` names a file in a directory that does not exist."""
+    if options.save_kit and not (parent := options.save_kit.absolute().parent).is_dir():
+        raise UsageError(f"cannot write the kit: {parent} is not a directory", hint="correct `--save-kit`")
+
+
 def choose_kit(at: HostSelection, inventory: Inventory, settings: BackupSettings, options: SetupOptions) -> KitChoice:
     """Return the kit to use or to write. Nothing is written. Raises UsageError."""
     import pyrage
 
     path = kit_path(settings.name, options)
     if needs_new_kit(at, settings, options):
-        if options.save_kit and not path.parent.is_dir():
-            raise UsageError(f"cannot write the kit: {path.parent} is not a directory", hint="correct `--save-kit`")
+        require_kit_directory(options)
         keys = _age_keys(at.identities)
         matching = [key for key, public in keys.items() if public in settings.recipients]
         if at.identities and settings.recipients and not (matching or options.save_kit):

@@ -36,7 +36,7 @@ from requorum.survey.member.endpoint import Denied
 
 __all__ = ["setup"]
 
-_UNWRITTEN = "no key or setting was written"
+_UNWRITTEN = "no key or backup setting was written"
 _IN_KITS_AND_TIMERS = frozenset({"stores", "recipients", "signers"})
 """The settings of which a kit and each host's timer have their own copy."""
 
