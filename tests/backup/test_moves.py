@@ -5,6 +5,10 @@ import shutil
 
 import pytest
 
+from requorum.errors import RequorumError
+from requorum.operations import hosts, restore
+from requorum.operations.hosts import HostSelection
+from requorum.operations.operator import Operator
 from tests.backup.recovery_site import new_key, sites
 from tests.cli.process import finding_codes
 from tests.cli.test_on_call import follow
@@ -44,7 +48,7 @@ def test_drill_leaves_no_trace_and_can_be_repeated(pair, tmp_path):
         inventory.write(f"after_recovery: [{{command: [touch, {tmp_path}/paged]}}]\n")
     main.fails("drill-on-original", "restore", "latest", "--drill", *main.yes)
     before = stored_files(tmp_path)
-    report = spare.json("restore", "latest", "--drill", *ON_EMPTY_HOSTS)
+    report = spare.json("restore", "latest", "--drill", *ON_EMPTY_HOSTS, code=0)
     assert spare.served() == main.keys
     assert report["drill"]["kept"]["keys"] == len(main.keys)
     spare.json("cleanup", report["run"], *spare.yes)
@@ -71,8 +75,10 @@ def test_failback_brings_the_second_sites_writes_onto_the_old_disks(pair):
     assert suggested[1:3] == ["restore", "prod/latest"]
     assert second.json("restore", "latest", "--move", "--dry-run")["restore"]["selector"] == ["latest"]
     second.json("restore", "latest", "--move", *ON_EMPTY_HOSTS)
+    second.back_up()
     second.write()
     second.json("backup", "archive")
+    assert not [gap for gap in second.json("backup", "list")["archive"]["gaps"] if "gone" in gap["cause"]]
     second.cut()
 
     survey = main.json("survey", code=(0, 1, 3, 6))
@@ -89,10 +95,38 @@ def test_move_stops_the_originals_backups_until_it_is_rolled_back(pair, tmp_path
     report = second.json("restore", "latest", "--move", "--store", tmp_path / "store", *ON_EMPTY_HOSTS)
     checked = main.requorum.json("check", *main.hosts, code=1, answers=True)
     assert finding_codes(checked, "danger") == ["cluster-moved"]
-    assert not [step for step in checked["next"] if "restore" in step["argv"]]
+    assert not [step for step in checked["next"] if {"restore", "backup"} & {*step["argv"]}]
+    assert "last-backup" not in finding_codes(checked, "info")
     main.fails("store-other-cluster", "backup", "create")
     second.json("rollback", report["run"], *second.yes)
     main.back_up()
+
+
+def ship_more(site):
+    site.write()
+    site.json("backup", "archive")
+
+
+def move(site, tmp_path, operator):
+    with hosts.open_cluster(HostSelection(inventory_path=site.cluster.inventory, identities=(tmp_path / "key",))) as it:
+        return restore.restore(it, "latest", operator, purpose="move")
+
+
+def test_unattended_move_stops_if_the_original_has_stored_writes_since_the_plan(pair, tmp_path):
+    main, second = pair
+    with pytest.raises(RequorumError, match="may still be serving"):
+        move(second, tmp_path, Operator(yes=True, confirm="prod-00000000", show=lambda _: ship_more(main)))
+
+
+def test_move_warns_of_writes_that_the_original_has_stored_during_the_run(pair, tmp_path):
+    main, second = pair
+
+    def confirm_late(_text, _name):
+        ship_more(main)
+        return True
+
+    report = move(second, tmp_path, Operator(attended=True, ask=confirm_late))
+    assert "original-still-writing" in [reason.code for reason in report.warning_reasons]
 
 
 def test_no_command_chooses_between_a_busy_copy_and_its_original(pair):

@@ -77,6 +77,7 @@ WARNINGS: Mapping[str, str] = {
     "backup-skipped": "A stored backup could not be used, and may have newer data than the run uses.",
     "timelines-undecided": "Several timelines of the cluster may be alive, because no move is recorded between them.",
     "restore-other-hosts": "A restore onto other hosts was declared neither a move nor a drill.",
+    "original-still-writing": "The cluster that a move has replaced stored more writes during the run.",
     "move-not-recorded": "A store has no record yet that the cluster has moved.",
     "backup-other-cluster": "A stored backup has another cluster name, or is of another cluster.",
     "latest-uncertain": "Another stored backup has a later date or a higher revision than the one chosen as `latest`.",

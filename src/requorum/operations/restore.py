@@ -224,7 +224,8 @@ def _plan(
     may_replace = request.from_other_cluster or named_in_full or origin.may_replace
     plan = _make_plan(world, judged, location, route, off, excluded, from_other_cluster=may_replace)
     assert plan.restore
-    plan = replace(plan, restore=replace(plan.restore, other_timeline=origin.timeline, replaces_own=origin.is_on_hosts))
+    related = replace(plan.restore, other_timeline=origin.timeline, other_revision=origin.revision)
+    plan = replace(plan, restore=replace(related, replaces_own=origin.is_on_hosts))
     plan = purposes.declare(
         plan, judged.survey, origin.urls, request.purpose, with_controllers=request.with_controllers
     )

@@ -234,7 +234,8 @@ class Restore:
     - ``selector``: the arguments that chose the data, if they are ``latest`` or its revision is not known exactly.
     - ``replaces_own``: whether the store shows that the hosts have a live timeline of the cluster that is restored.
     - ``other_hosts``: the peer URLs of the cluster that the data is from, if that cluster is not on these hosts.
-      ``other_timeline`` is its latest timeline in the stores, if the data is a stored backup.
+      ``other_timeline`` is its latest timeline in the stores, if the data is a stored backup. ``other_revision`` is
+      the highest revision of that timeline that the stores had when the plan was made.
     - ``with_controllers``: whether a drill starts Kubernetes' controllers too.
     """
 
@@ -252,6 +253,7 @@ class Restore:
     replaces_own: bool = False
     other_hosts: tuple[str, ...] = ()
     other_timeline: str = ""
+    other_revision: int = 0
     purpose: Purpose = ""
     with_controllers: bool = False
 

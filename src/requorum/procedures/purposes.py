@@ -12,9 +12,17 @@ from requorum.evidence.model import Survey
 from requorum.evidence.timelines import DRILL_SUFFIX, is_drill_token
 from requorum.messages.long_lists import abridged
 from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
+from requorum.messages.warning_codes import WarningCode
 from requorum.procedures.model import Plan, Purpose
 
 _CONTROLLERS = ("kube-controller-manager", "kube-scheduler")
+_OTHER_URLS: tuple[WarningCode, ...] = ("backup-other-cluster", "restore-other-hosts")
+_EXPECTED: dict[Purpose, tuple[WarningCode, ...]] = {
+    "move": _OTHER_URLS,
+    "drill": (*_OTHER_URLS, "loss-unproven", "last-revision-unknown"),
+}
+"""The warnings that a purpose answers. A drill loses none of the original's writes, and has no earlier clients."""
+NOT_COUNTED = "the original's writes after the restored point are lost, and are not in the number of discarded writes"
 _UNDECLARED = (
     "the data is from other hosts, and this is neither a `--move` nor a `--drill`; the copy does not replace the "
     "original in the backup store"
@@ -47,9 +55,8 @@ def declare(
         plan = replace(plan, token=plan.token.removesuffix(DRILL_SUFFIX))
     if purpose == "drill":
         plan = replace(plan, token=plan.token + DRILL_SUFFIX, hooks=())
-    if purpose:  # the operator has said that the peer URLs differ
-        known = ("backup-other-cluster", "restore-other-hosts")
-        return with_warnings(plan, [reason for reason in reasons_of(plan) if reason.code not in known])
+    if purpose:
+        return with_warnings(plan, [reason for reason in reasons_of(plan) if reason.code not in _EXPECTED[purpose]])
     return add_warnings(plan, Reason(code="restore-other-hosts", text=_UNDECLARED)) if other_hosts else plan
 
 
@@ -59,12 +66,23 @@ def carry_over(agreed: Plan, current: Plan) -> Plan:
     assert before
     assert after
     restore = replace(after, other_hosts=before.other_hosts, other_timeline=before.other_timeline)
-    restore = replace(restore, replaces_own=before.replaces_own)
+    restore = replace(restore, replaces_own=before.replaces_own, other_revision=before.other_revision)
     restore = replace(restore, purpose=before.purpose, with_controllers=before.with_controllers)
-    reasons = [it for it in reasons_of(current) if not (before.purpose and it.code == "backup-other-cluster")]
+    reasons = [it for it in reasons_of(current) if it.code not in _EXPECTED.get(before.purpose, ())]
     reasons += [it for it in reasons_of(agreed) if it.code == "restore-other-hosts"]
     token = agreed.token if before.purpose else current.token
     return with_warnings(replace(current, restore=restore, token=token), reasons)
+
+
+def later_writes(agreed: Plan, revision: int) -> str:
+    """Say that the original of a move still runs, if the stores now have ``revision`` of it. Otherwise return ""."""
+    moved = agreed.restore
+    if not (moved and moved.purpose == "move" and 0 < moved.other_revision < revision):
+        return ""
+    return (
+        f"the cluster at {abridged(moved.other_hosts)} may still be serving: since the plan was made, it has stored "
+        f"writes up to revision {revision}, which the restored data lacks"
+    )
 
 
 def backup_notes(plan: Plan, stores: Sequence[str]) -> tuple[str, ...]:
@@ -98,7 +116,10 @@ def statement(plan: Plan) -> list[str]:
     assert plan.restore
     if plan.restore.purpose == "move":
         original = f" at {abridged(plan.restore.other_hosts)}" if plan.restore.other_hosts else " on any other hosts"
-        return [f"This is a MOVE. The cluster{original} must stay stopped, and the store will refuse its backups."]
+        lines = [f"This is a MOVE. The cluster{original} must stay stopped, and the store will refuse its backups."]
+        if plan.restore.other_hosts:
+            lines.append(f"If it still runs, stop it first. {NOT_COUNTED.capitalize()}.")
+        return lines
     if not plan.is_drill:
         return []
     lines = ["This is a DRILL. It takes no backup and runs no hooks."]

@@ -10,7 +10,7 @@ from requorum.evidence.lineage import Lineage
 from requorum.messages.phrases import format_count
 from requorum.messages.reasons import reasons_of, with_warnings
 from requorum.messages.warning_codes import WarningCode
-from requorum.procedures import discarded, leased_keys
+from requorum.procedures import discarded, leased_keys, purposes
 from requorum.procedures.model import Plan, stages_early
 from requorum.verdict.explain.rolled_back import format_writes
 from requorum.verdict.explain.text import format_since, loss_text
@@ -40,6 +40,7 @@ def find_regressions(approved: Plan, current: Plan) -> tuple[str, ...]:
             *_compare_loss(approved, current),
             *_compare_lineage(approved.restore.lineage, current.restore.lineage),
             *_compare_staged(approved, current.restore.lineage),
+            *filter(None, [purposes.later_writes(approved, current.restore.other_revision)]),
             *_compare_members(approved, current),
             *leased_keys.regressions(approved, current),
         )

@@ -276,6 +276,7 @@ def statement(plan: Plan) -> str:
         ]
         if not plan.drop_leased_keys:
             lines.append("Keys whose lease has ended since will come back, and expire unless a client renews it.")
+    has_count = restore.discarded.known or not plan.is_drill  # the original's later writes are not a drill's loss
     if restore.counted_to and plan.lost_writes:
         lines += [
             f"Up to revision {restore.counted_to}, the restore discards {writes}{suffix(plan.lost_writes)}{caveat}.",
@@ -286,9 +287,9 @@ def statement(plan: Plan) -> str:
             f"The cluster is SERVING. The restore discards {writes} up to revision {restore.counted_to}, and every "
             f"later write until etcd is stopped{caveat}."
         )
-    else:
+    elif has_count:
         lines.append(f"The restore discards {writes}{suffix(plan.lost_writes)}{caveat}.")
-    if restore.discarded.why and not restore.discarded.exact:
+    if has_count and restore.discarded.why and not restore.discarded.exact:
         lines.append(f"The number is not exact: {restore.discarded.why[0]}.")
     if restore.discarded.known and (restore.lineage.diverged or restore.lineage.shared == 1):
         lines.append(f"{COUNT_SCOPE.capitalize()}.")

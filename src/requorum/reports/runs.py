@@ -69,6 +69,8 @@ class RestoreResult:
     set_aside: tuple[Location, ...]
     at: Rewind | None = None
     """Set by a restore to a revision. ``snapshot`` is empty if it needed none."""
+    other_hosts: tuple[str, ...] = ()
+    """The peer URLs of the cluster that the data is from, if it is another. ``discarded`` does not count its writes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,7 +16,7 @@ from requorum.history.losses.model import suffix
 from requorum.messages.long_lists import grouped_warnings
 from requorum.messages.phrases import format_count, format_duration, join_names
 from requorum.messages.reasons import Reason, reasons_of
-from requorum.procedures import discarded, key_files, leased_keys, outage, repairs, restore
+from requorum.procedures import discarded, key_files, leased_keys, outage, purposes, repairs, restore
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import ONE_HOST_AT_A_TIME, QUOTA_NOTE
 from requorum.reports.plan import PlanReport
@@ -283,8 +283,11 @@ def _print_recovery(report: Recovery, *, wide: bool) -> None:
     if restored := report.restore:
         target = f"revision {restored.at.revision}" if restored.at else restored.snapshot
         writes = discarded.describe(restored.discarded) + suffix(report.lost_writes)
-        console.print_lines(f"restored {target}, and discarded {writes}")
-        if restored.discarded.at_most == 0:
+        if restored.discarded.known or not report.drill:
+            console.print_lines(f"restored {target}, and discarded {writes}")
+        if restored.other_hosts and restored.discarded.known and not report.drill:
+            console.print_lines(f"note: {purposes.NOT_COUNTED}")
+        elif restored.discarded.at_most == 0:
             console.print_lines(f"note: {restore.COUNT_SCOPE}")
         if restored.set_aside:
             console.print_lines(

@@ -18,9 +18,11 @@ from requorum.inventory.inventory import Inventory
 from requorum.messages.reasons import Reason, add_warnings
 from requorum.operations import hosts, recovery_stores
 from requorum.operations.hosts import ClusterAccess, HostSelection
+from requorum.procedures import purposes
 from requorum.procedures.model import Plan
 from requorum.reports.backup_create import BackupCreate, BackupFailure
 from requorum.run.state import journal as journals
+from requorum.run.steps.common import resurvey
 from requorum.shell import shellwords
 
 
@@ -77,10 +79,16 @@ def record_move(plan: Plan, inventory: Inventory | None, at: HostSelection) -> l
         return []
     with hosts.connect_to_plan_hosts(plan, at) as connections:
         failures = _record(journals.load(plan.run), inventory, at, connections)
+        later = purposes.later_writes(plan, resurvey.revision_of_original(plan, files_of(connections)))
     text = (
         "the move is not recorded in {} yet: {}; the next backup or shipment of this cluster to that store records it"
     )
-    return [Reason(code="move-not-recorded", subject=url, text=text.format(url, problem)) for url, problem in failures]
+    warnings = [Reason(code="move-not-recorded", subject=url, text=text.format(url, why)) for url, why in failures]
+    if later:
+        rollback = shellwords.requorum("rollback", plan.run)
+        advice = f"stop it now; to keep those writes, run `{rollback}`, and repeat the move"
+        warnings.append(Reason(code="original-still-writing", text=f"{later}; {advice}"))
+    return warnings
 
 
 def _record(

@@ -26,13 +26,14 @@ class Origin:
     """Where the data to restore is from.
 
     - ``urls``: the peer URLs of its cluster, unless that is the one on these hosts.
-    - ``timeline``: that cluster's latest timeline in the stores, if it is known.
+    - ``timeline``: that cluster's latest timeline in the stores, if it is known. It reaches ``revision``.
     - ``may_replace``: whether the hosts' data has other peer URLs, but is only a drill, a copy or another state of it.
     - ``is_on_hosts``: whether the hosts have a timeline of that cluster which may be alive, whatever the ``urls``.
     """
 
     urls: tuple[str, ...] = ()
     timeline: str = ""
+    revision: int = 0
     may_replace: bool = False
     is_on_hosts: bool = False
 
@@ -55,6 +56,7 @@ def find_origin(access: ClusterAccess, judged: SurveyAndVerdict, location: str, 
         return Origin(
             urls=(*urls,),
             timeline=timeline,
+            revision=history.revision_of(timeline) if timeline else 0,
             may_replace=is_at_stake and (is_drill or is_spare),
             is_on_hosts=is_related and not is_superseded,
         )

@@ -64,4 +64,10 @@ def result(journal: Journal) -> RestoreResult | None:
     at, built = plan.restore.at, build_snapshot.STEP.result_in(journal, plan.source_on)
     if at and at.index and built:  # the plan may have had only an upper bound
         at = replace(at, revision=built.revision, reaches=built.revision)
-    return RestoreResult(snapshot=plan.restore.snapshot, discarded=plan.restore.discarded, set_aside=locations, at=at)
+    return RestoreResult(
+        snapshot=plan.restore.snapshot,
+        discarded=plan.restore.discarded,
+        set_aside=locations,
+        at=at,
+        other_hosts=plan.restore.other_hosts,
+    )

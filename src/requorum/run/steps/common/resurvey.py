@@ -111,7 +111,16 @@ def updated_plan(
     current = replan(agreed, survey, verdict, lineage, route, fenced=fenced)
     current = _keep_builder(context, staged_early.with_saved_db(agreed, current))
     _require_same_salvage(context, current)
+    if current.restore and (revision := revision_of_original(agreed, files)):
+        return replace(current, restore=replace(current.restore, other_revision=revision))
     return current
+
+
+def revision_of_original(plan: Plan, files: DataFiles) -> int:
+    """Return the highest revision that the stores now have of the cluster that a move replaces, or 0."""
+    if not (plan.restore and plan.restore.purpose == "move" and plan.restore.other_timeline and plan.stores):
+        return 0
+    return StoredBackups(plan.stores, files, refresh=True).whole.revision_of(plan.restore.other_timeline)
 
 
 def require_acceptable(
