@@ -8,7 +8,7 @@ from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.deployments.workload.values import WorkloadDeployment
 from requorum.errors import Refused
 from requorum.evidence.model import Certificate, Ending, OffHost, Unknown
-from requorum.evidence.start import FileSystem, PeerProbe, StartFacts, TakenPort
+from requorum.evidence.start import FileSystem, PeerProbe, Preparation, StartFacts, TakenPort
 from requorum.hosts.system import container_endings
 from requorum.hosts.system.peer_transfer import PeerTls
 from requorum.hosts.workload_target import Target
@@ -26,6 +26,8 @@ from .test_verdict import forced_member
 ALL = (1, 2, 3)
 FOREVER = 1e11
 PANIC = Ending(result="failed", exit_status=2, last_fatal_line="panic: something new")
+NO_SPACE = Ending(result="failed", exit_status=1, last_fatal_line="failed to preallocate: no space left on device")
+CLOSED = StartFacts(closed_paths=("/srv/",))
 NO_ADDRESS = StartFacts(missing_addresses=("10.0.0.3",), host_addresses=("10.0.0.9",))
 PORT_TAKEN = StartFacts(taken_ports=(TakenPort(address="10.0.0.3", port=2380, pid=7, program="nginx"),))
 
@@ -33,6 +35,11 @@ PORT_TAKEN = StartFacts(taken_ports=(TakenPort(address="10.0.0.3", port=2380, pi
 def disk(member, *, free=1 << 40, inodes=1000, path=""):
     found = FileSystem(path=path or member.data_dir, mount_point="/", free=free, free_inodes=inodes)
     return replace(member, start=StartFacts(file_systems=(found,)))
+
+
+def prepared(facts, what):
+    preparation = Preparation(what=what, setting="ExecStartPre", where="/etc/systemd/system/etcd.service:7")
+    return stopped(3, start=replace(facts, preparations=(preparation,)))
 
 
 def leaderless(number, **parts):
@@ -102,12 +109,18 @@ KUBELET_PEM = "/var/lib/kubelet/pki/kubelet-client-current.pem"
 CASES = {
     "address gone": ("address-not-local", "danger", third(stopped(3, start=NO_ADDRESS))),
     "port taken": ("port-in-use", "danger", third(stopped(3, start=PORT_TAKEN))),
-    "closed parent": ("path-denied", "danger", third(stopped(3, start=StartFacts(closed_paths=("/srv/",))))),
+    "closed parent": ("path-denied", "danger", third(stopped(3, start=CLOSED))),
     "former proxy": ("proxy-dir", "danger", third(stopped(3, start=StartFacts(has_proxy_dir=True)))),
     "not measured": ("start-not-checked", "warning", third(stopped(3, start=StartFacts(unmeasured="timed out")))),
     "no inodes": ("no-inodes", "danger", third(disk(stopped(3), inodes=0))),
     "inodes without a limit": ("no-inodes", None, third(disk(stopped(3), inodes=None))),
-    "data disk full": ("disk-full", "danger", third(disk(stopped(3), free=5 << 20))),
+    "data disk full": ("disk-full", "danger", third(disk(stopped(3), free=0))),
+    "data disk nearly full": ("disk-full", "warning", third(disk(stopped(3), free=5 << 20))),
+    "no room for a segment": ("disk-full", "danger", third(disk(stopped(3, ending=NO_SPACE), free=5 << 20))),
+    "address added by the unit": ("address-not-local", "warning", third(prepared(NO_ADDRESS, "ip"))),
+    "address gone despite mkdir": ("address-not-local", "danger", third(prepared(NO_ADDRESS, "mkdir"))),
+    "closed parent, with capabilities": ("path-denied", "warning", third(prepared(CLOSED, "privileges"))),
+    "port taken, with capabilities": ("port-in-use", "danger", third(prepared(PORT_TAKEN, "privileges"))),
     "kubelet's disk nearly full": ("disk-full", None, third(disk(stopped(3), free=5 << 20, path="/var/lib/kubelet"))),
     "kubelet's disk full": ("disk-full", "danger", third(disk(stopped(3), free=0, path="/var/lib/kubelet"))),
     "all dropped": ("peer-unreachable", "danger", network(stopped, "timeout", EVERY_PAIR)),

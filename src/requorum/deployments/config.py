@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Literal
 
 from requorum.etcdfiles.raft import identity
 from requorum.hosts.system.peer_transfer import PeerTls
 from requorum.messages.hint import KeepsCommands
+
+SECURE = ("https:", "unixs:")
+"""The schemes of the URLs on which etcd uses TLS."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,6 +77,8 @@ class MemberConfig:
     - ``client``: the files that replace those three if they cannot work
     - ``certificates``: all certificate files that the member itself uses
     - ``private_keys``: the paths of the key files of those certificates
+    - ``client_files``, ``peer_files``: the TLS files that etcd loads for each side. It ignores those for clients unless
+      it has a TLS listener for them, but always loads those for peers. None in a plan of an earlier release.
     - ``listen_urls``: every URL that etcd binds; empty if it does so in a network namespace of its own
     - ``server_certificate``, ``server_key``: the TLS files with which it serves clients
     - ``discovery``: the name of the setting with which it bootstraps through a discovery service, if any
@@ -107,6 +112,8 @@ class MemberConfig:
     server_certificate: str = field(default="", compare=False)
     server_key: str = field(default="", compare=False)
     private_keys: tuple[str, ...] = field(default=(), compare=False)
+    client_files: tuple[str, ...] | None = field(default=None, compare=False)
+    peer_files: tuple[str, ...] = field(default=(), compare=False)
     discovery: str = field(default="", compare=False)
     client: ClientTls | None = field(default=None, compare=False)
 
@@ -114,6 +121,18 @@ class MemberConfig:
     def tls(self) -> ClientTls:
         """The files to connect with."""
         return self.client or ClientTls(ca=self.ca, cert=self.cert, key=self.key)
+
+    def loads(self, path: str) -> bool:
+        """Return whether a start of etcd, or a query by requorum, needs a TLS file."""
+        if self.client_files is None:
+            return True
+        own = (self.tls.ca, self.tls.cert, self.tls.key) if self.endpoint.startswith(SECURE) else ()
+        return path in (*self.client_files, *self.peer_files, *own)
+
+    def verifies(self, path: str, *, has_peers: bool) -> bool:
+        """Return whether any connection checks the dates of the certificate in a TLS file."""
+        with_tls = has_peers and any(url.startswith(SECURE) for url in (*self.peer_urls, *self.listen_peer_urls))
+        return self.loads(path) if with_tls else replace(self, peer_files=()).loads(path)
 
     @property
     def founder_id(self) -> int:

@@ -44,6 +44,7 @@ _PATHS = ("staticPodPath", "podLogsDir")
 _SHAPE = {
     **dict.fromkeys((*_PATHS, "containerRuntimeEndpoint", "cgroupDriver"), str),
     "failSwapOn": bool,
+    "protectKernelDefaults": bool,
     "cgroupsPerQOS": bool,
     "evictionHard": {kubeobject.ANY_KEY: str},
     "evictionSoft": {kubeobject.ANY_KEY: str},
@@ -152,6 +153,9 @@ class Kubelet:
     - ``error``: why the configuration could not be read; if set, the other settings are guesses
     - ``certain``: whether the unit runs kubelet itself, so that no script can add settings, and all were read
     - ``config_flag``: the file that ``--config`` names
+    - ``kubeconfig``, ``bootstrap_flag``: the files that ``--kubeconfig`` and ``--bootstrap-kubeconfig`` name
+    - ``cert_dir``: where kubelet keeps the certificates that it requests. It does not follow ``root``
+    - ``protects_kernel``: whether kubelet exits on a kernel setting that it would otherwise correct
     - ``cgroup_driver_file``: that file, if the effective ``cgroup_driver`` is written in it
     """
 
@@ -166,6 +170,10 @@ class Kubelet:
     error: str = ""
     certain: bool = False
     config_flag: str = ""
+    kubeconfig: str = ""
+    bootstrap_flag: str = ""
+    cert_dir: str = f"{ROOT}/pki"
+    protects_kernel: bool = False
     fail_swap_on: bool = True
     cgroup_driver: str = "cgroupfs"
     cgroup_driver_file: str = ""
@@ -198,7 +206,11 @@ def from_unit(host: Connection, unit: Unit) -> Kubelet:
         socket = next((path for path in SOCKETS if host.call(files.check_exists, Path(path))), SOCKETS[0])
     directory = flags.get("pod-manifest-path") or str(config.get("staticPodPath") or MANIFEST_DIR)
     node = flags.get("hostname-override") or _hostname(host)
-    config_flag = os.path.join(cwd, flags["config"]) if flags.get("config") else ""
+
+    def path_in(flag: str) -> str:
+        return os.path.join(cwd, flags[flag]) if flags.get(flag) else ""
+
+    config_flag = path_in("config")
     is_in_file = "cgroupDriver" in config and not flags.keys() & {"cgroup-driver", "config-dir"}
     return Kubelet(
         unit=unit,
@@ -212,6 +224,10 @@ def from_unit(host: Connection, unit: Unit) -> Kubelet:
         error=f"cannot read kubelet's configuration: {error}" if error and unit.installed else "",
         certain=Path(unit.program).name == "kubelet" and not error and bool(config or not config_flag),
         config_flag=config_flag,
+        kubeconfig=path_in("kubeconfig"),
+        bootstrap_flag=path_in("bootstrap-kubeconfig"),
+        cert_dir=path_in("cert-dir") or f"{ROOT}/pki",
+        protects_kernel=_is_on(flags.get("protect-kernel-defaults", config.get("protectKernelDefaults", False))),
         fail_swap_on=_is_on(flags.get("fail-swap-on", config.get("failSwapOn", True))),
         cgroup_driver=flags.get("cgroup-driver") or config.get("cgroupDriver") or "cgroupfs",
         cgroup_driver_file=config_flag if is_in_file else "",

@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from requorum.deployments import configfile, valuetypes
-from requorum.deployments.config import MemberConfig
+from requorum.deployments.config import SECURE, MemberConfig
 from requorum.deployments.flagnames import KNOWN, WITHOUT_VALUE
 from requorum.errors import RequorumError
 from requorum.hosts.system.peer_transfer import PeerTls
@@ -180,6 +180,8 @@ def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] 
                 f"{path}: {value!r} contains non-printable characters",
                 hint="check the configuration for corruption or copy-and-paste errors",
             )
+    for_clients = (url for flag in _LISTENERS if flag != "listen-peer-urls" for url in _split_list(data.get(flag)))
+    serves_tls = any(url.lower().startswith(SECURE) for url in for_clients)
     return MemberConfig(
         name=str(name),
         data_dir=data_dir,
@@ -203,7 +205,14 @@ def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] 
         or _gates_enable_corrupt_check(data.get("feature-gates")),
         certificates=tuple(str(data[flag]) for flag in CERTIFICATES if data.get(flag)),
         private_keys=tuple(str(data[flag]) for flag in ("key-file", "peer-key-file") if data.get(flag)),
+        client_files=_tls_files(data, "") if serves_tls else (),
+        peer_files=_tls_files(data, "peer-"),
     )
+
+
+def _tls_files(data: Mapping[str, Any], prefix: str) -> tuple[str, ...]:
+    paths = (data.get(f"{prefix}{name}") for name in ("trusted-ca-file", "cert-file", "key-file"))
+    return tuple(str(path) for path in paths if path)
 
 
 def listen_urls(data: Mapping[str, Any]) -> tuple[str, ...]:

@@ -23,6 +23,8 @@ _PEM_PATH = "/proc/self/fd/3"
 def client_flags(endpoint: str, ca: str, cert: str, key: str) -> list[str]:
     """Return the etcdctl flags for an endpoint and its TLS files."""
     flags = [f"--endpoints={endpoint}"]
+    if endpoint.startswith("http://"):
+        return flags  # etcdctl would load the files, although it does not use them
     if ca == net.UNVERIFIED:
         return [*flags, "--insecure-transport=false", "--insecure-skip-tls-verify"]
     for name, value in (("cacert", ca), ("cert", cert), ("key", key)):

@@ -41,6 +41,18 @@ class PeerProbe:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Preparation:
+    """Something that a unit does before its program runs, with the directive ``setting`` at the place ``where``.
+
+    ``what`` is the name of a command, or ``credentials``, ``privileges``, ``own directories`` or ``own mounts``.
+    """
+
+    what: str
+    setting: str
+    where: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class StartFacts:
     """The state of a member's host. The defaults mean that no obstacle was found, or that nothing was measured.
 
@@ -57,7 +69,9 @@ class StartFacts:
       if the host has no OpenSSL to sign with.
     - ``untrusted_by``: the members, including this one, whose peer CAs did not sign its peer certificate.
     - ``kubeadm``: whether the host has kubeadm, and its layout of certificates.
-    - ``kubelet_can_bootstrap``: whether kubelet has a bootstrap kubeconfig, and so starts with an expired certificate.
+    - ``kubelet_can_bootstrap``: whether kubelet starts with an expired certificate. It exits only if it is told to use a
+      bootstrap kubeconfig, and that file is missing.
+    - ``preparations``: what the unit of a stopped member, or its kubelet's, does first. The host was measured without it.
     - ``unmeasured``: the error that kept the host from being measured.
     """
 
@@ -76,4 +90,5 @@ class StartFacts:
     firewall: Firewall = ""
     kubeadm: bool = False
     kubelet_can_bootstrap: bool = False
+    preparations: tuple[Preparation, ...] = ()
     unmeasured: str = ""

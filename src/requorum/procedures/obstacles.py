@@ -9,11 +9,12 @@ from requorum.messages.hint import Hint, join_hints
 from requorum.messages.long_lists import group_subjects
 from requorum.messages.suggestion import suggest
 from requorum.shell.shellwords import quote
+from requorum.verdict.cause import has_failed
 from requorum.verdict.checks.live_cluster import may_be_serving
 from requorum.verdict.checks.start import lacks_space_for_kubelet
 from requorum.verdict.cluster.wal_checks import is_running, majority
 from requorum.verdict.model import REBUILD, Finding, Verdict
-from requorum.verdict.start_checks import check_of, obstacles_among
+from requorum.verdict.start_checks import changed_by_unit, check_of, obstacles_among
 
 _RELEASED_CODES: dict[str, ErrorCode] = {
     "name-resolution": "unresolved-name",
@@ -55,7 +56,8 @@ def failing_starts(
         if member.name not in names or (member.name, _last_exit(member)) in explained:
             continue
         codes = _failing_daemons(member)
-        if verdict.cause and verdict.cause.code in _LASTING_CAUSES:
+        left_to_unit = verdict.cause and changed_by_unit(member, check_of(verdict.cause.code)) and has_failed(member)
+        if verdict.cause and (verdict.cause.code in _LASTING_CAUSES or left_to_unit):
             codes.append(verdict.cause.code)
         elif verdict.cause and verdict.cause.code == "unknown" and member.ending and member.ending.looping:
             # A rebuild replaces the files on which etcd fails, even if the survey found no damage in them.

@@ -386,12 +386,11 @@ def _with_host_facts(connection: Connection, member: MemberEvidence, config: Mem
 
 
 def _read_certificates(connection: Connection, config: MemberConfig) -> tuple[Certificate, ...]:
-    paths = [path for path in (*config.certificates, config.ca, config.cert) if path]
-    if not paths:
+    if not (config.certificates or config.ca or config.cert):
         return ()
     from requorum.survey.member import tls  # imported late, because cryptography is slow to load
 
-    return (*tls.read(connection, paths), *tls.missing_keys(connection, config.private_keys))
+    return (*tls.of_member(connection, config), *tls.missing_keys(connection, config.private_keys))
 
 
 def _unknown_member(host: Host, reason: Unknown, *, reachable: bool = True) -> MemberEvidence:

@@ -23,7 +23,7 @@ from requorum.verdict.cluster.wal_checks import is_running, majority, original_o
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Cause, Finding
 from requorum.verdict.recovery.start_as_is import disk_start_blocker
-from requorum.verdict.start_checks import START_CHECKS, check_of
+from requorum.verdict.start_checks import START_CHECKS, changed_by_unit, check_of
 
 UNKNOWN = "unknown; "
 """The beginning of the text of an unknown cause."""
@@ -100,6 +100,7 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
         or _first(("copied-disk",), copies)  # its original gets no messages, although its files are intact
         or _scaled_away(intact, about_down)
         or _dropped(survey, intact)
+        or _first(_MEASURED, _not_prevented(intact, about_down))
         or _first((*_SUPERVISOR, *_ENDINGS), about_down)
         or _first(("certificate-name-mismatch",), [it for it in about_down if it.subject in unanswered])
         or _without_known_fault(survey, intact, about_down)
@@ -115,6 +116,24 @@ def _measured_obstacle(survey: Survey, findings: Sequence[Finding], about_down: 
     # In a container, this is only a warning, because a run corrects the owners itself.
     obstacles += [replace(finding, code="files-denied") for finding in about_down if finding.name == "wrong-owner"]
     return _first(_MEASURED, [*hidden_data, *obstacles])
+
+
+def _not_prevented(intact: Sequence[MemberEvidence], findings: Sequence[Finding]) -> list[Finding]:
+    """Return the obstacles that a member's unit might have removed, if its start has failed nevertheless."""
+    failed = {member.name: member for member in intact if has_failed(member)}
+    return [
+        finding
+        for finding in findings
+        if (member := failed.get(finding.subject))
+        and (finding.code == "files-denied" or changed_by_unit(member, check_of(finding.code)))
+        and finding.code not in ("kubernetes-certificate-expired", "kubelet-down", "runtime-down")
+    ]
+
+
+def has_failed(member: MemberEvidence) -> bool:
+    """Return whether the last start of a member's etcd or kubelet has failed."""
+    endings = (member.ending, member.kubelet.kubelet.ending if member.kubelet and member.kubelet.kubelet else None)
+    return any(ending and (ending.looping or ending.result == "failed") for ending in endings)
 
 
 def serving_copies(survey: Survey, findings: Sequence[Finding]) -> list[Finding]:

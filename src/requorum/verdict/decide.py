@@ -127,6 +127,7 @@ def decide(
     )
     findings = _without_symptoms_of_a_cut_wal(survey, observed.live, findings)
     findings = start_checks.with_overrides(findings, survey.ignored_checks)
+    findings = start_checks.with_preparations(findings, survey.members)
     observed = replace(observed, hazards=model.hazards_among(findings))
     rule = rule_for(observed.facts)
     quorum_proof = _quorum_proof(survey, case)

@@ -1,7 +1,8 @@
 """What a start of etcd needs from its host, as one table.
 
 Each check reports findings. A danger is a fact that was measured during this survey, and that makes a start fail or
-harms the data. Only such a finding refuses a run. Anything that is known only from an earlier start is a warning.
+harms the data. Only such a finding refuses a run. Anything that is known only from an earlier start is a warning. So is
+a fact that the member's unit may change before its program runs.
 """
 
 from __future__ import annotations
@@ -11,6 +12,8 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:  # the command line imports this module for the names alone
+    from requorum.evidence.model import MemberEvidence
+    from requorum.evidence.start import Preparation
     from requorum.verdict.codes import FindingCode
     from requorum.verdict.model import Finding
 
@@ -53,11 +56,23 @@ START_CHECKS = (
 )
 """The checks, in the order in which their failures are reported as the cause of an outage."""
 
+_TLS = ("certificate-dates", "certificate-names", "certificate-issuer")
+_CHANGED_BY: dict[str, tuple[str, ...]] = {
+    **dict.fromkeys(("credentials", "own mounts"), ("permissions", *_TLS)),
+    **dict.fromkeys(("privileges", "chown", "chgrp", "chmod", "setfacl"), ("permissions",)),
+    "swapoff": ("swap",),
+    **dict.fromkeys(("own directories", "mkdir", "sleep", "echo", "test", "true", "docker", "podman"), ()),
+}
+"""The checks whose outcome each preparation may change. Installers run Docker and Podman to remove the old container.
+
+Any other command may change every check, except that of the mount: the survey has not read the data that it hides.
+"""
+
 RECORDED_REVISION = "recorded-revision"
 """The value for ``--ignore-check`` that makes a plan simulate a replay, whatever the WAL archive has recorded."""
 
 
-def check_of(code: FindingCode) -> str:
+def check_of(code: str) -> str:
     """Return the name of the check that reports a finding, or an empty string."""
     return next((check.name for check in START_CHECKS if code in check.codes), "")
 
@@ -76,3 +91,24 @@ def with_overrides(findings: Iterable[Finding], ignored: Collection[str]) -> tup
         else finding
         for finding in findings
     )
+
+
+def changed_by_unit(member: MemberEvidence, check: str) -> Preparation | None:
+    """Return a preparation in a member's unit that may change the outcome of a check."""
+    of_any_command = (check,) if check not in ("", "mount") else ()
+    return next((it for it in member.start.preparations if check in _CHANGED_BY.get(it.what, of_any_command)), None)
+
+
+def with_preparations(findings: Iterable[Finding], members: Iterable[MemberEvidence]) -> tuple[Finding, ...]:
+    """Return the findings, with each danger that a member's unit may remove lowered to a warning."""
+    by_name = {member.name: member for member in members}
+
+    def judge(finding: Finding) -> Finding:
+        member = by_name.get(finding.subject) if finding.level == "danger" else None
+        if item := member and changed_by_unit(member, check_of(finding.code)):
+            return replace(
+                finding, level="warning", text=f"{finding.text}, unless {item.setting} at {item.where} helps"
+            )
+        return finding
+
+    return tuple(map(judge, findings))

@@ -19,7 +19,7 @@ _DOCKER_CONFIG = "/etc/docker/daemon.json"
 _CRI_PLUGINS = ("io.containerd.cri.v1.runtime", "io.containerd.grpc.v1.cri")
 _ASKS_RUNTIME = (1, 31)
 """The first kubelet that takes the driver from the runtime by default (KubeletCgroupDriverFromCRI)."""
-_ANSWERS_KUBELET = {"containerd": (2, 0), "crio": (1, 28)}
+_ANSWERS_KUBELET = {"containerd": (2, 0, 0), "crio": (1, 28, 0), "cri-dockerd": (0, 3, 17)}
 """The first version of each runtime that reports its driver to kubelet."""
 
 
@@ -96,7 +96,8 @@ def _is_negotiated(host: Connection, kubelet: Kubelet, name: str, runtime: Unit)
     """Return whether kubelet ignores its own setting, and uses the runtime's driver."""
 
     def version(program: str) -> tuple[int, ...]:
-        return tuple(map(int, re.findall(r"\bv?(\d+)\.(\d+)\.\d", _run(host, program, "--version"))[0]))
+        printed = host.call(commands.run, [program, "--version"], seconds=cri.COMMAND_SECONDS, tied=False)
+        return tuple(map(int, re.findall(r"\bv?(\d+)\.(\d+)\.(\d+)", printed.out + printed.err)[0]))
 
     if name not in _ANSWERS_KUBELET:
         return False

@@ -5,6 +5,7 @@ certificates for which that fails. The choice reads only certificates, so it als
 """
 
 import contextlib
+import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -30,8 +31,8 @@ def choose(host: Connection, config: MemberConfig) -> MemberConfig:
         # With auto-tls, etcd signs its own certificate. A connection that stays on the host needs no verification.
         is_local = host.call(net.find_local_names, [urlsplit(config.endpoint).hostname or ""])
         return replace(config, client=ClientTls(ca=net.UNVERIFIED, cert="", key="")) if is_local else config
-    if config.cert not in config.certificates:
-        return config  # the installer has set up a client certificate
+    if config.cert not in config.certificates:  # the installer has set up a client certificate
+        return config if _is_current(_read(host, config.cert)) else _without_own_client(host, config)
     server, trusted = _read(host, config.cert), _read(host, config.ca)
     if not server or (config.ca and not trusted):
         return config  # the survey reports the file
@@ -43,6 +44,19 @@ def choose(host: Connection, config: MemberConfig) -> MemberConfig:
                 chosen = replace(chosen, cert=cert, key=key)
                 break
     return config if chosen == config.tls else replace(config, client=chosen)
+
+
+def _is_current(chain: Sequence["Certificate"]) -> bool:
+    return bool(chain) and chain[0].not_valid_after_utc.timestamp() > time.time()
+
+
+def _without_own_client(host: Connection, config: MemberConfig) -> MemberConfig:
+    """Replace a client certificate that is missing or has expired. etcd itself does not need it."""
+    trusted = _read(host, config.ca)
+    for cert, key in ((config.server_certificate, config.server_key), *_other_pairs(host, config)):
+        if _is_current(chain := _read(host, cert)) and _is_client(chain, trusted):
+            return replace(config, client=ClientTls(ca=config.ca, cert=cert, key=key))
+    return config
 
 
 def _other_pairs(host: Connection, config: MemberConfig) -> Iterator[tuple[str, str]]:

@@ -114,7 +114,7 @@ def _read_setup(host: Connection, node: kubelet.Kubelet, server: Launch, member:
         node=node.node,
         socket=node.socket,
         service_subnet=server.flag("service-cluster-ip-range"),
-        kubelet_pem=pem if pem.endswith("-current.pem") else f"{node.root}/pki/kubelet-client-current.pem",
+        kubelet_pem=pem if pem.endswith("-current.pem") else f"{node.cert_dir}/kubelet-client-current.pem",
     )
     return replace(setup, algorithm=_read_algorithm(host, setup))
 

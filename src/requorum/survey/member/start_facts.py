@@ -7,9 +7,10 @@ import ipaddress
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from pathlib import Path
 from urllib.parse import urlsplit
 
-from requorum.deployments import kinds
+from requorum.deployments import kinds, kubelet
 from requorum.errors import RequorumError
 from requorum.evidence.member_state import state_of
 from requorum.evidence.model import Certificate, HostEvidence, MemberConfig, MemberEvidence, as_static_pod
@@ -17,7 +18,9 @@ from requorum.evidence.start import FileSystem, Outcome, PeerProbe, StartFacts, 
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.shell.connection import SHELL_FALLBACKS, Shell
+from requorum.hosts.system import files
 from requorum.shell import shell_scripts
+from requorum.survey.member import preparations
 from requorum.survey.readers import data_dir, start_facts
 from requorum.survey.readers.start_facts import Needs, Peer
 
@@ -76,16 +79,16 @@ def _listening_ports(member: MemberEvidence, measured: Sequence[StartFacts], con
 
 def _find_untrusted(members: Sequence[MemberEvidence], connections: Connections) -> dict[str, tuple[str, ...]]:
     """Map each member to those whose peer CAs did not sign its peer certificate."""
-    files = [
+    with_tls = [
         (member.name, connections[member.host], config.peer)
         for member in members
         if (config := member.known_config) and config.peer and all(url.startswith("https:") for url in config.peer_urls)
     ]
-    if len(files) < 2:
+    if len(with_tls) < 2:
         return {}
     from requorum.survey.member import tls  # slow to import
 
-    read = parallel_map(lambda it: (it[0], tls.read_all(it[1], it[2].ca), tls.read_all(it[1], it[2].cert)), files)
+    read = parallel_map(lambda it: (it[0], tls.read_all(it[1], it[2].ca), tls.read_all(it[1], it[2].cert)), with_tls)
     return {
         name: tuple(other for other, authorities, _ in read if not tls.may_trust(authorities, chain))
         for name, _, chain in read
@@ -108,28 +111,40 @@ def _facts(member: MemberEvidence, peers: Sequence[Peer], connection: Connection
     if config is None or deployment is None:
         return StartFacts()
     running = member.known_process is None or member.known_process.running
-    kubelet = _KUBELET_DIRECTORIES if as_static_pod(deployment) else ()
+    of_kubelet = _KUBELET_DIRECTORIES if as_static_pod(deployment) else ()
     pairs = [
         (config.server_certificate, config.server_key),
         *([(config.peer.cert, config.peer.key)] if config.peer else []),
     ]
     needs = Needs(
         listeners=tuple(dict.fromkeys((address, 0 if running else port) for address, port in _listeners(config))),
-        directories=(member.data_dir, member.wal_dir, *kubelet),
-        key_pairs=tuple(pair for pair in pairs if all(pair)),
+        directories=(member.data_dir, member.wal_dir, *of_kubelet),
+        key_pairs=tuple(pair for pair in pairs if all(pair) and config.loads(pair[1])),
         authorities=tuple(
             path
             for path in dict.fromkeys((config.ca, config.peer.ca if config.peer else ""))
-            if path in config.certificates
+            if path in config.certificates and config.loads(path)
         ),
         user="" if deployment.in_helper else deployment.user,
         units=() if as_static_pod(deployment) else deployment.units,  # kubelet's own ports are not the member's
         peers=tuple(peer for peer in peers if peer.member != member.name and config.listen_urls),
     )
     try:
-        return connection.call(start_facts.measure, replace(needs, mounts=kinds.direct_mounts(connection, deployment)))
+        facts = connection.call(start_facts.measure, replace(needs, mounts=kinds.direct_mounts(connection, deployment)))
+        if state_of(member).state == "serving":
+            return facts
+        can_bootstrap = facts.kubeadm and _kubelet_can_bootstrap(connection)
+        return replace(
+            facts, preparations=preparations.read(connection, deployment.units), kubelet_can_bootstrap=can_bootstrap
+        )
     except (RequorumError, OSError) as err:
         return StartFacts(unmeasured=str(err))
+
+
+def _kubelet_can_bootstrap(host: Connection) -> bool:
+    settings = kubelet.read(host)
+    path = settings.bootstrap_flag
+    return not (settings.certain and path) or host.call(files.check_exists, Path(path))
 
 
 def _listeners(config: MemberConfig) -> Iterator[tuple[str, int]]:
@@ -188,7 +203,6 @@ def _measure_in_shell(host: Shell, needs: Needs) -> StartFacts:
         ),
         peers=tuple(probe for peer in needs.peers if (probe := _probe_in_shell(output, peer))),
         kubeadm="\nkubeadm yes" in output,
-        kubelet_can_bootstrap="\nbootstrap yes" in output,
     )
 
 

@@ -2,23 +2,69 @@
 
 import base64
 import contextlib
+import re
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
 from requorum.errors import RequorumError
-from requorum.evidence.model import Certificate
+from requorum.evidence.model import Certificate, MemberConfig
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files
 from requorum.shell import shell_scripts
 
+_BLOCK = re.compile(rb"^-----BEGIN ([A-Z0-9 ]+)-----\s[A-Za-z0-9+/=\s]*^-----END \1-----", re.MULTILINE)
 
-def read(host: Connection, paths: Sequence[str]) -> tuple[Certificate, ...]:
-    """Return the first certificate in each file. For an unreadable file, ``fault`` gives the reason."""
-    return tuple(_read_certificate(host, path) for path in dict.fromkeys(paths) if path)
+
+def of_member(host: Connection, config: MemberConfig) -> tuple[Certificate, ...]:
+    """Return the certificate that counts in each of a member's files. For an unreadable one, ``fault`` is the reason.
+
+    That is the first one, except in a file of CAs. etcd trusts all of those, and needs only the one that has signed.
+    """
+    contents: dict[str, bytes] = {}
+    found: dict[str, Certificate] = {}
+    paths = [*filter(None, dict.fromkeys((*config.certificates, config.ca, config.cert)))]
+    for path in paths:
+        try:
+            contents[path] = host.call(files.read_file, Path(path))
+            found[path] = parse(path, contents[path])
+        except OSError as err:
+            found[path] = Certificate(path=path, fault=err.strerror or str(err))
+        except ValueError as err:
+            found[path] = Certificate(path=path, fault=f"not a valid PEM certificate: {err}")
+    own = {config.cert, config.server_certificate, config.peer.cert if config.peer else ""}
+    for path in contents.keys() - own:
+        signed = config.peer.cert if config.peer and config.peer.ca == path else config.cert
+        if authority := _best_authority(contents[path], _load_each(contents.get(signed, b""))):
+            found[path] = _describe(path, authority)
+        others = {match[1].decode() for match in _BLOCK.finditer(contents[path])} - {"CERTIFICATE"}
+        if others and path in config.certificates and not found[path].fault:
+            found[path] = Certificate(path=path, fault=f"etcd rejects a file of CAs that has a {min(others).lower()}")
+    return tuple(found.values())
+
+
+def _load_each(raw: bytes) -> list[x509.Certificate]:
+    """Return the certificates in a file that can be parsed here. Go accepts some that cannot."""
+    certificates = []
+    for match in _BLOCK.finditer(raw):
+        with contextlib.suppress(ValueError, x509.InvalidVersion):
+            certificates.append(x509.load_pem_x509_certificate(match[0]))
+    return certificates
+
+
+def _best_authority(bundle: bytes, chain: Sequence[x509.Certificate] = ()) -> x509.Certificate | None:
+    """Return the CA that is valid now and for longest, among those that may have signed ``chain`` if there are any."""
+    authorities, now = _load_each(bundle), datetime.now(UTC)
+    signers = [authority for authority in authorities if may_trust([authority], chain)] or authorities
+    return max(
+        signers,
+        key=lambda it: (it.not_valid_before_utc <= now <= it.not_valid_after_utc, it.not_valid_after_utc),
+        default=None,
+    )
 
 
 def missing_keys(host: Connection, paths: Sequence[str]) -> tuple[Certificate, ...]:
@@ -34,18 +80,12 @@ def missing_keys(host: Connection, paths: Sequence[str]) -> tuple[Certificate, .
     return tuple(missing)
 
 
-def _read_certificate(host: Connection, path: str) -> Certificate:
-    try:
-        return parse(path, host.call(files.read_file, Path(path)))
-    except OSError as err:
-        return Certificate(path=path, fault=err.strerror or str(err))
-    except ValueError as err:
-        return Certificate(path=path, fault=f"not a valid PEM certificate: {err}")
-
-
 def parse(path: str, raw: bytes) -> Certificate:
     """Return the first certificate in a file. Raises ValueError if it has none."""
-    certificate = x509.load_pem_x509_certificate(raw)
+    return _describe(path, x509.load_pem_x509_certificate(raw))
+
+
+def _describe(path: str, certificate: x509.Certificate) -> Certificate:
     return Certificate(
         path=path,
         subject=certificate.subject.rfc4514_string(),
@@ -104,5 +144,7 @@ def kubernetes_certificates(host: Connection) -> tuple[Certificate, ...]:
     for line in result.out.splitlines():
         path, _, text = line.rpartition(" ")
         with contextlib.suppress(ValueError):
-            certificates.append(parse(path, base64.b64decode(text)))
+            raw = base64.b64decode(text)
+            authority = _best_authority(raw) if path.endswith("ca.crt") else None
+            certificates.append(_describe(path, authority) if authority else parse(path, raw))
     return tuple(certificates)

@@ -25,7 +25,6 @@ CONNECT_SECONDS = 4.0
 """The time for one connection. The kernel repeats a lost SYN after one and three seconds."""
 STARTING_SECONDS = 10.0
 """How long after its start an etcd may hold its ports without having opened its files."""
-KUBELET_BOOTSTRAP = "/etc/kubernetes/bootstrap-kubelet.conf"
 KUBEADM_CA = "/etc/kubernetes/pki/ca.crt"
 _OUTCOMES: dict[int, Outcome] = {
     0: "connected",
@@ -89,7 +88,6 @@ def measure(needs: Needs) -> StartFacts:
         ca_keys=tuple((ca, key) for ca in authorities for key in _key_names(ca) if os.path.isfile(key)),
         firewall=_firewall(),
         kubeadm=bool(shutil.which("kubeadm", path=commands.PATH)) and os.path.exists(KUBEADM_CA),
-        kubelet_can_bootstrap=os.path.exists(KUBELET_BOOTSTRAP),
     )
 
 

@@ -12,6 +12,7 @@ from requorum.verdict.model import Finding, Level
 
 EXPIRES_SOON_DAYS = 14
 _KUBELET_FILES = ("kubelet.conf", "kubelet-client-current.pem")
+_REJECTED = ", so peers and clients reject it"
 _CHECK_CLOCK_HINT = "; check the host's clock"
 
 
@@ -20,13 +21,13 @@ def certificate_faults(member: MemberEvidence) -> tuple[tuple[str, str], ...]:
     return tuple((finding.level, finding.text) for finding in certificate_findings(member))
 
 
-def certificate_findings(member: MemberEvidence, clock_error: float = 0.0) -> list[Finding]:
+def certificate_findings(member: MemberEvidence, clock_error: float = 0.0, *, has_peers: bool = True) -> list[Finding]:
     """Check a member's TLS certificates against its host's clock, which may be ``clock_error`` seconds fast.
 
     If correcting the clock would make the certificates valid, the findings name the clock as the cause.
     """
-    findings = _check_certificates_at(member, member.clock)
-    at_actual_time = _check_certificates_at(member, member.clock - clock_error)
+    findings = _check_certificates_at(member, member.clock, has_peers=has_peers)
+    at_actual_time = _check_certificates_at(member, member.clock - clock_error, has_peers=has_peers)
     if any(finding.level == "danger" for finding in at_actual_time):
         return findings
     clock_hint = f"; correct {member.host}'s clock first: it appears to be {format_skew(clock_error)} the actual time"
@@ -39,13 +40,28 @@ def certificate_findings(member: MemberEvidence, clock_error: float = 0.0) -> li
     ]
 
 
-def _check_certificates_at(member: MemberEvidence, clock: float) -> list[Finding]:
-    return [finding for certificate in member.certificates if (finding := _check(certificate, member, clock))]
+def is_alone(survey: Survey) -> bool:
+    """Return whether the cluster has one member, so that no peer ever sees its certificate."""
+    listed = {peer.id for member in survey.members if member.wal for peer in member.wal.peers}
+    return len(survey.members) == 1 and len(listed) <= 1 and not survey.powered_off
 
 
-def _check(certificate: Certificate, member: MemberEvidence, clock: float) -> Finding | None:
+def _check_certificates_at(member: MemberEvidence, clock: float, *, has_peers: bool) -> list[Finding]:
+    found = (_check(certificate, member, clock, has_peers=has_peers) for certificate in member.certificates)
+    return [*filter(None, found)]
+
+
+def _check(certificate: Certificate, member: MemberEvidence, clock: float, *, has_peers: bool) -> Finding | None:
+    """Judge a certificate by what etcd does with it. A fault in one that is not used stops nothing."""
+    config, path = member.known_config, certificate.path
+    is_used = config is None or (
+        config.loads(path) if certificate.fault else config.verifies(path, has_peers=has_peers)
+    )
+
     def finding(code: FindingCode, level: Level, text: str, fix: str) -> Finding:
         dates = "" if certificate.fault else _describe_dates(certificate)
+        if not is_used:
+            level, text = "warning", f"{text.removesuffix(_REJECTED)}; etcd does not need it now"
         return Finding(
             code=code, level=level, subject=member.name, text=text, name="certificates", evidence=dates, fix=fix
         )
@@ -55,7 +71,7 @@ def _check(certificate: Certificate, member: MemberEvidence, clock: float) -> Fi
         text = f"certificate {certificate.path}: {certificate.fault}"
         return finding("certificate-unreadable", "danger", text, renewal.MISSING)
     if days < 0:
-        text = f"certificate {name} expired {-days:.1f} days ago, so peers and clients reject it"
+        text = f"certificate {name} expired {-days:.1f} days ago{_REJECTED}"
         return finding("certificate-expired", "danger", text, renewal.etcd_advice(certificate, member))
     if certificate.not_before > clock:
         hours = (certificate.not_before - clock) / 3600

@@ -15,11 +15,12 @@ from requorum.messages.long_lists import abridged
 from requorum.messages.suggestion import on_host, suggest
 from requorum.shell import shellwords
 from requorum.shell.shellwords import AND, chain, line
+from requorum.verdict import start_checks
 from requorum.verdict.checks.versions import binary_version
 from requorum.verdict.cluster.identity import stale_members
 from requorum.verdict.codes import Reason, Refusal
 from requorum.verdict.explain.restart import commands_for
-from requorum.verdict.model import BARE_DB, Finding, Source
+from requorum.verdict.model import BARE_DB, Finding, Level, Source
 from requorum.verdict.recovery import stores
 
 NEW_DB_BYTES = 16384
@@ -36,7 +37,8 @@ def findings(survey: Survey) -> list[Finding]:
         # Without data, new owners would only let etcd start an empty cluster. A run sets the owners of what it writes.
         if member.denied_paths and not member.has_no_files:
             text, fix = _describe_denied(member), _correct_owners(member)
-            results.append(Finding(code="files-denied", level="danger", subject=member.name, text=text, fix=fix))
+            level: Level = "danger" if _stays_denied(member) else "warning"
+            results.append(Finding(code="files-denied", level=level, subject=member.name, text=text, fix=fix))
         if _has_v2_data(member) and _rejects_v2(member, survey):
             results.append(
                 Finding(code="v2-data-rejected", level="danger", subject=member.name, text=_describe_v2(member, survey))
@@ -131,7 +133,7 @@ def unread_reason(survey: Survey) -> Reason[Literal["not disks"]] | None:
 def refusal(survey: Survey, started: Sequence[str], sources: Sequence[Source]) -> Refusal | None:
     """Return why the members in ``started`` cannot start from their own files, or None."""
     members = [member for member in survey.members if member.name in started]
-    if denied := [member for member in members if member.denied_paths]:
+    if denied := [member for member in members if _stays_denied(member)]:
         commands = "; ".join(map(_correct_owners, denied))
         text = f"{denied[0].name}: {_describe_denied(denied[0])}"
         return Refusal(code="files-denied", text=text, hint=f"{commands}; then rerun the command")
@@ -140,6 +142,12 @@ def refusal(survey: Survey, started: Sequence[str], sources: Sequence[Source]) -
             text = f"{member.name}: {_describe_v2(member, survey)}"
             return Refusal(code="version-mismatch", text=text, hint=_way_past_v2(survey, sources))
     return None
+
+
+def _stays_denied(member: MemberEvidence) -> bool:
+    """Return whether etcd's user cannot use its files, and its unit does nothing that could change that."""
+    gets_owners = any(item.what == "own directories" for item in member.start.preparations)
+    return bool(member.denied_paths) and not (gets_owners or start_checks.changed_by_unit(member, "permissions"))
 
 
 def _describe_denied(member: MemberEvidence) -> str:

@@ -14,7 +14,7 @@ from requorum.verdict.cluster.addresses import suggest_addresses
 from requorum.verdict.model import Finding
 
 MIN_DATA_BYTES = 64_000_000
-"""The size of the WAL segment that etcd preallocates at every start."""
+"""The size of a WAL segment. etcd needs one for a new WAL, and otherwise only once its current segment is full."""
 MIN_STATE_BYTES = 1 << 20
 """kubelet and the runtime write only small files, so they fail only on a file system that is full."""
 MIN_INODES = 16
@@ -133,11 +133,14 @@ def _exhausted_file_systems(member: MemberEvidence) -> Iterator[Finding]:
         # The layout counts only the space that any user can take, and etcd may not run as root.
         free = min(disk.free, member.layout.wal_free) if disk.path == member.wal_dir and member.layout else disk.free
         if free < (MIN_DATA_BYTES if holds_data else MIN_STATE_BYTES):
+            has_run_out = member.ending is not None and "no space left" in member.ending.last_fatal_line
+            needs_more = free < MIN_STATE_BYTES or member.wal is None or has_run_out
+            stops = needs_more and state_of(member).state != "serving"
             yield Finding(
                 code="disk-full",
-                level="warning" if state_of(member).state == "serving" else "danger",
+                level="danger" if stops else "warning",
                 subject=member.name,
-                text=f"{where} is full",
+                text=f"{where} is {'full' if stops or free < MIN_STATE_BYTES else 'nearly full'}",
                 evidence=f"{free >> 20} MiB is free",
                 fix=advice_for(member).free_space
                 or f"on {member.host}, run `du -am {du_flags}` to find large files, and remove some{keep}",

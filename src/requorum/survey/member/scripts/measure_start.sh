@@ -6,7 +6,6 @@ shift
 echo "hostname $(uname -n)"
 for address in $(hostname -I 2>/dev/null); do echo "address $address"; done
 command -v kubeadm >/dev/null && [ -e /etc/kubernetes/pki/ca.crt ] && echo "kubeadm yes"
-[ -e /etc/kubernetes/bootstrap-kubelet.conf ] && echo "bootstrap yes"
 while [ $# -ge 3 ]; do
     case $1 in
     bind)
