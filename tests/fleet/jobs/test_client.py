@@ -31,6 +31,10 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body.encode())
 
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.do_GET()
+
 
 @pytest.fixture
 def server(tmp_path, monkeypatch):
@@ -109,21 +113,45 @@ def test_forbidden_request_is_repeated_only_after_an_outage(server, monkeypatch,
         assert api.get("Job", "a") == {"a": 1}
 
 
-@pytest.mark.parametrize(("startup", "patience"), [(600, 0.5), (0.5, 600)])
-def test_missing_permission_is_reported_when_either_wait_ends(server, monkeypatch, startup, patience):
+def test_missing_permission_is_reported_when_the_server_has_had_time_to_start(server, monkeypatch):
     def late_refusal():
         time.sleep(0.5)
         return 403, "{}"
 
-    monkeypatch.setattr(client, "_STARTUP_SECONDS", startup)
+    monkeypatch.setattr(client, "_STARTUP_SECONDS", 0.5)
     server.answers = [(503, "{}"), late_refusal, (200, "{}")]
     with Api(Target(), "a", patience=0) as api:
         with pytest.raises(Unreachable):
             api.get("Job", "a")
-        api.patience = patience
+        api.patience = 600
         with pytest.raises(Rejected) as raised:
             api.get("Job", "a")
     assert "administrator" in raised.value.hint
+
+
+def test_starting_server_is_awaited_without_any_patience_for_an_outage(server):
+    server.answers = [(503, "{}"), (403, "{}"), (200, '{"a": 1}')]
+    with Api(Target(), "a", patience=0) as api:
+        with pytest.raises(Unreachable):
+            api.get("Job", "a")
+        assert api.get("Job", "a") == {"a": 1}
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        (409, '{"message": "Operation cannot be fulfilled on resourcequotas \\"q\\": the object has been modified"}'),
+        (403, '{"message": "roles is forbidden: status unknown for quota: q, resources: count/roles"}'),
+    ],
+)
+def test_unsettled_quota_is_neither_a_taken_name_nor_a_missing_permission(server, monkeypatch, answer):
+    server.answers = [answer, (201, '{"a": 1}'), answer]
+    with Api(Target(), "a", patience=0) as api:
+        assert api.create({"kind": "Role"}) == {"a": 1}
+        monkeypatch.setattr(client, "_STARTUP_SECONDS", 0)
+        with pytest.raises(Rejected) as raised:
+            api.create({"kind": "Role"})
+    assert raised.value.over_quota
 
 
 def test_throttled_request_is_repeated(server):

@@ -3,6 +3,8 @@
 lightkube supplies the connection. Its typed client is not used, because its watches cannot time out.
 """
 
+import itertools
+import re
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -12,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.parallel import parallel_map
-from requorum.runtime.polling import attempts
 from requorum.serialization import decoding
 from requorum.shell import shellwords
 
@@ -28,6 +29,8 @@ _MAX_BUSY_SECONDS = 120
 _STARTUP_SECONDS = 30
 """How long after an outage a forbidden request is repeated. A restarted API server forbids requests until it has loaded
 the RBAC rules, and its answer is the same as for a missing permission."""
+_UNSETTLED_QUOTA = re.compile("status unknown for quota|cannot be fulfilled on resourcequotas")
+"""The answers, with 403 and 409, of a quota that is new or that concurrent requests are updating."""
 _RBAC = "apis/rbac.authorization.k8s.io/v1"
 _GROUPS = {
     "Job": "apis/batch/v1",
@@ -58,7 +61,8 @@ class Rejected(RequorumError):
 
     def __init__(self, status: int, reason: str) -> None:
         # The API server tells an exceeded quota from a missing permission only by its message.
-        self.status, self.over_quota = status, status == HTTPStatus.FORBIDDEN and "exceeded quota" in reason
+        self.status, self.is_quota_unsettled = status, bool(_UNSETTLED_QUOTA.search(reason))
+        self.over_quota = self.is_quota_unsettled or (status == HTTPStatus.FORBIDDEN and "exceeded quota" in reason)
         hint = "raise the namespace's quota, or lower `--parallel`" if self.over_quota else _HINTS.get(status, "")
         super().__init__(f"the management cluster rejected a request: {reason}", hint=hint)
 
@@ -166,10 +170,15 @@ class Api:
 
         scope = "" if kind in _CLUSTER_SCOPED else f"namespaces/{self.namespace}"
         path = "/".join(filter(None, (_GROUPS.get(kind, "api/v1"), scope, f"{kind.lower()}s", name)))
-        for repeated, _ in enumerate(attempts(self.patience, 1.0)):
-            rejection = None
+        began = time.monotonic()
+        give_up, rejection = began + self.patience, None
+        for repeated in itertools.count():
             if repeated:
+                if time.monotonic() >= give_up:
+                    break
+                time.sleep(min(1.0, max(give_up - time.monotonic(), 0)))
                 self.on_outage()
+            give_up, rejection = began + self.patience, None
             try:
                 response = self._request(method, path, options)
             except httpx2.LocalProtocolError:  # its message would quote the token
@@ -191,9 +200,11 @@ class Api:
             if response.is_client_error and response.status_code != HTTPStatus.TOO_MANY_REQUESTS:
                 rejection = Rejected(response.status_code, reason)
                 lacks_permission = rejection.status == HTTPStatus.FORBIDDEN and not rejection.over_quota
-                may_be_starting = time.monotonic() < self._starting_until
-                if not (lacks_permission and may_be_starting):
-                    break
+                # The server answers, so these waits do not count as an outage.
+                if rejection.is_quota_unsettled:
+                    give_up = began + _STARTUP_SECONDS
+                else:
+                    give_up = self._starting_until if lacks_permission else began
         raise rejection or Unreachable(
             f"cannot reach the management cluster at {self._http.base_url.netloc.decode()}: {reason}",
             hint="run the command again when it is back, or use `--engine local` to work from this machine",
@@ -220,7 +231,7 @@ def _parse(documents: Iterable[bytes]) -> tuple[Object, ...] | None:
 
 
 class Ignoring:
-    """A block that ends without an error if a request is rejected with one of the given codes."""
+    """A block that ends without an error if a request is rejected with one of the given codes, except by a quota."""
 
     def __init__(self, *statuses: HTTPStatus) -> None:
         self._statuses = statuses
@@ -229,7 +240,7 @@ class Ignoring:
         pass
 
     def __exit__(self, _kind: object, err: object, _traceback: object) -> bool:
-        return isinstance(err, Rejected) and err.status in self._statuses
+        return isinstance(err, Rejected) and err.status in self._statuses and not err.over_quota
 
 
 def selector(labels: Mapping[str, str]) -> str:
