@@ -68,6 +68,7 @@ class StartFacts:
     - ``ca_keys``: each CA certificate of the member whose private key is next to it, and that key's path. It is empty
       if the host has no OpenSSL to sign with.
     - ``untrusted_by``: the members, including this one, whose peer CAs did not sign its peer certificate.
+    - ``input_chains``: the nftables chains that filter incoming packets, each as ``FAMILY TABLE CHAIN``.
     - ``kubeadm``: whether the host has kubeadm, and its layout of certificates.
     - ``kubelet_can_bootstrap``: whether kubelet starts with an expired certificate. It exits only if it is told to use a
       bootstrap kubeconfig, and that file is missing.
@@ -88,6 +89,7 @@ class StartFacts:
     ca_keys: tuple[tuple[str, str], ...] = ()
     untrusted_by: tuple[str, ...] = ()
     firewall: Firewall = ""
+    input_chains: tuple[str, ...] = ()
     kubeadm: bool = False
     kubelet_can_bootstrap: bool = False
     preparations: tuple[Preparation, ...] = ()

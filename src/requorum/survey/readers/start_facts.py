@@ -25,6 +25,7 @@ CONNECT_SECONDS = 4.0
 """The time for one connection. The kernel repeats a lost SYN after one and three seconds."""
 STARTING_SECONDS = 10.0
 """How long after its start an etcd may hold its ports without having opened its files."""
+_NFT_ITEM = re.compile(r"^table (\w+ [\w.-]+) \{|^\s*chain ([\w.-]+) \{\s*type filter hook input\b", re.MULTILINE)
 KUBEADM_CA = "/etc/kubernetes/pki/ca.crt"
 _OUTCOMES: dict[int, Outcome] = {
     0: "connected",
@@ -72,6 +73,7 @@ def measure(needs: Needs) -> StartFacts:
     missing = [address for (address, _), error in errors.items() if error == errno.EADDRNOTAVAIL]
     taken = {port: address for (address, port), error in errors.items() if error == errno.EADDRINUSE}
     file_systems = (_file_system(directory) for directory in needs.directories)
+    firewall = _firewall()
     authorities = needs.authorities if shutil.which("openssl", path=commands.PATH) else ()
     tls_files = [*(path for pair in needs.key_pairs for path in pair), *needs.authorities]
     closed = ownership.find_closed(needs.directories[:2], tls_files, needs.user, mounts=needs.mounts)
@@ -86,7 +88,8 @@ def measure(needs: Needs) -> StartFacts:
         has_proxy_dir=os.path.isdir(os.path.join(needs.directories[0], "proxy")),  # a file of that name is a fence
         peers=tuple(filter(None, (probe.result() for probe in probes))),
         ca_keys=tuple((ca, key) for ca in authorities for key in _key_names(ca) if os.path.isfile(key)),
-        firewall=_firewall(),
+        firewall=firewall,
+        input_chains=_input_chains() if firewall == "nftables" else (),
         kubeadm=bool(shutil.which("kubeadm", path=commands.PATH)) and os.path.exists(KUBEADM_CA),
     )
 
@@ -160,6 +163,18 @@ def _firewall() -> Firewall:
     if _is_active("nftables"):
         return "nftables"
     return "iptables" if shutil.which("iptables", path=commands.PATH) else ""
+
+
+def _input_chains() -> tuple[str, ...]:
+    """A packet must pass every chain of the input hook. Those of iptables and kube-proxy belong to other programs."""
+    chains, table = [], ""
+    with contextlib.suppress(OSError, commands.ProgramError):
+        listing = commands.run(["nft", "list", "chains"], seconds=CONNECT_SECONDS).out
+        for match in _NFT_ITEM.finditer(listing):
+            table = match[1] or table
+            if match[2] and match[2] != "INPUT" and not table.endswith(" kube-proxy"):
+                chains.append(f"{table} {match[2]}")
+    return tuple(chains)
 
 
 def _is_active(service: str) -> bool:

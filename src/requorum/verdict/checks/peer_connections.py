@@ -19,6 +19,7 @@ from requorum.verdict.explain import renewal
 from requorum.verdict.model import Finding, Level
 
 _CanDial = Callable[[MemberEvidence, MemberEvidence], bool]
+_KEPT_IN = {"nftables": "the file that nftables.service loads", "iptables": "the host's saved rules"}
 _ERRORS: dict[Outcome, str] = {
     "refused": "connection refused, although etcd listens",
     "unreachable": "no route to host",
@@ -92,7 +93,11 @@ def _unreachable(member: MemberEvidence, failures: Sequence[tuple[MemberEvidence
     else:
         sources = [address for address in dict.fromkeys(probe.source for _, probe in failures) if address]
         command = _open_port(member, url.port or 0, sources)
-        fix = f"on {member.host}, run `{command}`; if that does not help, check the firewalls between the hosts"
+        place = _KEPT_IN.get(member.start.firewall)
+        lasting = f"; a boot removes the rule, unless you also add it to {place}" if place else ""
+        fix = (
+            f"on {member.host}, run `{command}`{lasting}; if that does not help, check the firewalls between the hosts"
+        )
     return Finding(
         code="peer-unreachable",
         level=level,
@@ -121,9 +126,10 @@ def _open_port(member: MemberEvidence, port: int, sources: Sequence[str]) -> str
     if member.start.firewall == "ufw":
         allow = "ufw prepend allow proto tcp from {} to any port {}"
         return " && ".join(allow.format(source, port) for source in sources or ["any"])
-    if member.start.firewall == "nftables":
+    families = ("inet ", "ip6 " if family == "ipv6" else "ip ")
+    if chains := [chain for chain in member.start.input_chains if chain.startswith(families)]:
         only = f"{'ip6' if family == 'ipv6' else 'ip'} saddr {{ {', '.join(sources)} }} " if sources else ""
-        return join(["nft", f"insert rule inet filter input {only}tcp dport {port} accept"])
+        return join(["nft", "; ".join(f"insert rule {chain} {only}tcp dport {port} accept" for chain in chains)])
     only_from = ["-s", ",".join(sources)] if sources else []
     program = "ip6tables" if family == "ipv6" else "iptables"
     return join([program, "-I", "INPUT", "-p", "tcp", *only_from, "--dport", str(port), "-j", "ACCEPT"])
