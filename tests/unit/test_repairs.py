@@ -1,12 +1,17 @@
 """What a repair of kubeadm hosts changes, what it refuses, and the recovery that is planned with it."""
 
 import json
+import re
 import subprocess
 from dataclasses import replace
+from datetime import UTC, datetime
 
 import msgspec
 import pytest
 import yaml
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from requorum.cli.terminal import wrapping
 from requorum.deployments.staticpod.values import ControlPod, StaticPodDeployment
@@ -200,6 +205,56 @@ def test_the_endpoint_changes_on_every_host_and_certificates_keep_their_names():
     assert (cluster["kubernetesVersion"], cluster["networking"]) == ("v1.31.4", {"dnsDomain": "site"})
     assert {*cluster["apiServer"]["certSANs"]} == {*host(1).issued[0].certificate.names, "10.0.0.9"}
     assert [item.name for item in repair.on("host2").reissues] == ["apiserver"]
+
+
+def dated(name, began, ends):
+    item = issued(name, ends, ("10.0.0.1",))
+    return replace(item, certificate=replace(item.certificate, not_before=NOW + began * DAY - 300))
+
+
+@pytest.mark.parametrize(
+    ("began", "ends", "renew", "days"),
+    [
+        (-100, 3550, False, 3650),
+        (-10, 20, False, 30),
+        (-31, -1, True, 365),
+        (-731, -1, True, 730),
+        (-900.4, 200, False, 365),  # renewed by a kubeadm that began it with the CA
+        (-900.4, 2000, False, 2000),
+    ],
+)
+def test_a_new_certificate_keeps_its_lifetime_and_the_plan_shows_the_dates(began, ends, renew, days):
+    hosts = [host(1, "10.0.0.9", issued=(dated("apiserver", began, ends), dated("etcd-peer", -65, 300)))]
+    repair = choose(hosts, renew=renew, host1="10.0.0.9")
+    for name, hours in (("apiserver", days * 24), ("etcd-peer", 8760)):
+        _, cluster = yaml.safe_load_all(kubeadm_phases.configuration(repair.on("host1"), name))
+        assert cluster["certificateValidityPeriod"] == f"{hours}h"
+    before, after = (f"{datetime.fromtimestamp(NOW + it * DAY, UTC):%F}" for it in (ends, days))
+    notes = repairs.notes(plan_for(survey_of(hosts), repair))
+    assert f"host1: the end date of apiserver changes from {before} to {after}" in notes
+    assert not [*repairs.leftovers(survey_of(hosts), hosts, repair)]
+
+
+def test_an_old_kubeadm_keeps_the_type_of_key_and_warns_of_a_shorter_life():
+    setup = replace(SETUP, version="v1.29.4", algorithm="ECDSA-P256")
+    hosts = [host(1, "10.0.0.9", setup=setup, issued=(dated("apiserver", -100, 3550),))]
+    repair = choose(hosts, host1="10.0.0.9")
+    _, cluster = yaml.safe_load_all(kubeadm_phases.configuration(repair.on("host1"), "apiserver"))
+    assert (cluster["featureGates"], "certificateValidityPeriod" in cluster) == ({"PublicKeysECDSA": True}, False)
+    assert [it.subject for it in repairs.leftovers(survey_of(hosts), hosts, repair)] == ["host1:lifetime"]
+
+
+def test_the_request_for_an_external_ca_has_every_name(tmp_path):
+    key = ec.generate_private_key(ec.SECP256R1())
+    (tmp_path / "apiserver.key").write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    item = issued("apiserver", 100, ("lb.example.org", "10.0.0.1"), has_ca_key=False)
+    item = replace(item, certificate=replace(item.certificate, subject="CN=kube-apiserver"))
+    with pytest.raises(Refused) as caught:
+        choose([host(1, "10.0.0.9", setup=replace(SETUP, pki=str(tmp_path)), issued=(item,))], host1="10.0.0.9")
+    subprocess.run(["sh", "-c", re.search("`(openssl req.*?)`", caught.value.hint)[1]], check=True)
+    request = x509.load_pem_x509_csr((tmp_path / "apiserver.csr").read_bytes())
+    names = request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert {str(name.value) for name in names} == {"lb.example.org", "10.0.0.1", "10.0.0.9"}
 
 
 def test_the_member_list_shows_the_old_address_after_an_edit_by_hand():

@@ -10,6 +10,7 @@ from requorum.hosts.system.kubeadm_files import substitute as substitute
 
 ROOT = "/etc/kubernetes"
 KUBELET_CONF = f"{ROOT}/kubelet.conf"
+KUBESPRAY_PKI = f"{ROOT}/ssl"
 KUBELET = "kubelet"
 """The name of kubelet's client certificate, which ``kubeadm certs renew`` does not cover."""
 CERTIFICATES = {
@@ -54,6 +55,11 @@ class Setup:
     def minor(self) -> int:
         """The minor version of kubeadm, or 0 if it is unknown."""
         return int(self.version.split(".")[1]) if self.version else 0
+
+    @property
+    def sets_lifetimes(self) -> bool:
+        """Whether kubeadm reads the v1beta4 configuration, which can set a certificate's lifetime and type of key."""
+        return self.minor >= 31
 
     def files_of(self, name: str) -> tuple[str, ...]:
         """Return the files of one of kubeadm's certificates. The first has the certificate."""
@@ -128,6 +134,16 @@ class Reissue:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Lifetime:
+    """How long a new certificate is valid. The old one ends at the Unix time ``old_end``, or 0 if it is unreadable."""
+
+    name: str
+    seconds: int
+    old_end: float
+    new_end: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class HostRepair:
     """The changes on one host. ``renewals`` has kubeadm's names for the certificates."""
 
@@ -136,6 +152,7 @@ class HostRepair:
     edits: tuple[Edit, ...] = ()
     reissues: tuple[Reissue, ...] = ()
     renewals: tuple[str, ...] = ()
+    lifetimes: tuple[Lifetime, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

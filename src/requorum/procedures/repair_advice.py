@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from requorum.evidence.kubeadm import KUBELET_CONF, ROOT, Installation, Issued, Move, Repair
+from requorum.evidence.kubeadm import KUBELET_CONF, ROOT, SERVING, HostRepair, Installation, Issued, Move, Repair
 from requorum.evidence.model import MemberEvidence
 from requorum.messages.hint import Hint, join_hints
 from requorum.messages.phrases import join_names
@@ -98,15 +98,25 @@ def clock_ahead(host: str) -> Problem:
     return Problem(host, "its certificates have expired only because its clock is ahead", remedy)
 
 
-def ca_missing(host: Installation, item: Issued) -> Problem:
-    """Describe a CA whose certificate or key is not on the host."""
+def ca_missing(host: Installation, item: Issued, names: Sequence[str] = ()) -> Problem:
+    """Describe a CA whose certificate or key is not on the host. ``names`` are the certificate's new ones, if any."""
     path = item.ca.path if item.ca.fault else f"{host.setup.ca_of(item.name)}.key"
     copy = join(["scp", "-p", f"HOST:{path}", path])
     remedy = (
         f"on {host.host}, run `{copy}` with a HOST that has the file, {_RERUN}; with an external CA, run "
-        "`kubeadm certs generate-csr --cert-dir DIR --kubeconfig-dir DIR` and have the requests signed"
+        f"`{_signing_request(host, item, names or item.certificate.names)}`, and have the result signed"
     )
     return Problem(host.host, f"{path} is missing", remedy)
+
+
+def _signing_request(host: Installation, item: Issued, names: Sequence[str]) -> str:
+    """kubeadm's own requests have only its default names, which lack that of a load balancer."""
+    if item.name not in SERVING or not names:
+        return "kubeadm certs generate-csr --cert-dir DIR --kubeconfig-dir DIR"
+    certificate, key = host.setup.files_of(item.name)
+    subject = "/" + "/".join(reversed(item.certificate.subject.split(",")))
+    request = ["openssl", "req", "-new", "-key", key, "-subj", subject, "-addext", renewal.alternative_names(names)]
+    return join([*request, "-out", f"{certificate.removesuffix('.crt')}.csr"])
 
 
 def ca_expired(host: Installation, item: Issued) -> Problem:
@@ -156,6 +166,25 @@ def workers_moved(nodes: Sequence[str], moves: Mapping[str, str]) -> Reason:
     command = f"{_sed(moves, KUBELET_CONF)} && systemctl restart kubelet"
     text = f"the workers still connect to the old address; on {join_names(nodes)}, run `{command}`"
     return incomplete("workers' address", text)
+
+
+def proxies_moved(nodes: Sequence[str], moves: Mapping[str, str]) -> Reason:
+    """Warn of Kubespray's workers, which by default reach every API server through a proxy of their own."""
+    command = f"{_sed(moves, KUBELET_CONF, '/etc/nginx/nginx.conf')} && reboot"
+    text = (
+        f"the workers' proxies still list the old address; on {join_names(nodes)}, one at a time, run `{command}`; "
+        "with HAProxy, the second file is /etc/haproxy/haproxy.cfg"
+    )
+    return incomplete("workers' address", text)
+
+
+def shortened(host: HostRepair, names: Sequence[str]) -> Reason:
+    """Warn that an old kubeadm cannot keep the end dates of some certificates."""
+    text = (
+        f"kubeadm {host.setup.version} issues certificates for one year, so {join_names(names)} on {host.host} will "
+        "expire earlier than now; to keep their lifetime, first put a kubeadm of 1.31 or later in /usr/local/sbin"
+    )
+    return incomplete(f"{host.host}:lifetime", text)
 
 
 def workers_expired(nodes: Sequence[str], host: str) -> Reason:

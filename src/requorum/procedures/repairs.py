@@ -3,11 +3,13 @@
 Invariants:
 
 1. No CA is written, and no certificate gets another issuer.
-2. A certificate keeps every name that it has.
+2. A certificate keeps every name that it has, and its type of key. It ends no earlier than before, or the plan warns.
 3. Everything that would stop a repair is refused here, before anything is changed.
 """
 
 import ipaddress
+import math
+import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -21,6 +23,7 @@ from requorum.evidence.kubeadm import (
     HostRepair,
     Installation,
     Issued,
+    Lifetime,
     Move,
     Reissue,
     Repair,
@@ -40,6 +43,8 @@ from requorum.verdict.model import Finding, Verdict
 
 VALIDITY_SECONDS = 365 * 86400
 """How long kubeadm's certificates are valid by default."""
+_DAY = 86400
+_MAX_BACKDATING_SECONDS = 900
 _EXPIRED = ("certificate-expired", "kubelet-certificate-expired", "kubernetes-certificate-expired")
 
 
@@ -86,6 +91,7 @@ def choose(survey: Survey, hosts: Sequence[Installation], *, renew: bool, addres
             reissues=tuple(_reissues(host, moves)),
             renewals=tuple(item.name for item in host.issued if renew and _is_due(survey, host, item)),
         )
+        repair = replace(repair, lifetimes=tuple(_lifetimes(host, repair)))
         problems += _problems(survey, host, repair, renew=renew)
         if repair.edits or repair.reissues or repair.renewals:
             repairs.append(repair)
@@ -120,6 +126,28 @@ def _is_due(survey: Survey, host: Installation, item: Issued) -> bool:
         return True
     extends = item.name != KUBELET and item.certificate.not_after < host.clock + VALIDITY_SECONDS
     return extends and not host.obstacle and not _signing_problem(survey, host, item)
+
+
+def _lifetimes(host: Installation, repair: HostRepair) -> Iterator[Lifetime]:
+    for item in host.issued:
+        if item.name in repair.renewals or any(item.name == it.name for it in repair.reissues):
+            least = VALIDITY_SECONDS if item.name in repair.renewals else 0
+            seconds = max(_lifetime_of(item, host.clock), least) if host.setup.sets_lifetimes else VALIDITY_SECONDS
+            old_end = item.certificate.not_after
+            yield Lifetime(name=item.name, seconds=seconds, old_end=old_end, new_end=host.clock + seconds)
+
+
+def _lifetime_of(item: Issued, clock: float) -> int:
+    """Return the period for which a certificate was issued, in whole days.
+
+    Before 1.31, kubeadm began each certificate with its CA, so the span grows with every renewal. Only a span of whole
+    days, apart from some backdating, is taken for a chosen one. Otherwise the end date is kept.
+    """
+    span = item.certificate.not_after - item.certificate.not_before
+    days = round(span / _DAY)
+    if item.certificate.not_before and days and abs(span - days * _DAY) <= _MAX_BACKDATING_SECONDS:
+        return days * _DAY
+    return max(math.ceil((item.certificate.not_after - clock) / _DAY) * _DAY, VALIDITY_SECONDS)
 
 
 def _member_on(survey: Survey, host: str) -> MemberEvidence | None:
@@ -186,12 +214,13 @@ def _reissues(host: Installation, moves: Sequence[Move]) -> Iterator[Reissue]:
 
 
 def _problems(survey: Survey, host: Installation, repair: HostRepair, *, renew: bool) -> Iterator[Problem]:
-    signed = {*repair.renewals, *(item.name for item in repair.reissues)}
+    new_names = {item.name: item.names for item in repair.reissues}
+    signed = {*repair.renewals, *new_names}
     if signed and host.obstacle:
         yield repair_advice.kubeadm_unusable(host)
     for item in host.issued:
         if (item.name in signed or (renew and item.ca.not_after < host.clock and not item.ca.fault)) and (
-            problem := _signing_problem(survey, host, item)
+            problem := _signing_problem(survey, host, item, new_names.get(item.name, ()))
         ):
             yield problem
     if renew and (expired := _expired_elsewhere(survey, host)):
@@ -209,13 +238,13 @@ def _expired_elsewhere(survey: Survey, host: Installation) -> list[str]:
     return [item.path for item in needed if not item.fault and item.not_after < host.clock and item.path not in known]
 
 
-def _signing_problem(survey: Survey, host: Installation, item: Issued) -> Problem | None:
+def _signing_problem(survey: Survey, host: Installation, item: Issued, names: Sequence[str] = ()) -> Problem | None:
     # By a clock that is far ahead, everything has expired, and what is issued is not valid yet on other hosts.
     actual_time = host.clock - suspected_clock_error(survey, host.host)
     if any(actual_time < it.not_after < host.clock for it in (item.certificate, item.ca)):
         return repair_advice.clock_ahead(host.host)
     if item.ca.fault or not item.has_ca_key:
-        return repair_advice.ca_missing(host, item)
+        return repair_advice.ca_missing(host, item, names)
     if item.ca.not_after < host.clock:
         return repair_advice.ca_expired(host, item)
     return repair_advice.foreign(host, item) if item.foreign else None
@@ -228,6 +257,9 @@ def leftovers(survey: Survey, hosts: Sequence[Installation], repair: Repair) -> 
             # With a host's new address in it, the file has been corrected, even if that is another host's old one.
             if moves := [move for move in repair.moves if move.old in found and move.new not in found]:
                 yield repair_advice.stale_file(host.host, path, moves)
+    for changed in repair.hosts:
+        if names := [item.name for item in changed.lifetimes if item.new_end < item.old_end - _DAY]:
+            yield repair_advice.shortened(changed, names)
     inspected = {host.host for host in hosts}
     has_control_plane = any(host.obstacle != "other-installer" for host in hosts)
     for name in (*(host.name for host in survey.hosts), *(host.name for host in survey.powered_off)):
@@ -286,4 +318,22 @@ def notes(plan: Plan) -> Iterator[str]:
         if host.renewals:
             count = format_count(len(host.renewals), "certificate")
             yield f"{host.host}: kubeadm renews {count}: {', '.join(host.renewals)}"
+    yield from _end_dates(repair)
     yield f"no CA is changed, and each replaced file is kept as NAME.requorum-{plan.run}-* until cleanup"
+
+
+def _end_dates(repair: Repair) -> Iterator[str]:
+    """Yield a line for each pair of end dates. Hosts on which the same certificates have them share a line."""
+    hosts_by_change: dict[str, list[str]] = {}
+    for host in repair.hosts:
+        names_by_dates: dict[str, list[str]] = {}
+        for item in host.lifetimes:
+            names_by_dates.setdefault(f"from {_date(item.old_end)} to {_date(item.new_end)}", []).append(item.name)
+        for dates, names in names_by_dates.items():
+            which = "these certificates" if len(names_by_dates) == 1 else join_names(names)
+            hosts_by_change.setdefault(f"the end date of {which} changes {dates}", []).append(host.host)
+    return (f"{join_names(hosts)}: {change}" for change, hosts in hosts_by_change.items())
+
+
+def _date(seconds: float) -> str:
+    return time.strftime("%Y-%m-%d", time.gmtime(seconds)) if seconds else "unknown"

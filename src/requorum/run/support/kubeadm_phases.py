@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from requorum.errors import RequorumError
-from requorum.evidence.kubeadm import KUBELET, ROOT, HostRepair, Setup
+from requorum.evidence.kubeadm import KUBELET, ROOT, HostRepair
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files, kubeadm_files
 from requorum.shell.shellwords import INTO, Line, join, line
@@ -19,10 +19,10 @@ KUBEADM_SECONDS = 120.0
 _SERVICE_NAME = "kubernetes.default.svc."
 
 
-def configuration(repair: HostRepair) -> str:
-    """Return a kubeadm configuration with which a certificate keeps its names and its type of key."""
+def configuration(repair: HostRepair, certificate: str = "") -> str:
+    """Return a kubeadm configuration with which a certificate keeps its names, its type of key and its lifetime."""
     setup, names = repair.setup, {item.name: list(item.names) for item in repair.reissues}
-    api = {"apiVersion": f"kubeadm.k8s.io/{'v1beta4' if setup.minor >= 31 else 'v1beta3'}"}
+    api = {"apiVersion": f"kubeadm.k8s.io/{'v1beta4' if setup.sets_lifetimes else 'v1beta3'}"}
     # kubeadm always adds the name and address of the `kubernetes` Service, which it derives from these two.
     domains = [
         name.removeprefix(_SERVICE_NAME) for name in names.get("apiserver", ()) if name.startswith(_SERVICE_NAME)
@@ -34,7 +34,7 @@ def configuration(repair: HostRepair) -> str:
         "localAPIEndpoint": {"advertiseAddress": setup.address},
         "nodeRegistration": {"name": setup.node, "criSocket": f"unix://{setup.socket}"},
     }
-    cluster = {
+    cluster: dict[str, object] = {
         **api,
         "kind": "ClusterConfiguration",
         "kubernetesVersion": setup.version,
@@ -42,8 +42,13 @@ def configuration(repair: HostRepair) -> str:
         "networking": {key: value for key, value in networking.items() if value},
         "apiServer": {"certSANs": names.get("apiserver", [])},
         "etcd": {"local": {"serverCertSANs": names.get("etcd-server", []), "peerCertSANs": names.get("etcd-peer", [])}},
-        **({"encryptionAlgorithm": setup.algorithm} if setup.algorithm and setup.minor >= 31 else {}),
     }
+    if setup.sets_lifetimes:
+        hours = next((item.seconds // 3600 for item in repair.lifetimes if item.name == certificate), 0)
+        cluster |= {"certificateValidityPeriod": f"{hours}h"} if hours else {}
+        cluster |= {"encryptionAlgorithm": setup.algorithm} if setup.algorithm else {}
+    elif setup.algorithm.startswith("ECDSA"):
+        cluster["featureGates"] = {"PublicKeysECDSA": True}
     return f"---\n{json.dumps(node)}\n---\n{json.dumps(cluster)}\n"
 
 
@@ -52,9 +57,12 @@ def config_path(run: str) -> str:
     return f"{ROOT}/requorum-{run}.yaml"
 
 
-def config_line(repair: HostRepair, run: str) -> Line:
-    """Return the command that writes the configuration."""
-    return line("printf", r"%s\n", *configuration(repair).splitlines(), INTO, config_path(run))
+def config_lines(repair: HostRepair, run: str, name: str, previous: str) -> list[Line]:
+    """Return the command that writes a certificate's configuration, unless that of the ``previous`` one is the same."""
+    text = configuration(repair, name)
+    if previous and text == configuration(repair, previous):
+        return []
+    return [line("printf", r"%s\n", *text.splitlines(), INTO, config_path(run))]
 
 
 def renew_args(name: str, run: str) -> tuple[str, ...]:
@@ -75,11 +83,10 @@ def stage_path(run: str, path: str = "") -> Path:
 
 @contextlib.contextmanager
 def staging(host: Connection, repair: HostRepair, run: str, names: Sequence[str]) -> Iterator[None]:
-    """Provide a private root directory with the configuration, and the CAs of the certificates ``names``."""
+    """Provide a private root directory with the CAs of the certificates ``names``."""
     host.call(files.remove_created, stage_path(run))
     try:
         host.call(files.make_dir, stage_path(run, ROOT))
-        host.call(files.write_durably, stage_path(run, config_path(run)), configuration(repair).encode())
         for ca in dict.fromkeys(map(repair.setup.ca_of, names)):
             for path in (f"{ca}.crt", f"{ca}.key"):
                 host.call(kubeadm_files.copy_private, Path(path), stage_path(run, path))
@@ -88,8 +95,10 @@ def staging(host: Connection, repair: HostRepair, run: str, names: Sequence[str]
         host.call(files.remove_created, stage_path(run))
 
 
-def run_kubeadm(host: Connection, setup: Setup, run: str, args: Sequence[str]) -> None:
-    """Run kubeadm in its private root directory. Raises RequorumError if it fails."""
+def run_kubeadm(host: Connection, repair: HostRepair, run: str, name: str, args: Sequence[str]) -> None:
+    """Run kubeadm for the certificate ``name``, in its private root directory. Raises RequorumError if it fails."""
+    setup = repair.setup
+    host.call(files.write_durably, stage_path(run, config_path(run)), configuration(repair, name).encode())
     try:
         host.call(commands.run, [setup.program, f"--rootfs={stage_path(run)}", *args], seconds=KUBEADM_SECONDS)
     except commands.ProgramError as err:

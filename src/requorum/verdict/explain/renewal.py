@@ -82,16 +82,24 @@ def signing_advice(
     if not (key and ca and ca_key):
         issuer = KUBESPRAY if from_kubespray else "use the tool that issued it"
         return f"replace {path} on {member.host} with one for {', '.join(names) or certificate.subject}: {issuer}"
-    alternatives = ",".join(f"{'IP' if re.fullmatch(r'[0-9.]+|.*:.*', name) else 'DNS'}:{name}" for name in names)
-    extensions = ["extendedKeyUsage=serverAuth,clientAuth", *([f"subjectAltName={alternatives}"] if names else [])]
+    extensions = ["extendedKeyUsage=serverAuth,clientAuth", *([alternative_names(names)] if names else [])]
     request, new = f"{path}.csr", f"{path}.new"
     # OpenSSL signs only a request or a self-signed certificate, and a request made this way has no extensions.
     make_request = join(["openssl", "x509", "-x509toreq", "-in", path, "-signkey", key, "-out", request])
-    sign = ["openssl", "x509", "-req", "-in", request, "-CA", ca, "-CAkey", ca_key, "-CAcreateserial", "-days", "365"]
+    days = str(
+        max(round((certificate.not_after - certificate.not_before) / 86400) if certificate.not_before else 0, 365)
+    )
+    sign = ["openssl", "x509", "-req", "-in", request, "-CA", ca, "-CAkey", ca_key, "-CAcreateserial", "-days", days]
     sign_request = join(["printf", r"%s\n", *extensions, PIPE, *sign, "-extfile", "/dev/stdin", "-out", new])
     install = join(["cp", "-p", path, f"{path}.old", AND, "cp", new, path])
     blank = f", with the path of the CA's private key as {_CA_KEY}" if ca_key == _CA_KEY else ""
     return f"on {member.host}, run `{make_request} && {sign_request} && {install}`{blank}"
+
+
+def alternative_names(names: Sequence[str]) -> str:
+    """Return OpenSSL's extension for some DNS names and addresses."""
+    typed = (f"{'IP' if re.fullmatch(r'[0-9.]+|.*:.*', name) else 'DNS'}:{name}" for name in names)
+    return f"subjectAltName={','.join(typed)}"
 
 
 def _key_and_ca(config: MemberConfig | None, path: str) -> tuple[str, str]:

@@ -3,6 +3,7 @@
 kubeadm would write a manifest from scratch, without the operator's own settings. So only the addresses are replaced.
 """
 
+import itertools
 from pathlib import Path
 
 from requorum.deployments import parked_manifests
@@ -37,11 +38,11 @@ def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
         lines.append(line("cp", "-pn", place, replaced_files.kept_path(edit.path, _tag(plan), manifest=edit.manifest)))
         lines.append(line("sed", "-i", repair_advice.sed_script(_moves(plan, edit)), place))
     lines += [line("systemctl", "daemon-reload")] if _changes_unit(repair) else []
-    lines += [kubeadm_phases.config_line(repair, plan.run)] if repair.reissues else []
-    for item in repair.reissues:
-        paths = repair.setup.files_of(item.name)
+    for previous, name in itertools.pairwise(["", *(item.name for item in repair.reissues)]):
+        paths = repair.setup.files_of(name)
+        lines += kubeadm_phases.config_lines(repair, plan.run, name, previous)
         lines += [line("mv", "-n", path, replaced_files.kept_path(path, _tag(plan))) for path in paths]
-        lines.append(line("kubeadm", *kubeadm_phases.issue_args(item.name, plan.run)))
+        lines.append(line("kubeadm", *kubeadm_phases.issue_args(name, plan.run)))
     return (*lines, *([line("rm", kubeadm_phases.config_path(plan.run))] if repair.reissues else []))
 
 
@@ -65,7 +66,7 @@ def do(context: Context, host: PlanHost) -> Replaced:
     names = [item.name for item in repair.reissues]
     with kubeadm_phases.staging(connection, repair, plan.run, names):
         for name in names:
-            kubeadm_phases.run_kubeadm(connection, repair.setup, plan.run, kubeadm_phases.issue_args(name, plan.run))
+            kubeadm_phases.run_kubeadm(connection, repair, plan.run, name, kubeadm_phases.issue_args(name, plan.run))
         for path in (path for name in names for path in repair.setup.files_of(name)):
             replaced_files.install(connection, located[path], kubeadm_phases.stage_path(plan.run, path))
     for edit in repair.edits:

@@ -5,6 +5,7 @@ kubelet prefers the certificate in its own directory to one in its kubeconfig, a
 after ``kubeadm init phase kubelet-finalize``.
 """
 
+import itertools
 from pathlib import Path
 
 from requorum.errors import RequorumError
@@ -31,8 +32,9 @@ def _new_pem(plan: Plan, setup: Setup) -> Path:
 
 def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
     repair = plan.repairs.on(host.name)
-    lines = [kubeadm_phases.config_line(repair, plan.run)]
-    for name in repair.renewals:
+    lines = []
+    for previous, name in itertools.pairwise(["", *repair.renewals]):
+        lines += kubeadm_phases.config_lines(repair, plan.run, name, previous)
         paths = repair.setup.files_of(name)
         lines += [line("cp", "-an", path, replaced_files.kept_path(path, _tag(plan))) for path in paths]
         renew = line("kubeadm", *kubeadm_phases.renew_args(name, plan.run))
@@ -70,7 +72,7 @@ def do(context: Context, host: PlanHost) -> Replaced:
         for path in (setup.files_of(name)[0] for name in names):  # kubeadm takes the names from the old certificate
             connection.call(kubeadm_files.copy_private, Path(path), kubeadm_phases.stage_path(plan.run, path))
         for name in repair.renewals:
-            kubeadm_phases.run_kubeadm(connection, setup, plan.run, kubeadm_phases.renew_args(name, plan.run))
+            kubeadm_phases.run_kubeadm(connection, repair, plan.run, name, kubeadm_phases.renew_args(name, plan.run))
         for path in (path for name in names for path in setup.files_of(name)):
             replaced_files.install(connection, located[path], kubeadm_phases.stage_path(plan.run, path))
         if KUBELET in repair.renewals:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from requorum.deployments.controlplane import components, readiness
 from requorum.deployments.controlplane.programs import API_SERVER
 from requorum.errors import RequorumError, Unreachable
-from requorum.evidence.kubeadm import KUBELET, substitute
+from requorum.evidence.kubeadm import KUBELET, KUBESPRAY_PKI, substitute
 from requorum.hosts.system import files
 from requorum.kubernetes.kubectl import ADMIN_KUBECONFIG, Kubectl
 from requorum.messages.reasons import Reason, with_warnings
@@ -59,7 +59,9 @@ def _config_map_lines(plan: Plan) -> list[Line]:
 
 def _worker_warnings(plan: Plan, workers: list[str], *, endpoint_moved: bool) -> Iterator[Reason]:
     repair = plan.repairs
-    if workers and endpoint_moved:
+    if workers and repair.moves and any(host.setup.pki == KUBESPRAY_PKI for host in repair.hosts):
+        yield repair_advice.proxies_moved(workers, repair.new_addresses)
+    elif workers and endpoint_moved:
         yield repair_advice.workers_moved(workers, repair.new_addresses)
     # kubelet renews its certificate while it runs. If that of a control plane host has expired, so may the workers'.
     if workers and any(KUBELET in host.renewals for host in repair.hosts):
