@@ -85,9 +85,16 @@ class Lineage:
                 followed = [name for name in self.began if name in event.follows and not self.is_given_up(name)]
                 # `--make-current` also puts a timeline after its own copies.
                 followed = [name for name in followed if not self.descends_from(name, timeline)]
-                is_known = event.record.parent in self.began or not followed
-                timeline = (event.record.parent or timeline) if is_known else followed[-1]
+                followed = [name for name in followed if not self._leads_nowhere(name)]
+                parent = event.record.parent
+                is_known = (parent in self.began and not self._leads_nowhere(parent)) or not followed
+                timeline = (parent or timeline) if is_known else followed[-1]
         return timeline
+
+    def _leads_nowhere(self, timeline: str) -> bool:
+        """Return whether a run was recorded late, in a store that lacks the backup that it restored."""
+        event = self.began[timeline]
+        return event.record.cause in _WITH_DATA and not (event.record.parent or event.follows)
 
     def forget_order(self, timeline: str, earlier: str) -> None:
         """Drop the claim that ``timeline`` follows ``earlier``."""
