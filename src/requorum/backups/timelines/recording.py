@@ -106,9 +106,14 @@ def _is_settled(history: History, cluster_id: str) -> bool:
 
 
 def _unordered(history: History, timeline: str, spared: set[str]) -> set[str]:
-    """Return the timelines with backups that no record puts behind the serving cluster's yet, except ``spared``."""
-    others = {*map(history.lineage.timeline_of, history.backups)} - {timeline} - spared
-    return {other for other in others if not history.lineage.outranks(timeline, other)}
+    """Return the timelines with backups that no record puts behind the serving cluster's yet, except ``spared``.
+
+    A move counts even without backups, because only its record puts the former site behind.
+    """
+    lineage = history.lineage
+    moves = {name for name, event in lineage.began.items() if event.record.moved}
+    others = {*map(lineage.timeline_of, history.backups), *moves} - {timeline} - spared
+    return {other for other in others if not lineage.outranks(timeline, other)}
 
 
 def _elsewhere(history: History, ours: Manifest) -> set[str]:
