@@ -139,7 +139,8 @@ def _passed_earlier(item: Shipped, backup: Backup) -> bool:
 
 def _ended_before(item: Shipped, later: Shipped, needs_both_clocks: bool) -> bool:
     """Return whether ``later`` may have begun because the cluster had diverged from ``item``."""
-    if later is item or all(it.base and it.base.manifest.timeline for it in (item, later)):
+    was_compared = later.base and later.base.manifest.timeline  # its writer would have recorded a divergence
+    if later is item or (was_compared and (item.base is None or item.base.manifest.timeline)):
         return False
     by_store = item.spans[-1].end.modified < later.first_stored
     return item.until <= later.since if by_store else item.until < later.since and not needs_both_clocks
