@@ -159,20 +159,21 @@ def _compare_with_own(history: History, live: Live, archived: tuple[int, str] | 
 def _compare_with_unrecorded(history: History, live: Live) -> str:
     """Compare a cluster with a later backup of another one, of which there is no record."""
     ours, run = live.state, live.built_by
+    accepted = history.lineage.accepted(ours.cluster_id)
     for newest in history.backups[:1]:
         timeline = history.lineage.timeline_of(newest)
         if newest.manifest.cluster_id == ours.cluster_id or history.lineage.is_given_up(timeline):
             return ""
-        if history.lineage.outranks(history.lineage.accepted(ours.cluster_id), timeline):
+        if history.lineage.outranks(accepted, timeline):
             return ""
         # The store came back between a new cluster's base and its first shipment, and so has only that shipment.
-        if run and not history.on_timeline(history.lineage.accepted(ours.cluster_id)):
+        if run and not history.on_timeline(accepted):
             source = history.backup(run.record.fork.backup)
             if newest.manifest.cluster_id in (run.record.parent, source and source.manifest.cluster_id):
                 return _compare_with_predecessor(history, live)
         if not ours.shares_addresses(newest.manifest):
             # After a rollback, a copy on other hosts may have the only backups that are left.
-            is_copy = history.lineage.descends_from(timeline, history.lineage.accepted(ours.cluster_id))
+            is_copy = history.lineage.origin(timeline) == history.lineage.origin(accepted)
             return "" if is_copy else _other_identity(ours, newest.manifest)
         return _other_identity(ours, newest.manifest) or "it was taken after the cluster with this ID was replaced"
     return ""
