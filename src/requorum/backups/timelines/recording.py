@@ -163,11 +163,13 @@ def _unrecorded(listing: Listing, history: History, runs: Sequence[Run], serving
         name = run.record.timeline
         source = source_of(history, run)
         is_related = run.record.parent in known or run.record.fork.backup in backups or (run.record.moved and source)
-        if name not in known and not (run.finished and is_related):
+        is_ours = name in known or (run.finished and is_related)
+        # Another store may have the backups of a cluster that this one cannot place, and be away during its rollback.
+        if not (is_ours or (run.finished and run.rolled_back and backups)):
             continue
-        known.add(name)
+        known |= {name} if is_ours else set()
         record = _with_parent(run, history)
-        if name != serving and (name, record.cause) not in present:
+        if is_ours and name != serving and (name, record.cause) not in present:
             left = [it.record.timeline for it in runs[:number] if run.source_urls.intersection(it.record.peer_urls)]
             follows = tuple(dict.fromkeys((*record.follows, record.parent, *left)))
             yield replace(record, follows=follows) if record.moved and source else record
