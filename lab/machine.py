@@ -87,6 +87,7 @@ def mount(machine: Machine) -> None:
     if not os.path.ismount(machine.root):
         lower_dirs = ":".join(str(path) for path in machine.lower)
         layers = f"lowerdir={lower_dirs},upperdir={machine.directory / 'upper'},workdir={machine.directory / 'work'}"
+        layers += ",redirect_dir=on"  # otherwise a directory of a lower layer cannot be renamed, unlike on a real disk
         run(["mount", "-t", "overlay", "-o", layers, f"requorum-lab-{machine.machine}", machine.root])
     data = machine.root / DATA_DIR
     if machine.data_mount and not os.path.ismount(data):
