@@ -290,7 +290,7 @@ def host_commands(fix: str, hosts: Sequence[str], default: str = "") -> list[tup
     for named, command in re.findall(rf"{where}|`([^`]+)`", fix):
         if named:
             current = re.findall(name, named) or hosts
-        else:
+        elif not command.startswith("--"):  # an option is no command
             commands += [(host, command) for host in ([""] if command.startswith("requorum ") else current)]
     return commands
 

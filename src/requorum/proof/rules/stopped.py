@@ -38,11 +38,15 @@ _BACKUP_QUESTION = "Your newest backup (file, directory or HOST:/path) or kit (E
 def etcd_was_not_found(now: Situation) -> Action | None:
     if not (data_dirs := data_dirs_to_survey(now.survey)):
         return None
-    # A container engine that is down hides etcd's container, but not its volumes.
-    if any(member.engine for member in now.survey.members) and (fix := host_cannot_start_etcd(now)):
+    if fix := _start_the_engine(now):
         return fix
     command = suggest("survey", "--verify", *data_dirs, purpose="read the data dirs that were found")
     return fix_refusal(now, recovery_refusal(now) or Refused(now.verdict.summary, code="config-unknown"), command)
+
+
+def _start_the_engine(now: Situation) -> Action | None:
+    """A container engine that is down hides etcd's container, but not its volumes."""
+    return host_cannot_start_etcd(now) if any(member.engine for member in now.survey.members) else None
 
 
 def cluster_may_be_serving(now: Situation) -> Action | None:
@@ -51,6 +55,8 @@ def cluster_may_be_serving(now: Situation) -> Action | None:
     blank = members_without_etcd(now.survey)
     if all(is_examined(member) or member in blank for member in now.survey.members):
         return None  # the operator can tell whether etcd was removed there
+    if fix := _start_the_engine(now):
+        return fix
     command = survey_again(now, "repair", "after the members can be examined")
     refusal = recovery_refusal(now)  # it has a more precise remedy for an unread setting or an expired certificate
     if refusal is None:
