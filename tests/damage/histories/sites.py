@@ -5,13 +5,14 @@
 - A copy that a script has made never blocks the original. Once it has writes of its own, no command chooses.
 """
 
+import shlex
 import socket
 
 from requorum.rehearsal import cluster
+from tests import suggested
 from tests.backup.archiving import Archived
 from tests.damage.histories.machines import DONE_OR_FAILED, Finding
 from tests.damage.histories.steps import OTHER_CLUSTER, History, error_code
-from tests.field.operator import printed_commands
 
 UNDECIDED = "timelines-undecided"
 
@@ -112,7 +113,7 @@ class Sites(History):
                 raise Finding(
                     "disagreement", f"`{command}` does not repeat the words of `backup list`", listing, result
                 )
-        self._stored(self._run(*printed_commands(text)[0]).report)
+        self._stored(self._run(*shlex.split(suggested.commands(text)[0])[1:]).report)
 
     def _store_files(self):
         return sorted(path for path in self._store.rglob("*") if path.is_file())
