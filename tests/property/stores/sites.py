@@ -39,8 +39,8 @@ class Sites(World):
         return [None, *sorted(sites)] if len(sites) > 1 else [None]
 
     def may_be_undecided(self, stores):
-        """Return whether a copy has stored writes, or the stores have several copies and nothing of the live cluster."""
-        if len(self.copies) > 1 and not any(store in self.accepted[-1].stored for store in stores):
+        """Return whether a copy has stored writes, or the stores have only rivals and nothing of the live cluster."""
+        if (len(self.copies) > 1 or self.settled) and not any(store in self.accepted[-1].stored for store in stores):
             return True
         return any(store in copy.written or store is self.offsite for copy in self.copies for store in stores)
 

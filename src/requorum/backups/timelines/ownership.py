@@ -11,7 +11,7 @@ Invariants:
 """
 
 import itertools
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
@@ -212,15 +212,17 @@ def branches_of(history: History) -> list[Branch]:
         later = {other for other, event in lineage.began.items() if name in event.follows}
         heads.setdefault(first, set()).update({name}, lineage.began[name].follows, later)
     return [
-        _branch(history, name, timelines, newest[name])
-        for name, timelines in heads.items()
+        _branch(history, name, heads, newest[name])
+        for name in heads
         if any(other != name and _have_one_history(history, newest[other], newest[name]) for other in heads)
     ]
 
 
-def _branch(history: History, head: str, timelines: set[str], latest: Backup) -> Branch:
+def _branch(history: History, head: str, heads: Mapping[str, set[str]], latest: Backup) -> Branch:
     event, revision = history.lineage.began[head], history.revision_of(head)
-    record = event.record
+    record, timelines = event.record, heads[head]
+    # If no other branch leads to its original, a copy has all that is left of that.
+    has_original = record.parent not in timelines and any(record.parent in other for other in heads.values())
     # Kubernetes writes as soon as it starts, so the backup that the run took has a few writes that nobody needs.
     began = max(
         [record.first_revision, *(it.manifest.revision for it in history.on_timeline(head) if it.manifest.by_run)]
@@ -232,7 +234,7 @@ def _branch(history: History, head: str, timelines: set[str], latest: Backup) ->
         latest=latest,
         revision=revision,
         until=format_time(max([latest.date, *(span.until for span in history.spans_with(latest))])),
-        is_copy=from_stored and bool(record.parent) and record.parent not in timelines and revision <= began,
+        is_copy=from_stored and has_original and revision <= began,
     )
 
 
