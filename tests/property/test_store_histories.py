@@ -36,6 +36,8 @@ def state_of(history, latest):
 def latest_state(history, hosts):
     """Return the state that ``latest`` names on some hosts, or None if the operator must choose."""
     choice = ownership.choose(history, hosts)
+    if ownership.other_clusters(history, hosts):
+        return None
     return choice.latest and state_of(choice.history, choice.latest)
 
 

@@ -130,10 +130,14 @@ def with_related(history: History, seeds: Sequence[Backup]) -> list[Backup]:
 
     def is_related(backup: Backup) -> bool:
         # The operator may have accepted a wipe on the hosts that the cluster moved to.
-        is_successor = history.outranks(backup, seeds[0]) and _have_one_history(history, backup, seeds[0])
-        return is_successor or history.same_cluster(backup, seeds[0])
+        return _replaces(history, backup, seeds[0]) or history.same_cluster(backup, seeds[0])
 
     return [backup for backup in history.backups if backup.id in ids or is_related(backup)]
+
+
+def _replaces(history: History, backup: Backup, earlier: Backup) -> bool:
+    """Return whether the records show that one backup's cluster took the place of another's."""
+    return history.outranks(backup, earlier) and _have_one_history(history, backup, earlier)
 
 
 def _have_one_history(history: History, backup: Backup, other: Backup) -> bool:
@@ -181,7 +185,7 @@ def other_clusters(history: History, hosts: ClusterIdentity | None) -> list[Back
     ours, everything = choice.backups, choice.history.backups
     others = of_different_clusters(choice.history.current(ours))
     if not any(hosts and hosts.same_cluster(backup.manifest.identity) for backup in history.backups):
-        others += [backup for backup in everything if backup not in ours]
+        others += [backup for backup in everything if not (backup in ours or _replaces(history, ours[0], backup))]
     if ours and ours[0].manifest.revision <= 1:  # a timer backed up a new, empty cluster
         others += [backup for backup in everything if backup.manifest.revision > 1]
     return others
