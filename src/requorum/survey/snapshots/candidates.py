@@ -134,6 +134,8 @@ class BackupReader:
         if snapshot.readable_db and candidate.modified and not snapshot.packing and not connection.has_python:
             # The header was read from a partial local copy, which has the current time.
             snapshot = replace(snapshot, db=replace(snapshot.readable_db, modified=candidate.modified))
+        if snapshot.readable_db and candidate.header:
+            snapshot = replace(snapshot, db=_with_listed_urls(snapshot.readable_db, candidate.header))
         origin = candidate.location.data_origin if candidate.role == "backup" else "set-aside"
         return replace(
             snapshot, host=host, found=candidate.found, wal_dir=snapshot.wal_dir or wal_dir, data_origin=origin
@@ -156,6 +158,12 @@ class BackupReader:
             wal_dir=f"{path}#wal" if content.has_wal else "",
             packing=content.packing,
         )
+
+
+def _with_listed_urls(db: DbEvidence, header: DbEvidence) -> DbEvidence:
+    """Older versions of etcd keep a member's former peer URLs in the db. A manifest has those that were in use."""
+    urls = {peer.id: peer.peer_urls for peer in header.peers}
+    return replace(db, peers=tuple(replace(it, peer_urls=urls.get(it.id) or it.peer_urls) for it in db.peers))
 
 
 def _existing_wal_dir(connection: Connection, candidate: Candidate) -> str:
