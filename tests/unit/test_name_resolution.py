@@ -56,3 +56,13 @@ def test_default_url_of_a_wiped_member_is_kept_only_in_a_cluster_of_one(others):
     wiped = replace(member(1, db(4, of=(Peer(id=71, name="m1", peer_urls=default),)), log(71, 4)), config=bare)
     found = peer_urls.among_others(wiped, [wiped, *others], LocalConnection())
     assert found.config.peer_urls == ((GUESSED,) if others else default)
+
+
+def test_url_that_a_wiped_member_made_from_its_address_gives_way_to_the_clusters():
+    own, registered = ("http://127.0.0.1:2380",), ("https://127.0.0.1:2380",)
+    bare = replace(config(1), peer_urls=own, listen_peer_urls=("https://0.0.0.0:2380",), initial_cluster="")
+    bare = replace(bare, endpoint="https://127.0.0.2:2379")
+    wiped = replace(member(1, db(4, of=(Peer(id=71, name="m1", peer_urls=own),)), log(71, 4)), config=bare)
+    other = member(2, db(4, of=(Peer(id=1, name="m1", peer_urls=registered),)), log(2, 4))
+    (url,) = peer_urls.among_others(wiped, [wiped, other], LocalConnection()).config.peer_urls
+    assert url.startswith("https://")

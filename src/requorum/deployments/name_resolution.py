@@ -32,9 +32,13 @@ def peer_urls(config: MemberConfig) -> tuple[str, ...]:
     return tuple(url.geturl() for url in urls if url.hostname not in (*_ANY_ADDRESS, *_LOOPBACK)) or config.peer_urls
 
 
+def sets_peer_urls(config: MemberConfig) -> bool:
+    """Return whether a member's settings have ``initial-advertise-peer-urls``."""
+    return any(setting.name == "initial-advertise-peer-urls" for setting in config.settings)
+
+
 def _lacks_peer_urls(config: MemberConfig) -> bool:
-    is_set = any(setting.name == "initial-advertise-peer-urls" for setting in config.settings)
-    return not is_set and config.peer_urls == (DEFAULT_PEER_URL,)
+    return not sets_peer_urls(config) and config.peer_urls == (DEFAULT_PEER_URL,)
 
 
 def peer_urls_on_host(host: Connection, config: MemberConfig, registered: Sequence[str]) -> tuple[str, ...]:

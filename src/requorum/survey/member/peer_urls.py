@@ -23,17 +23,18 @@ def listed_peers(member: MemberEvidence) -> tuple[Peer, ...]:
 def among_others(member: MemberEvidence, members: Sequence[MemberEvidence], host: Connection) -> MemberEvidence:
     """Return a member with the URLs at which the other ``members`` can reach it.
 
-    Without ``initial-advertise-peer-urls``, a wiped member bootstraps alone and records etcd's default, localhost. That
-    is right for a cluster of one, but a rebuild with other hosts must not register it.
+    Without ``initial-advertise-peer-urls``, a wiped member bootstraps alone and records one of etcd's defaults:
+    localhost, or plain HTTP at the default route's address. A rebuild with other hosts must not register that.
     """
-    config, default = member.known_config, (DEFAULT_PEER_URL,)
-    if config is None or config.peer_urls != default or recorded(member) != default:
-        return member
-    if len({peer.id for peer in listed_peers(member)}) > 1 or all(other.host == member.host for other in members):
+    config, own, default = member.known_config, recorded(member), (DEFAULT_PEER_URL,)
+    if config is None or not own or len({peer.id for peer in listed_peers(member)}) > 1:
         return member
     peers = [peer for other in members for peer in listed_peers(other) if peer.name == config.name]
-    registered = dict.fromkeys(url for peer in peers for url in peer.peer_urls if url not in default)
-    urls = surroundings.of(host).peer_urls(config, [*registered])
-    if urls == default:
+    registered = [*dict.fromkeys(url for peer in peers for url in peer.peer_urls if url not in (*own, *default))]
+    is_default = config.peer_urls == own == default or (registered and not name_resolution.sets_peer_urls(config))
+    if not is_default or all(other.host == member.host for other in members):
         return member
-    return replace(member, config=name_resolution.with_peer_urls(config, urls), still_at=default)
+    urls = surroundings.of(host).peer_urls(replace(config, peer_urls=default), registered)
+    if urls in (default, own):
+        return member
+    return replace(member, config=name_resolution.with_peer_urls(config, urls), still_at=own)
