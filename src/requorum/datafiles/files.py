@@ -158,6 +158,10 @@ class DataFiles:
             self._clients.clear()
             self.stores(known)
 
+    def peer_urls_in(self, backup: str) -> dict[int, tuple[str, ...]]:
+        """Return each member's peer URLs by its ID, as the manifest of the stored backup ``NAME/ID`` has them."""
+        return self.stores([*self._clients]).peer_urls_in(backup)
+
     def secrets(self, backup: str) -> "dict[str, Saved]":
         """Return the hosts' files in the stored backup ``NAME/ID``. They stay in memory. Raises RequorumError."""
         with self._opening_secrets:

@@ -17,6 +17,7 @@ from requorum.backups import catalog
 from requorum.backups.archive import layout
 from requorum.backups.archive.layout import Piece
 from requorum.backups.catalog import Entry, StoredBackup
+from requorum.backups.identity import parse_id
 from requorum.backups.manifest import BackupFile, timestamp
 from requorum.backups.stores.base import Missing, Store, StoredObject, StoreError
 from requorum.backups.stores.opening import open_stores
@@ -264,6 +265,11 @@ class Stores:
             ]
             paths = [*map(path_of, entries[:MAX_WITH_SECRETS])]
             parallel_map(client.copy_of, paths, limit=catalog.PARALLEL_READS)
+
+    def peer_urls_in(self, path: str) -> dict[int, tuple[str, ...]]:
+        """Return each member's peer URLs by its ID, as the manifest of the backup ``NAME/ID`` has them."""
+        manifest = next((copy.manifest for it in self._clients if (copy := it.copy_of(path)) and copy.manifest), None)
+        return {parse_id(member.id): member.peer_urls for member in manifest.members} if manifest else {}
 
     def vouches_for(self, path: str) -> bool:
         """Return whether the backup ``NAME/ID`` has a valid signature, or needs none."""

@@ -1,7 +1,7 @@
 """List the files that may be backups, with one call per host, and read them."""
 
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -134,8 +134,6 @@ class BackupReader:
         if snapshot.readable_db and candidate.modified and not snapshot.packing and not connection.has_python:
             # The header was read from a partial local copy, which has the current time.
             snapshot = replace(snapshot, db=replace(snapshot.readable_db, modified=candidate.modified))
-        if snapshot.readable_db and candidate.header:
-            snapshot = replace(snapshot, db=_with_listed_urls(snapshot.readable_db, candidate.header))
         origin = candidate.location.data_origin if candidate.role == "backup" else "set-aside"
         return replace(
             snapshot, host=host, found=candidate.found, wal_dir=snapshot.wal_dir or wal_dir, data_origin=origin
@@ -152,6 +150,8 @@ class BackupReader:
             return SnapshotEvidence(path=path, host=host, db=causes.unknown_of(err))
         if not (content := contents.get(path)):
             return snapshot
+        if snapshot.readable_db and location.data_origin == "stored-backup":
+            snapshot = replace(snapshot, db=_with_urls(snapshot.readable_db, self.files.peer_urls_in(path)))
         return replace(
             snapshot,
             db=snapshot.db if content.has_db else ONLY_WAL,
@@ -160,9 +160,8 @@ class BackupReader:
         )
 
 
-def _with_listed_urls(db: DbEvidence, header: DbEvidence) -> DbEvidence:
-    """Older versions of etcd keep a member's former peer URLs in the db. A manifest has those that were in use."""
-    urls = {peer.id: peer.peer_urls for peer in header.peers}
+def _with_urls(db: DbEvidence, urls: Mapping[int, tuple[str, ...]]) -> DbEvidence:
+    """etcd 3.5 may keep a member's former peer URLs in the db. A manifest has those that were in use."""
     return replace(db, peers=tuple(replace(it, peer_urls=urls.get(it.id) or it.peer_urls) for it in db.peers))
 
 
