@@ -52,7 +52,7 @@ def test_feature_gate_table_matches_etcd(minor: str, tmp_path: Path) -> None:
     assert {gate for gate in gates if status[gate] == 0} == {g for g in gates if minor in flagnames.gate_known_in(g)}
 
 
-@pytest.mark.parametrize("minor", flagnames.MINORS)
+@pytest.mark.parametrize("minor", NEWEST)
 @pytest.mark.parametrize("value", ["m1", ""])
 def test_etcd_rejects_a_setting_given_as_both_variable_and_flag(minor: str, value: str, tmp_path: Path) -> None:
     args = ("--name=m1", f"--data-dir={tmp_path}/d", "--listen-peer-urls=http://192.0.2.1:1")
@@ -62,7 +62,7 @@ def test_etcd_rejects_a_setting_given_as_both_variable_and_flag(minor: str, valu
     assert not (tmp_path / "d").exists()
 
 
-@pytest.mark.parametrize("minor", flagnames.MINORS)
+@pytest.mark.parametrize("minor", NEWEST)
 def test_version_flag_validates_other_flags_without_starting_etcd(minor: str, tmp_path: Path) -> None:
     args = ("--version", "--name=m1", f"--data-dir={tmp_path}/d", "--config-file=/nowhere", "--force-new-cluster")
     assert run_etcd(NEWEST[minor], *args, cwd=tmp_path, env={"ETCD_NAME": "x"})[0] == 0

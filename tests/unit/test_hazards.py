@@ -165,7 +165,7 @@ class TestOtherHazards:
             unit.show("etcd --data-dir=/d --force-new-cluster --feature-gates=InitialCorruptCheck=true,X=true")
         )
         assert [(setting.by, setting.known_in) for setting in member_config.settings if setting.by == "gate"] == [
-            ("gate", ("3.6", "3.7")),
+            ("gate", ("3.6", "3.7", "3.8")),
             ("gate", ()),
         ]
         assert json.dumps(dataclasses.asdict(member_config))
@@ -225,6 +225,9 @@ class TestVerdict:
             ("3.4.25", "--tls-min-version=TLS1.2 --tls-max-version=TLS1.3 --listen-client-http-urls=http://a:1", False),
             ("3.4.31", "--next-cluster-version-compatible", False),
             ("3.5.7", "--tls-min-version=TLS1.3", True),
+            ("3.7.3", "--max-snapshots=5 --v2-deprecation=write-only", False),
+            ("3.8.0", "--max-snapshots=5", True),
+            ("3.8.0", "--v2-deprecation=write-only", True),
             ("3.9.0", "--enable-v2", False),
         ],
     )

@@ -2,10 +2,11 @@
 
 The lists come from probing etcd 3.4.23, 3.5.1, 3.5.16, 3.5.30, 3.6.16 and 3.7.3 with ``etcd --NAME=x --version``, which
 shows whether a flag is defined and whether it is boolean. A minor version supports a flag if any of its releases does.
-Flags added in patch releases were taken from the source code of each release, up to 3.4.45 and 3.5.33.
+Flags added in patch releases were taken from the source code of each release, up to 3.4.45 and 3.5.33. etcd 3.8 is not
+released, so its list comes from the source code of etcd's main branch of August 2026.
 """
 
-MINORS = ("3.4", "3.5", "3.6", "3.7")
+MINORS = ("3.4", "3.5", "3.6", "3.7", "3.8")
 """The etcd minor versions for which the flag lists are complete."""
 
 _KNOWN_IN: tuple[tuple[tuple[str, ...], str], ...] = (
@@ -20,7 +21,7 @@ _KNOWN_IN: tuple[tuple[tuple[str, ...], str], ...] = (
             "grpc-keepalive-timeout heartbeat-interval help host-whitelist initial-advertise-peer-urls "
             "initial-cluster initial-cluster-state initial-cluster-token initial-election-tick-advance key-file "
             "listen-client-urls listen-metrics-urls listen-peer-urls log-level log-outputs logger "
-            "max-concurrent-streams max-request-bytes max-snapshots max-txn-ops max-wals metrics name "
+            "max-concurrent-streams max-request-bytes max-txn-ops max-wals metrics name "
             "peer-auto-tls peer-cert-allowed-cn peer-cert-allowed-hostname peer-cert-file peer-client-cert-auth "
             "peer-crl-file peer-key-file peer-trusted-ca-file pre-vote quota-backend-bytes snapshot "
             "snapshot-count strict-reconfig-check trusted-ca-file unsafe-no-fsync version wal-dir "
@@ -28,16 +29,16 @@ _KNOWN_IN: tuple[tuple[tuple[str, ...], str], ...] = (
         ),
     ),
     (
-        ("3.5", "3.6", "3.7"),
+        ("3.5", "3.6", "3.7", "3.8"),
         (
             "backend-bbolt-freelist-type client-cert-file client-key-file enable-log-rotation "
             "log-rotation-config-json peer-client-cert-file peer-client-key-file "
             "raft-read-timeout raft-write-timeout self-signed-cert-validity socket-reuse-address "
-            "socket-reuse-port v2-deprecation"
+            "socket-reuse-port"
         ),
     ),
     (
-        ("3.6", "3.7"),
+        ("3.6", "3.7", "3.8"),
         (
             "bootstrap-defrag-threshold-megabytes compact-hash-check-time compaction-batch-limit "
             "compaction-sleep-interval corrupt-check-time discovery-cacert discovery-cert discovery-dial-timeout "
@@ -88,6 +89,8 @@ _KNOWN_IN: tuple[tuple[tuple[str, ...], str], ...] = (
         ("3.6",),
         ("experimental-warning-unary-request-duration"),
     ),
+    (("3.4", "3.5", "3.6", "3.7"), "max-snapshots"),
+    (("3.5", "3.6", "3.7"), "v2-deprecation"),
 )
 
 _ADDED_IN = {
@@ -107,13 +110,13 @@ _ADDED_IN = {
 
 _GATES_IN: tuple[tuple[tuple[str, ...], str], ...] = (
     (
-        ("3.6", "3.7"),
+        ("3.6", "3.7", "3.8"),
         (
             "AllAlpha AllBeta CompactHashCheck InitialCorruptCheck LeaseCheckpoint LeaseCheckpointPersist "
             "SetMemberLocalAddr StopGRPCServiceOnDefrag TxnModeWriteWithSharedBuffer"
         ),
     ),
-    (("3.7",), "FastLeaseKeepAlive PriorityRequest"),
+    (("3.7", "3.8"), "FastLeaseKeepAlive PriorityRequest"),
 )
 
 BOOLEANS = frozenset(

@@ -25,7 +25,7 @@ from requorum.verdict.checks.versions import binary_version
 from requorum.verdict.codes import Refusal
 from requorum.verdict.model import Finding
 
-KNOWN_MINORS = ("3.4", "3.5", "3.6", "3.7")
+KNOWN_MINORS = ("3.4", "3.5", "3.6", "3.7", "3.8")
 """The minor versions of etcd for which requorum has a list of flags."""
 NEARLY_FULL_RATIO = 0.95
 """The fraction of the quota at which a db is reported as nearly full."""
