@@ -11,6 +11,8 @@ from lab.programs import run
 ETCD_ARCHIVE = "/var/lib/lab-images/etcd.tar"
 """The path on each host of a spare copy of the etcd image, stored as an archive."""
 TIMEOUT_SECONDS = 600.0
+PAUSE = "/pause"
+"""The program of the real sandbox image, which the stubs have too."""
 IMPORT_SCRIPT = f"""
 containerd >/tmp/containerd.log 2>&1 & it=$!
 until ctr version >/dev/null 2>&1; do kill -0 $it || {{ cat /tmp/containerd.log >&2; exit 1; }}; sleep 0.1; done
@@ -45,6 +47,7 @@ def layer(options: Options) -> Path:
         str(options.no_etcdutl),
         *names(options).values(),
         IMPORT_SCRIPT,
+        PAUSE,
     )
     return rootfs.cached_build("images", recipe, lambda directory: _unpack(directory, lower, options))
 
@@ -93,5 +96,5 @@ def _write(directory: Path, options: Options) -> None:
         elif (bin_dir / short_name).exists():
             binaries, command = {f"/usr/local/bin/{short_name}": bin_dir / short_name}, [short_name]
         else:
-            binaries, command = {"/bin/sleep": Path("/bin/sleep")}, ["/bin/sleep", "infinity"]
+            binaries, command = dict.fromkeys((PAUSE, "/bin/sleep"), Path("/bin/sleep")), [PAUSE, "infinity"]
         images.write(directory / f"{short_name}.tar", name, binaries, command)
