@@ -34,6 +34,7 @@ from requorum.evidence.model import (
     WalAlignment,
     WalSlice,
 )
+from requorum.evidence.node import FaultKind, NodeFacts, NodeFault
 from requorum.evidence.packing import Packing
 from requorum.evidence.salvage import SalvageSummary
 from requorum.evidence.shutdown_record import ShutdownRecord
@@ -48,6 +49,7 @@ from requorum.evidence.stores import (
 from requorum.hosts.system.ending import Ending, Probe
 from requorum.hosts.system.hidden_data import HidingMount
 from requorum.verdict import codes
+from requorum.verdict.checks import node
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.decide import decide
 from requorum.verdict.rules import RULES
@@ -103,6 +105,10 @@ def with_sound_peers(first, **fields):
 def m1(**parts):
     """Return a survey of three sound members, of which the first is changed."""
     return with_sound_peers(changed(sound(1), **parts))
+
+
+EVERY_FAULT = tuple(NodeFault(kind=kind, name="name", problem="is broken") for kind in typing.get_args(FaultKind))
+BROKEN_HOST = HostEvidence(name="host1", roles=(), node=NodeFacts(faults=EVERY_FAULT, unexamined=("a link",)))
 
 
 def in_pod(**parts):
@@ -583,6 +589,7 @@ CASES = [
     ("kubelet-down", in_pod(kubelet=KubeletEvidence(kubelet=Daemon(unit="kubelet", state="failed", ending=Ending())))),
     ("runtime-down", in_pod(kubelet=KubeletEvidence(runtime=Daemon(unit="crio", state="failed", ending=Ending())))),
     ("cgroup-driver-mismatch", in_pod(kubelet=KubeletEvidence(cgroups=TWO_DRIVERS))),
+    (" ".join((*node.CHAIN, "links-not-examined")), replace(in_pod(), hosts=(BROKEN_HOST,))),
     ("must-not-start left:acknowledged-entries-lost", m1(acknowledged=500)),
 ]
 TABLES = {

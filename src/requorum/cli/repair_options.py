@@ -15,3 +15,9 @@ change_address = click.option(
     help="First move this kubeadm control plane host to its new address, in the manifests, certificates, kubeconfigs, "
     "member list and ConfigMaps. Even a serving etcd is stopped for this. Can be repeated.",
 )
+repair_files = click.option(
+    "--repair-files",
+    is_flag=True,
+    help="First rebuild the damaged files of kubelet and containerd: checkpoints, dbs and unpacked images. The old files "
+    "are kept, and no registry is needed. Even a serving etcd is stopped for this.",
+)

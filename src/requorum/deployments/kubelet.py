@@ -156,6 +156,7 @@ class Kubelet:
     - ``kubeconfig``, ``bootstrap_flag``: the files that ``--kubeconfig`` and ``--bootstrap-kubeconfig`` name
     - ``cert_dir``: where kubelet keeps the certificates that it requests. It does not follow ``root``
     - ``protects_kernel``: whether kubelet exits on a kernel setting that it would otherwise correct
+    - ``is_named_by_cloud``: whether a built-in cloud provider may replace ``node``
     - ``cgroup_driver_file``: that file, if the effective ``cgroup_driver`` is written in it
     """
 
@@ -174,6 +175,7 @@ class Kubelet:
     bootstrap_flag: str = ""
     cert_dir: str = f"{ROOT}/pki"
     protects_kernel: bool = False
+    is_named_by_cloud: bool = False
     fail_swap_on: bool = True
     cgroup_driver: str = "cgroupfs"
     cgroup_driver_file: str = ""
@@ -228,6 +230,7 @@ def from_unit(host: Connection, unit: Unit) -> Kubelet:
         bootstrap_flag=path_in("bootstrap-kubeconfig"),
         cert_dir=path_in("cert-dir") or f"{ROOT}/pki",
         protects_kernel=_is_on(flags.get("protect-kernel-defaults", config.get("protectKernelDefaults", False))),
+        is_named_by_cloud=flags.get("cloud-provider", "") not in ("", "external"),
         fail_swap_on=_is_on(flags.get("fail-swap-on", config.get("failSwapOn", True))),
         cgroup_driver=flags.get("cgroup-driver") or config.get("cgroupDriver") or "cgroupfs",
         cgroup_driver_file=config_flag if is_in_file else "",

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from requorum.deployments.controlplane.values import Service as Service
 from requorum.deployments.staticpod.values import ControlPod
+from requorum.evidence.node import NodeFacts
 from requorum.hosts.ssh.address import HERE, Address
 from requorum.hosts.system.hidden_data import MissingMount as MissingMount
 
@@ -93,6 +94,7 @@ class HostEvidence:
     - ``certificates``: those of kubelet and the control plane. They are read only if a member is not serving.
     - ``installed``: the programs and installers that matter for adding a host. They are listed only if one is missing.
     - ``addresses``: the host's IP addresses, listed together with ``installed``.
+    - ``node``: the links from its container runtime to its Node, if it runs kubelet.
     """
 
     name: str
@@ -109,6 +111,7 @@ class HostEvidence:
     certificates: tuple[Certificate, ...] = ()
     installed: tuple[str, ...] = ()
     addresses: tuple[str, ...] = ()
+    node: NodeFacts | None = None
 
     @property
     def has_api_server(self) -> bool:

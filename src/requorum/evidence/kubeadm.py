@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from requorum.evidence.host import Certificate
+from requorum.evidence.node import Containerd, NodeFault
 from requorum.hosts.system.kubeadm_files import addresses_in as addresses_in
 from requorum.hosts.system.kubeadm_files import substitute as substitute
 
@@ -145,7 +146,10 @@ class Lifetime:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostRepair:
-    """The changes on one host. ``renewals`` has kubeadm's names for the certificates."""
+    """The changes on one host. ``renewals`` has kubeadm's names for the certificates.
+
+    ``faults`` are the damaged files to rebuild. ``containerd`` is set if its state is among them.
+    """
 
     host: str
     setup: Setup
@@ -153,6 +157,8 @@ class HostRepair:
     reissues: tuple[Reissue, ...] = ()
     renewals: tuple[str, ...] = ()
     lifetimes: tuple[Lifetime, ...] = ()
+    faults: tuple[NodeFault, ...] = ()
+    containerd: Containerd | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -167,6 +173,11 @@ class Repair:
         return bool(self.hosts or self.moves)
 
     @property
+    def uses_kubeadm(self) -> bool:
+        """Whether an address or a certificate changes."""
+        return bool(self.moves) or any(host.edits or host.reissues or host.renewals for host in self.hosts)
+
+    @property
     def new_addresses(self) -> dict[str, str]:
         """The new address for each old one."""
         return {move.old: move.new for move in self.moves}
@@ -176,7 +187,8 @@ class Repair:
         """The command-line options that ask for these repairs."""
         moves = dict.fromkeys(f"{move.host}={move.new}" for move in self.moves)
         renew = ("--renew-certificates",) if any(host.renewals for host in self.hosts) else ()
-        return (*renew, *(word for move in moves for word in ("--change-address", move)))
+        files = ("--repair-files",) if any(host.faults for host in self.hosts) else ()
+        return (*renew, *files, *(word for move in moves for word in ("--change-address", move)))
 
     def on(self, host: str) -> HostRepair:
         """Return the changes on a host, which may be none."""

@@ -38,7 +38,7 @@ from requorum.run.state import journal as journals
 from requorum.run.state import lock, takeover
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import pin_images, put_back_keys
-from requorum.run.steps.repair import change_address, renew_certificates
+from requorum.run.steps.repair import change_address, renew_certificates, repair_files
 from requorum.run.support import leftover_fences, mirrors, other_clusters, stored_sources
 from requorum.run.support.context import Context
 from requorum.shell.shellwords import quote, repeated
@@ -612,4 +612,5 @@ def _remove(context: Context) -> tuple[str, ...]:
     for name in {repair.host for repair in context.plan.repairs.hosts} - {*context.journal.absent}:
         change_address.remove_set_aside(context.connections[name], context.plan, name)
         renew_certificates.remove_set_aside(context.connections[name], context.plan, name)
+        repair_files.remove_set_aside(context.connections[name], context.plan, name)
     return tuple(kept)

@@ -79,6 +79,7 @@ def plan_recovery(
     renew_certificates: bool = False,
     change_address: Sequence[str] = (),
     drop_leased_keys: bool = False,
+    repair_files: bool = False,
 ) -> PlanReport:
     """Survey the cluster in full and return a recovery plan, without changing anything.
 
@@ -89,6 +90,7 @@ def plan_recovery(
     - ``seen_revision``: a revision that the cluster is known to have served, or 0
     - ``renew_certificates``: whether to renew the certificates of kubeadm hosts
     - ``change_address``: the kubeadm hosts whose address has changed, each as ``HOST=NEW_IP``
+    - ``repair_files``: whether to rebuild the damaged files of kubelet and containerd
     - ``drop_leased_keys``: delete the leased keys that may go back to a former holder, before clients can connect
 
     Raises Refused if a recovery is unnecessary or unsafe, NoSource if no data is usable, Unreachable if no host
@@ -105,6 +107,7 @@ def plan_recovery(
             source=source,
             renew_certificates=renew_certificates,
             change_address=change_address,
+            repair_files=repair_files,
             snapshots=snapshots,
             drop_leased_keys=drop_leased_keys,
         )
@@ -156,6 +159,7 @@ def plan_from_verdict(
     change_address: Sequence[str] = (),
     snapshots: Sequence[str] = (),
     drop_leased_keys: bool = False,
+    repair_files: bool = False,
 ) -> PlanReport:
     """Plan a recovery from ``judged``, which must hold a current, full survey and its verdict.
 
@@ -169,7 +173,9 @@ def plan_from_verdict(
         source=source, powered_off=(*powered_off,), without=(*without,), drop_leased_keys=drop_leased_keys
     )
     choices = replace(choices, renew_certificates=renew_certificates, change_address=(*change_address,))
-    choices = replace(choices, snapshots=(*snapshots,), seen_revision=judged.survey.seen_revision)
+    choices = replace(
+        choices, repair_files=repair_files, snapshots=(*snapshots,), seen_revision=judged.survey.seen_revision
+    )
     actual = judged
     judged, found = with_repairs(world, actual, choices)
     try:
@@ -191,7 +197,7 @@ def plan_from_verdict(
             found_now = obstacles.of_members(judged.verdict, [member.name for member in judged.survey.members])
             fixes = dict.fromkeys(it.advice for it in found_now if not host_repairs.is_repaired(it))
             err.hint = join_hints([*fixes, combined, err.ways_past])
-        if isinstance(err, NothingToRecover) and (renew_certificates or change_address) and not found.repair:
+        if isinstance(err, NothingToRecover) and choices.has_repairs and not found.repair:
             err.hint = "no host needs the repair; run `requorum check` to inspect the cluster"
         if err.code in next_step.VERDICT_REFUSALS:
             _add_next_action(err, Blockers(world, judged).situation(Answers(choices=choices)))
@@ -204,7 +210,7 @@ def plan_from_verdict(
         files_of(world.connections).stores(search.stores)  # the survey may have used other connections
     planned = complete(world, judged, replace(plan, stores=search if judged.survey.stores.searched else None))
     leased_keys.require_droppable(planned.plan, judged.verdict, choices)
-    if (renew_certificates or change_address) and not found.repair:
+    if choices.has_repairs and not found.repair:
         planned = replace(planned, notes=(*planned.notes, "note: no host needs the repair"))
     if not found.repair:
         return planned
@@ -220,7 +226,7 @@ def with_repairs(
 
     Raises Refused if a repair cannot be made.
     """
-    if not (choices.renew_certificates or choices.change_address):
+    if not choices.has_repairs:
         return judged, host_repairs.Found()
     from requorum.operations.support.repairs import find  # slow to import
 

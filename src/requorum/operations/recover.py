@@ -82,6 +82,7 @@ def recover(
     renew_certificates: bool = False,
     change_address: Sequence[str] = (),
     drop_leased_keys: bool = False,
+    repair_files: bool = False,
 ) -> Recovery:
     """Survey the cluster, plan and execute its recovery, and run the after-recovery hooks.
 
@@ -99,6 +100,7 @@ def recover(
         seen_revision=seen_revision,
         renew_certificates=renew_certificates,
         change_address=change_address,
+        repair_files=repair_files,
         drop_leased_keys=drop_leased_keys,
     )
     (report,) = after_recovery.run_and_report_all([start_run(planned, world, operator)], world.where, operator, [world])

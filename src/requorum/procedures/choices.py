@@ -1,6 +1,6 @@
 """What the operator adds to a survey or a plan."""
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -15,6 +15,12 @@ class Choices:
     renew_certificates: bool = False
     change_address: tuple[str, ...] = ()
     drop_leased_keys: bool = False
+    repair_files: bool = False
+
+    @property
+    def has_repairs(self) -> bool:
+        """Whether a recovery is to repair the hosts first."""
+        return bool(self.renew_certificates or self.change_address or self.repair_files)
 
     @property
     def args(self) -> tuple[str, ...]:
@@ -28,13 +34,17 @@ class Choices:
             "--change-address": self.change_address,
         }
         words = (word for flag, values in options.items() for value in values if value for word in (flag, value))
-        flags = {"--renew-certificates": self.renew_certificates, "--drop-leased-keys": self.drop_leased_keys}
+        flags = {
+            "--renew-certificates": self.renew_certificates,
+            "--repair-files": self.repair_files,
+            "--drop-leased-keys": self.drop_leased_keys,
+        }
         return (*words, *(flag for flag, given in flags.items() if given))
 
     @property
     def for_survey(self) -> "Choices":
         """The choices without the decisions that only a plan takes."""
-        return replace(self, source="", without=(), renew_certificates=False, change_address=(), drop_leased_keys=False)
+        return Choices(powered_off=self.powered_off, snapshots=self.snapshots, seen_revision=self.seen_revision)
 
 
 NO_CHOICES = Choices()

@@ -29,6 +29,7 @@ StepKind = Literal[
     "put back keys",
     "change address",
     "renew certificates",
+    "repair files",
     "look again",
     "copy aside",
     "build source",
@@ -316,7 +317,7 @@ class Plan:
     lost_writes: LostWrites | None = None  # what the lost writes changed, if they could be read
     key_files: tuple[KeyFile, ...] = ()  # the certificates and keys that the run puts back from stored backups
     ignored_checks: tuple[str, ...] = ()  # the start checks that the operator has overridden
-    repairs: Repair = NO_REPAIR  # the certificates that the run renews, and the addresses that it changes
+    repairs: Repair = NO_REPAIR  # the certificates, addresses and damaged files that the run repairs
     leased_keys: LeasedKeys | None = None  # the locks and other leased keys, if the plan may lose writes
     drop_leased_keys: bool = False  # whether a rebuild deletes those that may go back to a former holder
 

@@ -42,12 +42,16 @@ def _hosts_with_renewals(plan: Plan) -> tuple[PlanHost, ...]:
     return tuple(plan.host(repair.host) for repair in plan.repairs.hosts if repair.renewals)
 
 
+def _hosts_with_damaged_files(plan: Plan) -> tuple[PlanHost, ...]:
+    return tuple(plan.host(repair.host) for repair in plan.repairs.hosts if repair.faults)
+
+
 def _once_if_moved(plan: Plan) -> tuple[None, ...]:
     return (None,) if plan.repairs.moves else ()
 
 
 def _once_if_repaired(plan: Plan) -> tuple[None, ...]:
-    return (None,) if plan.repairs and any(host.pods for host in plan.hosts) else ()
+    return (None,) if plan.repairs.uses_kubeadm and any(host.pods for host in plan.hosts) else ()
 
 
 def _once_if_dropping(plan: Plan) -> tuple[None, ...]:
@@ -123,6 +127,7 @@ _STOP: Outline = [
     ("put back certificates and keys from the backup", "put back keys", _hosts_with_key_files),
     ("put the new addresses into kubeadm's files", "change address", _hosts_with_old_addresses),
     ("renew the certificates with kubeadm", "renew certificates", _hosts_with_renewals),
+    ("rebuild the damaged files of kubelet and containerd", "repair files", _hosts_with_damaged_files),
 ]
 
 _BRING_TOOLS: Outline = [("copy etcd binaries to the hosts that lack them", "bring tools", members_needing_binaries)]

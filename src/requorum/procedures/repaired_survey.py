@@ -2,11 +2,13 @@
 
 from dataclasses import replace
 
-from requorum.evidence.kubeadm import HostRepair, Repair, addresses_in, substitute
+from requorum.evidence.kubeadm import KUBELET, HostRepair, Repair, addresses_in, substitute
 from requorum.evidence.member_state import state_of
-from requorum.evidence.model import Certificate, MemberEvidence, Survey, Unknown, as_static_pod
+from requorum.evidence.model import Certificate, HostEvidence, MemberEvidence, Survey, Unknown, as_static_pod
 from requorum.procedures.repairs import VALIDITY_SECONDS
 
+_NEED_ETCD = ("api server", "endpoint", "component down", "node", "runtime down", "kubelet down")
+"""The faults that say nothing once a run has stopped everything."""
 _TO_BE_STOPPED = Unknown(code="not-running", unknown="etcd is stopped for the repair")
 
 
@@ -15,11 +17,24 @@ def predict(survey: Survey, repair: Repair) -> Survey:
     if not repair:
         return survey
     clock = max((member.clock for member in survey.members), default=0.0)
-    hosts = (
-        replace(host, certificates=_certificates(host.certificates, repair.on(host.name), clock))
-        for host in survey.hosts
-    )
+    hosts = (_host(host, repair, clock) for host in survey.hosts)
     return replace(survey, hosts=tuple(hosts), members=tuple(_member(member, repair) for member in survey.members))
+
+
+def _host(host: HostEvidence, repair: Repair, clock: float) -> HostEvidence:
+    own, node = repair.on(host.name), host.node
+    if node:
+        cleared = {*_NEED_ETCD, *(["kubelet certificate"] if KUBELET in own.renewals else [])}
+        node = replace(node, faults=tuple(it for it in node.faults if it not in own.faults and it.kind not in cleared))
+    return replace(host, certificates=_certificates(host.certificates, own, clock), node=node)
+
+
+def _without_exits(member: MemberEvidence) -> MemberEvidence:
+    """Forget the exits that a damaged file explains. A daemon's own obstacle stays."""
+    if (node := member.kubelet) is None:
+        return member
+    kubelet, runtime = (it if it and it.obstacle else None for it in (node.kubelet, node.runtime))
+    return replace(member, ending=None, kubelet=replace(node, kubelet=kubelet, runtime=runtime))
 
 
 def _certificates(certificates: tuple[Certificate, ...], repair: HostRepair, clock: float) -> tuple[Certificate, ...]:
@@ -42,6 +57,7 @@ def _member(member: MemberEvidence, repair: Repair) -> MemberEvidence:
     if repair.serving and member.reachable and state_of(member).state != "down":
         member = replace(member, live=_TO_BE_STOPPED)
     own, moves = repair.on(member.host), repair.new_addresses
+    member = _without_exits(member) if own.faults else member
     start = replace(
         member.start,
         missing_addresses=tuple(address for address in member.start.missing_addresses if address not in moves),

@@ -1,4 +1,4 @@
-"""Decide which of kubeadm's files a recovery changes, to renew certificates or to give a host its new address.
+"""Decide which files a recovery changes: to renew certificates, to give a host its new address, or to rebuild them.
 
 Invariants:
 
@@ -29,6 +29,7 @@ from requorum.evidence.kubeadm import (
     Repair,
 )
 from requorum.evidence.model import MemberEvidence, Survey, as_static_pod
+from requorum.evidence.node import OF_RUNTIME, REPAIRABLE, NodeFacts
 from requorum.messages.hint import Hint, join_hints
 from requorum.messages.phrases import format_count, join_names
 from requorum.messages.reasons import Reason, add_warnings
@@ -37,6 +38,7 @@ from requorum.procedures import gates, outlines, repair_advice
 from requorum.procedures.choices import NO_CHOICES, Choices
 from requorum.procedures.model import Plan
 from requorum.procedures.repair_advice import Problem
+from requorum.verdict.checks import node
 from requorum.verdict.checks.clocks import suspected_clock_error
 from requorum.verdict.cluster.addresses import is_routable, known_addresses, suggest_addresses
 from requorum.verdict.model import Finding, Verdict
@@ -45,7 +47,12 @@ VALIDITY_SECONDS = 365 * 86400
 """How long kubeadm's certificates are valid by default."""
 _DAY = 86400
 _MAX_BACKDATING_SECONDS = 900
-_EXPIRED = ("certificate-expired", "kubelet-certificate-expired", "kubernetes-certificate-expired")
+_EXPIRED = (
+    "certificate-expired",
+    "kubelet-certificate-expired",
+    "kubernetes-certificate-expired",
+    "kubelet-certificate-damaged",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,8 +82,12 @@ def parse_addresses(words: Sequence[str]) -> dict[str, str]:
     return addresses
 
 
-def choose(survey: Survey, hosts: Sequence[Installation], *, renew: bool, addresses: Mapping[str, str]) -> Repair:
+def choose(
+    survey: Survey, hosts: Sequence[Installation], *, renew: bool, addresses: Mapping[str, str], files: bool = False
+) -> Repair:
     """Return the repairs for the hosts, which may be none. ``addresses`` has new addresses by host name.
+
+    With ``files``, the damaged files of kubelet and containerd are rebuilt.
 
     Raises Refused, with every problem and the commands for it, if a repair that is needed cannot be made.
     """
@@ -92,8 +103,9 @@ def choose(survey: Survey, hosts: Sequence[Installation], *, renew: bool, addres
             renewals=tuple(item.name for item in host.issued if renew and _is_due(survey, host, item)),
         )
         repair = replace(repair, lifetimes=tuple(_lifetimes(host, repair)))
+        repair = _with_faults(survey, repair) if files else repair
         problems += _problems(survey, host, repair, renew=renew)
-        if repair.edits or repair.reissues or repair.renewals:
+        if repair.edits or repair.reissues or repair.renewals or repair.faults:
             repairs.append(repair)
     if problems:
         raise Refused(
@@ -105,10 +117,18 @@ def choose(survey: Survey, hosts: Sequence[Installation], *, renew: bool, addres
     if gates.is_down(survey):
         return Repair(hosts=tuple(repairs), moves=moves)
     # Certificates that are still valid are no reason for an outage.
-    if not moves and not any(is_expired(item, host.clock) for host in hosts for item in host.issued):
+    has_expired = any(is_expired(item, host.clock) for host in hosts for item in host.issued)
+    if not (moves or has_expired or any(repair.faults for repair in repairs)):
         return NO_REPAIR
     running = [member.name for member in survey.members if member.known_process and member.known_process.running]
     return Repair(hosts=tuple(repairs), moves=moves, serving=tuple(running or gates.members_with_leader(survey)))
+
+
+def _with_faults(survey: Survey, repair: HostRepair) -> HostRepair:
+    facts = next((host.node for host in survey.hosts if host.name == repair.host and host.node), NodeFacts())
+    faults = tuple(fault for fault in facts.faults if fault.kind in REPAIRABLE)
+    in_runtime = any(fault.kind in OF_RUNTIME for fault in faults)
+    return replace(repair, faults=faults, containerd=facts.containerd if in_runtime else None)
 
 
 def is_expired(item: Issued, clock: float) -> bool:
@@ -263,7 +283,7 @@ def leftovers(survey: Survey, hosts: Sequence[Installation], repair: Repair) -> 
     inspected = {host.host for host in hosts}
     has_control_plane = any(host.obstacle != "other-installer" for host in hosts)
     for name in (*(host.name for host in survey.hosts), *(host.name for host in survey.powered_off)):
-        if repair.hosts and has_control_plane and name not in inspected:
+        if repair.hosts and repair.uses_kubeadm and has_control_plane and name not in inspected:
             yield repair_advice.host_skipped(name, repair)
 
 
@@ -280,9 +300,16 @@ def reports_expiry(verdict: Verdict) -> bool:
     return any(finding.code in _EXPIRED and finding.name != "clocks" for finding in verdict.findings)
 
 
+def reports_damaged_files(verdict: Verdict) -> bool:
+    """Return whether a finding reports a file of kubelet or containerd that a repair can rebuild."""
+    return any(finding.code in node.REPAIRED for finding in verdict.findings)
+
+
 def is_repaired(finding: Finding) -> bool:
     """Return whether a finding is of a kind that the repairs address."""
-    return finding.code == "address-not-local" or (finding.code in _EXPIRED and finding.name != "clocks")
+    return finding.code in ("address-not-local", *node.REPAIRED) or (
+        finding.code in _EXPIRED and finding.name != "clocks"
+    )
 
 
 def combined_hint(survey: Survey, verdict: Verdict, choices: Choices) -> str:
@@ -296,10 +323,12 @@ def combined_hint(survey: Survey, verdict: Verdict, choices: Choices) -> str:
     moves = [f"{host}={new[0]}" for host, (_, new) in suggest_addresses(survey).items() if host in missing]
     expired = reports_expiry(verdict) and any(member.start.kubeadm for member in survey.members)
     renew, addresses = choices.renew_certificates or expired, (*choices.change_address, *moves)
-    needed = replace(choices, renew_certificates=renew, change_address=addresses)
-    if needed == choices or (choices == NO_CHOICES and renew + len(addresses) < 2):
+    files = choices.repair_files or reports_damaged_files(verdict)
+    needed = replace(choices, renew_certificates=renew, change_address=addresses, repair_files=files)
+    count = renew + files + len(addresses)
+    if needed == choices or (choices == NO_CHOICES and count < 2):
         return ""
-    together = "the repairs must be made together: " if renew + len(addresses) > 1 else ""
+    together = "the repairs must be made together: " if count > 1 else ""
     return Hint(f"{together}run ", suggest("recover", *needed.args))
 
 
@@ -318,8 +347,16 @@ def notes(plan: Plan) -> Iterator[str]:
         if host.renewals:
             count = format_count(len(host.renewals), "certificate")
             yield f"{host.host}: kubeadm renews {count}: {', '.join(host.renewals)}"
-    yield from _end_dates(repair)
-    yield f"no CA is changed, and each replaced file is kept as NAME.requorum-{plan.run}-* until cleanup"
+        if state := [fault.name for fault in host.faults if fault.kind not in OF_RUNTIME]:
+            yield f"{host.host}: kubelet writes {join_names(state)} again; the old files are kept until cleanup"
+        if host.containerd:
+            yield (
+                f"{host.host}: every container is removed, and containerd imports its images again; its old state is "
+                f"kept in {host.containerd.root} until cleanup"
+            )
+    if repair.uses_kubeadm:
+        yield from _end_dates(repair)
+        yield f"no CA is changed, and each replaced file is kept as NAME.requorum-{plan.run}-* until cleanup"
 
 
 def _end_dates(repair: Repair) -> Iterator[str]:

@@ -108,7 +108,10 @@ _RULES: tuple[Callable[[Situation], Action | None], ...] = (
     blockers.password_is_missing,
     blockers.run_is_unfinished,
     blockers.data_is_misplaced,
+    blockers.etcds_manifest_is_damaged,
     blockers.kubeadm_host_needs_repair,
+    blockers.files_can_be_rebuilt,
+    serving.kubelet_is_restarting_etcd,
     # While a member has a leader
     serving.cluster_lacks_a_backups_writes,
     serving.quorum_is_unconfirmed,
@@ -122,6 +125,7 @@ _RULES: tuple[Callable[[Situation], Action | None], ...] = (
     serving.serving_member_is_damaged,
     serving.cluster_is_empty_or_drops_writes,
     serving.db_is_full,
+    serving.kubernetes_needs_a_fix,
     serving.cluster_serves,
     # While no member has a leader
     stopped.etcd_was_not_found,

@@ -15,6 +15,7 @@ from requorum.messages.hint import join_hints
 from requorum.messages.long_lists import group_subjects
 from requorum.messages.phrases import join_names
 from requorum.shell import shellwords
+from requorum.verdict.checks import node
 from requorum.verdict.checks.live_cluster import crashed_on_unread_files, own_disk_conflict
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.force_new_cluster import find_forced_removals
@@ -62,19 +63,32 @@ _DAMAGE_WHILE_SERVING: tuple[FindingCode, ...] = (*FILE_DAMAGE, "db-contradicted
 _DB_CONTRADICTS_WAL = "etcd's db and WAL do not match"
 _SUPERVISOR: tuple[FindingCode, ...] = (
     "settings-not-in-effect",
+    "runtime-db-damaged",
     "runtime-down",
+    "kubelet-state-damaged",
+    "kubelet-certificate-damaged",
+    "kubelet-file-damaged",
+    "sysctl-rejected",
     "kubelet-down",
+    "image-damaged",
     "cgroup-driver-mismatch",
     "start-blocked",
 )
 """These explain a member that is down even as warnings, which they are if a run may get past them."""
 _ENDINGS: tuple[FindingCode, ...] = ("oom-killed", "start-timed-out", "probe-killed")
 """They come last, because a member that only lacks its peers also times out and fails its probes."""
+ETCD_IS_FINE = "etcd is serving, so do not restore it, but Kubernetes does not work on this host: "
+"""The beginning of the text of a cause that is not in etcd."""
+_CHAIN: tuple[FindingCode, ...] = (
+    *(code for code in _SUPERVISOR if code.startswith(("runtime", "kubelet", "sysctl", "image"))),
+    *node.CHAIN,
+)
+_BREAKS_KUBERNETES = (*node.SYMPTOMS, "runtime-down", "kubelet-down", "manifest-damaged", "node-name-changed")
 _FATAL_SETTINGS = ("invalid-value", "shadowed", "secret-missing")
 
 
 def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
-    """Return why members are down or serve the wrong files. Return None if no member was shown to do either."""
+    """Return why members are down or serve the wrong files. Failing that, return why Kubernetes does not work."""
     down = [member for member in survey.members if _is_down(member)]
     names = {name for member in down for name in (member.name, member.host)}
     about_down = [finding for finding in findings if finding.subject in names and finding.level != "info"]
@@ -90,12 +104,14 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
     intact = [member for member in down if member.reachable and member.name not in broken]
     # etcd starts with a server certificate for the wrong names, but then no client accepts it.
     unanswered = {member.name for member in intact if is_running(member) and member.status is None}
+    unknown_hosts = {member.host for member in survey.members if member.known_config is None}
     # A lost or damaged minority does not explain why the other members are down too.
     lost = len(down) - len(intact) + len(survey.powered_off) + len({finding.subject for finding in strays})
     too_few_left = 2 * lost >= len(survey.members) + len(survey.powered_off)
     return (
         _measured_obstacle(survey, findings, about_down)
         or _stopped_on_purpose(survey, down)
+        or _first(("manifest-damaged",), [it for it in about_down if it.subject in unknown_hosts])
         or (_lost_or_damaged(down, about_down, damage) if too_few_left or not intact else None)
         or _first(("copied-disk",), copies)  # its original gets no messages, although its files are intact
         or _scaled_away(intact, about_down)
@@ -105,7 +121,21 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
         or _first(("certificate-name-mismatch",), [it for it in about_down if it.subject in unanswered])
         or _without_known_fault(survey, intact, about_down)
         or _first(_DAMAGE_WHILE_SERVING, [*_damage_while_serving(survey)])
+        or _beyond_etcd(survey, findings)
     )
+
+
+def _beyond_etcd(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
+    """Return the first broken link of Kubernetes, if every member serves.
+
+    A damaged file that a running program has already read breaks nothing yet, so it counts only beside a symptom.
+    """
+    if any(state_of(member).state != "serving" for member in survey.members):
+        return None
+    found = [finding for finding in findings if finding.level != "info"]
+    broken = {finding.subject for finding in findings if finding.code in _BREAKS_KUBERNETES}
+    cause = _first(_CHAIN, [finding for finding in found if finding.subject in broken])
+    return replace(cause, text=f"{ETCD_IS_FINE}{cause.text}") if cause else None
 
 
 def _measured_obstacle(survey: Survey, findings: Sequence[Finding], about_down: Sequence[Finding]) -> Cause | None:

@@ -49,6 +49,18 @@ START_CHECKS = (
     ),
     StartCheck("certificate-names", "the certificates cover the member's URLs", ("certificate-name-mismatch",)),
     StartCheck("certificate-issuer", "the members trust each other's certificates", ("certificate-untrusted",)),
+    StartCheck(
+        "node-files",
+        "the files of kubelet, the runtime and the images are intact",
+        (
+            "runtime-db-damaged",
+            "kubelet-state-damaged",
+            "kubelet-certificate-damaged",
+            "kubelet-file-damaged",
+            "image-damaged",
+        ),
+    ),
+    StartCheck("sysctl", "the kernel has the settings that kubelet requires", ("sysctl-rejected",)),
     StartCheck("swap", "swap is off, if kubelet requires that", ("swap-enabled",)),
     StartCheck("cgroup-driver", "kubelet and the runtime use one cgroup driver", ("cgroup-driver-mismatch",)),
     StartCheck("supervisor", "kubelet and the container runtime can run", ("runtime-down", "kubelet-down")),
@@ -61,6 +73,7 @@ _CHANGED_BY: dict[str, tuple[str, ...]] = {
     **dict.fromkeys(("credentials", "own mounts"), ("permissions", *_TLS)),
     **dict.fromkeys(("privileges", "chown", "chgrp", "chmod", "setfacl"), ("permissions",)),
     "swapoff": ("swap",),
+    "sysctl": ("sysctl",),
     **dict.fromkeys(("own directories", "mkdir", "sleep", "echo", "test", "true", "docker", "podman"), ()),
 }
 """The checks whose outcome each preparation may change. Installers run Docker and Podman to remove the old container.

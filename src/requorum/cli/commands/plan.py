@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 @options.drop_leased_keys
 @repair_options.renew_certificates
 @repair_options.change_address
+@repair_options.repair_files
 @click.option(
     "--save",
     type=click.Path(path_type=Path, dir_okay=False),
@@ -42,6 +43,7 @@ def plan(
     drop_leased_keys: bool,
     renew_certificates: bool,
     change_address: tuple[str, ...],
+    repair_files: bool,
     save: Path | None,
     output: str,
 ) -> None:
@@ -71,6 +73,7 @@ def plan(
             drop_leased_keys=drop_leased_keys,
             renew_certificates=renew_certificates,
             change_address=change_address,
+            repair_files=repair_files,
         )
         planned = planned if options.is_machine_readable(output) else operation.with_kept(access, planned)
     completion.save(planned.survey, planned.verdict)
@@ -85,6 +88,7 @@ def plan(
         drop_leased_keys=drop_leased_keys,
         renew_certificates=renew_certificates,
         change_address=change_address,
+        repair_files=repair_files,
     )
     args = ("--plan", str(save)) if save else choices.args
     lossless = planned.plan.loss_at_most == 0 and not planned.plan.unproven

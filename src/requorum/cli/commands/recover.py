@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 @options.drop_leased_keys
 @repair_options.renew_certificates
 @repair_options.change_address
+@repair_options.repair_files
 @options.explain
 @cli_confirm.options
 @options.output("name")
@@ -49,6 +50,7 @@ def recover(
     drop_leased_keys: bool,
     renew_certificates: bool,
     change_address: tuple[str, ...],
+    repair_files: bool,
     explain: bool,
     yes: bool,
     confirm: str,
@@ -86,8 +88,10 @@ def recover(
             "--cluster all cannot be combined with --source, --snapshot or --seen-revision, which apply to a "
             "single cluster"
         )
-    if (renew_certificates or change_address) and (plan_path is not None or where.cluster == hosts.ALL):
-        raise UsageError("--renew-certificates and --change-address cannot be combined with --plan or --cluster all")
+    if (renew_certificates or change_address or repair_files) and (plan_path is not None or where.cluster == hosts.ALL):
+        raise UsageError(
+            "--renew-certificates, --change-address and --repair-files cannot be combined with --plan or --cluster all"
+        )
     with contextlib.ExitStack() as stack:
         clusters = [] if plan_path else stack.enter_context(hosts.open_clusters(where, powered_off))
         for access in clusters[:1]:
@@ -125,6 +129,7 @@ def recover(
             drop_leased_keys=drop_leased_keys,
             renew_certificates=renew_certificates,
             change_address=change_address,
+            repair_files=repair_files,
         )
         code = render_run.report_recovery(recovery, output)
         for fenced in recovery.left_fenced if not (yes or shown.is_guided()) else ():  # the guide makes its own offer

@@ -165,6 +165,7 @@ def _try_recovery(cluster: ClusterAccess, look: Look, choices: Choices) -> None:
         source=choices.source,
         renew_certificates=choices.renew_certificates,
         change_address=choices.change_address,
+        repair_files=choices.repair_files,
         snapshots=choices.snapshots,
     )
     access.check_for_recovery(planned.plan, look.judged.survey, cluster.connections)

@@ -29,6 +29,7 @@ from requorum.proof import next_step
 from requorum.proof.actions import NO_ANSWERS, Action, Answers, Ask, Done, Fix, Run, Wait
 from requorum.run.state import lock
 from requorum.shell import shellwords
+from requorum.verdict.checks import node
 
 PATIENCE_SECONDS = 30.0
 """How long the guide waits by itself for a member that is starting, before it asks the operator."""
@@ -226,7 +227,8 @@ class _Guide:
             console.print_lines(f"next: {self._complete(step).command}")
         outcome = "Done." if self.ran else "Nothing was changed."
         outcome += " A danger remains." if report.state == "critical" else " The cluster is serving."
-        outcome += " Kubernetes is not ready." if not_ready else ""
+        is_broken = any(it.code in node.CHAIN and it.level != "info" for it in report.findings)
+        outcome += " Kubernetes is not ready." if not_ready or (is_broken and look.now.verdict.cause) else ""
         prompts.say(outcome + (" Run that check for details." if report.state != "ok" else ""))
         code = _CHECK_CODES[report.state] or (errors.DONE_WITH_WARNINGS if not_ready else errors.DONE)
         if not self.ran:

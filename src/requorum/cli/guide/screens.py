@@ -41,7 +41,7 @@ def print_proposal(where: HostSelection, look: Look, action: Action, used_rows: 
     is_recovery = bool(named or now.verdict.start or now.verdict.kind == model.REBUILD) and isinstance(
         action, Run | Ask
     )
-    repairs = now.choices.renew_certificates or now.choices.change_address or _topic(action) in ("address", "renewal")
+    repairs = now.choices.has_repairs or _topic(action) in ("address", "renewal", "files")
     cause = look.judged.verdict.cause
     has_own_fix = _has_own_fix(_after_password(action, look), look)
     # Before a fix, the state only repeats the cause, unless it says which members serve.

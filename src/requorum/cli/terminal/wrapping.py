@@ -23,7 +23,7 @@ from requorum.cli.terminal import text
 PLACEHOLDERS = {"A,B,C", "COMMAND", "DATA-DIR", "DIR", "FILE", "HOST", "ID", "INVENTORY", "N", "NAME", "RUN", "TIME"}
 """Words that the operator replaces with a value. Each may be followed by an ellipsis."""
 _PROGRAMS = (
-    "ansible-inventory|ansible-playbook|chattr|chmod|chown|cp|crictl|ctr|docker|du|etcd|etcdctl|etcdutl|firewall-cmd|"
+    "ansible-inventory|ansible-playbook|chattr|chmod|chown|cp|crictl|ctr|docker|du|etcd|etcdctl|etcdutl|find|firewall-cmd|"
     "helm|ip|ip6tables|iptables|journalctl|kill|kubeadm|kubectl|ln|mkdir|mount|mv|nerdctl|nft|nohup|openssl|podman|"
     "printf|requorum|rm|scp|sed|setsid|ss|ssh|ssh-add|ssh-keygen|sudo|swapoff|systemctl|ufw|umask|umount"
 )

@@ -40,10 +40,11 @@ def diagnose(host: Connection, server: Component) -> str:
     """
     if not components.read_state(host, server).running:
         return f"{components.name_of(server)} is not running"
-    return _ask(host, components.read_launch(host, server))
+    return ask(host, components.read_launch(host, server))
 
 
-def _ask(host: Connection, launch: Launch) -> str:
+def ask(host: Connection, launch: Launch) -> str:
+    """Return why a running API server is not ready, or an empty string."""
     if not programs.is_api_server(launch):
         return ""
     # Any authenticated user may read /readyz, and the server's own certificates usually come from its client CA.
@@ -101,7 +102,7 @@ def wait(host: Connection, watched: Sequence[Component]) -> tuple[str, ...]:
                 failed[component] = _explain(host, component, watch.failure)
             elif not watch.steady:
                 pending[component] = "it does not stay running"
-            elif component.program == API_SERVER and (why := _ask(host, components.read_launch(host, component))):
+            elif component.program == API_SERVER and (why := ask(host, components.read_launch(host, component))):
                 pending[component] = why
             if excused and len(watch.ended) > 1:
                 watch.ended = {watch.state.attempt}

@@ -35,6 +35,7 @@ SENT = (
     "evidence/host.py",
     "evidence/leftovers.py",
     "evidence/model.py",
+    "evidence/node.py",
     "evidence/packing.py",
     "evidence/salvage.py",
     "evidence/shutdown_record.py",
@@ -59,6 +60,7 @@ SENT = (
     "survey/readers/*.py",
     "workbench/__init__.py",
     "workbench/build.py",
+    "workbench/containerd_root.py",
     "workbench/restore.py",
     "workbench/rewind.py",
 )

@@ -82,7 +82,8 @@ def diagnose_runtime(socket: str) -> str:
     if not name:
         return f"nothing is listening at {socket}" if is_socket_closed(socket) else ""
     try:
-        query(socket, [*argv, "version"])
+        # containerd gives its version even if it could not open its db. Its CRI plugin then gives no answer.
+        query(socket, [*argv, *(("namespaces", "list") if name == "ctr" else ("version",))])
     except RequorumError as err:
         return err.message
     return ""

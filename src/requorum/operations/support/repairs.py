@@ -1,4 +1,4 @@
-"""Find the repairs that ``--renew-certificates`` and ``--change-address`` ask for."""
+"""Find the repairs that ``--renew-certificates``, ``--change-address`` and ``--repair-files`` ask for."""
 
 from requorum.errors import RequorumError, UsageError
 from requorum.evidence.kubeadm import Installation
@@ -41,5 +41,7 @@ def find(connections: Connections, survey: Survey, choices: Choices) -> Found:
             ) from err
 
     installations = parallel_map(inspect, hosts)
-    repair = repairs.choose(survey, installations, renew=choices.renew_certificates, addresses=addresses)
+    repair = repairs.choose(
+        survey, installations, renew=choices.renew_certificates, addresses=addresses, files=choices.repair_files
+    )
     return Found(repair, tuple(repairs.leftovers(survey, installations, repair)))

@@ -6,14 +6,23 @@ from requorum.deployments.run_names import is_power_run
 from requorum.errors import StoppedMidway
 from requorum.evidence.model import Survey
 from requorum.messages.hint import Hint, join_hints
+from requorum.messages.phrases import join_names
 from requorum.messages.suggestion import Suggestion, suggest
 from requorum.procedures import gates, repairs
 from requorum.proof import member_commands
 from requorum.proof.actions import ENTER, YES, Action, Ask, Run, Situation, Wait
 from requorum.proof.rules import missing
-from requorum.proof.rules.proposals import ask_or_skip, fix_by_hand, fix_refusal, offer_once, problems, survey_again
+from requorum.proof.rules.proposals import (
+    ask_or_skip,
+    fix_by_hand,
+    fix_or_skip,
+    fix_refusal,
+    offer_once,
+    problems,
+    survey_again,
+)
 from requorum.shell import shellwords
-from requorum.verdict.checks import hidden_data, leftovers
+from requorum.verdict.checks import hidden_data, leftovers, node
 from requorum.verdict.cluster.addresses import suggest_addresses
 from requorum.verdict.start_checks import check_of
 
@@ -99,8 +108,7 @@ def _stop_once_saved(survey: Survey) -> str:
 def kubeadm_host_needs_repair(now: Situation) -> Action | None:
     """Offer to change an address and to renew certificates. Both become options of the recovery."""
     answers, command = now.answers, survey_again(now, "repair")
-    outage = "A repair stops etcd and the control plane on every host, and starts them again."
-    note = "" if gates.is_down(now.survey) else f"etcd may still be serving. {outage}"
+    note = _outage_note(now)
     for host, (old, (new, *others)) in suggest_addresses(now.survey).items():
         if answers.has("address", host) or any(it.startswith(f"{host}=") for it in now.choices.change_address):
             continue
@@ -124,10 +132,40 @@ def kubeadm_host_needs_repair(now: Situation) -> Action | None:
     if not expired or answers.has("renewal") or now.choices.renew_certificates:
         return None
     settled = answers.settle("renewal")
+    state = "are damaged" if problems(now, "kubelet-certificate-damaged") else "have expired"
     return Ask(
         command=command,
         topic="renewal",
         note=note,
-        question="Certificates have expired. Renew them with kubeadm? The old files are kept.",
+        question=f"Certificates {state}. Renew them with kubeadm? The old files are kept.",
         replies={YES: settled.choose(renew_certificates=True), ENTER: settled},
     )
+
+
+def files_can_be_rebuilt(now: Situation) -> Action | None:
+    """Offer to rebuild the damaged files of kubelet and containerd. That becomes an option of the recovery."""
+    excluded = {*now.choices.without}
+    damaged = [finding for finding in problems(now, *node.REPAIRED) if finding.subject not in excluded]
+    if not damaged or now.answers.has("files") or now.choices.repair_files:
+        return None
+    settled = now.answers.settle("files")
+    return Ask(
+        command=suggest("recover", *replace(now.choices, repair_files=True).args).blocked(),
+        topic="files",
+        note=_outage_note(now),
+        question=f"Rebuild the damaged files on {join_names(dict.fromkeys(it.subject for it in damaged))}? "
+        "The old ones are kept.",
+        replies={YES: settled.choose(repair_files=True), ENTER: settled},
+    )
+
+
+def _outage_note(now: Situation) -> str:
+    outage = "A repair stops etcd and the control plane on every host, and starts them again."
+    return "" if gates.is_down(now.survey) else f"etcd may still be serving. {outage}"
+
+
+def etcds_manifest_is_damaged(now: Situation) -> Action | None:
+    """Have the manifest put back. Without it, the host would be taken for one that has no etcd."""
+    unknown = {member.host for member in now.survey.members if member.known_config is None}
+    damaged = [finding for finding in problems(now, "manifest-damaged") if finding.subject in unknown]
+    return fix_or_skip(now, damaged, "manifest")

@@ -60,6 +60,14 @@ def fix_by_hand(
     return Fix(command=command, findings=tuple(findings), problem=problem, remedy=remedy, done=after_fix(now))
 
 
+def fix_or_skip(now: Situation, findings: Sequence[Finding], subject: str) -> Fix | None:
+    """Return a fix by hand that the operator may leave for later. Return None without findings, or after a skip."""
+    if not findings or now.answers.has("declined", subject):
+        return None
+    skip = Way(word="skip", effect="leave it for now", answers=now.answers.settle("declined", subject))
+    return replace(fix_by_hand(now, findings=findings), ways=(skip,))
+
+
 def after_fix(now: Situation, failing: Sequence[Finding] = ()) -> Answers:
     """Return the answers after a fix by hand.
 

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
+from requorum.evidence.member_state import state_of
 from requorum.evidence.model import MemberEvidence, Survey
 from requorum.messages.hint import Hint
 from requorum.messages.phrases import join_names
@@ -17,6 +18,7 @@ from requorum.proof.rules.proposals import (
     after_fix,
     check_again,
     fix_by_hand,
+    fix_or_skip,
     fix_stores,
     offer_once,
     offer_replacement,
@@ -27,6 +29,7 @@ from requorum.proof.rules.proposals import (
 )
 from requorum.verdict import model
 from requorum.verdict.cause import serving_copies
+from requorum.verdict.checks import node
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster.wal_checks import majority
 from requorum.verdict.recovery import stores
@@ -155,14 +158,11 @@ def restart_would_split_the_cluster(now: Situation) -> Action | None:
 
 def member_keeps_restarting(now: Situation) -> Action | None:
     """Have a limit or a probe corrected that keeps stopping etcd. A look may catch every member between two exits."""
-    if not now.verdict.has_quorum or now.answers.has("start") or now.answers.has("declined", "restart loop"):
+    if not now.verdict.has_quorum or now.answers.has("start"):
         return None
     looping = [member.name for member in now.survey.members if member.ending and member.ending.looping]
     failing = obstacles.failing_starts(now.survey, now.verdict, looping, now.answers.explained)
-    if not (failing := [finding for finding in failing if finding.code not in obstacles.UNEXPLAINED_EXITS]):
-        return None
-    skip = Way(word="skip", effect="leave it for now", answers=now.answers.settle("declined", "restart loop"))
-    return replace(fix_by_hand(now, findings=failing), ways=(skip,))
+    return fix_or_skip(now, [it for it in failing if it.code not in obstacles.UNEXPLAINED_EXITS], "restart loop")
 
 
 def serving_member_is_damaged(now: Situation) -> Action | None:
@@ -192,6 +192,27 @@ def db_is_full(now: Situation) -> Action | None:
         return None
     note = "A db has reached its quota, so etcd rejects writes."
     return offer_once(now, suggest("maintain"), "Compact and defragment the dbs? A snapshot is saved first.", note)
+
+
+def kubernetes_needs_a_fix(now: Situation) -> Action | None:
+    """Have a file or setting corrected that keeps Kubernetes down. A symptom has no fix, so it is only reported."""
+    causes = [code for code in node.CHAIN if code not in (*node.SYMPTOMS, *node.REPAIRED)]
+    fix = fix_or_skip(now, problems(now, *causes), "kubernetes") if now.verdict.has_quorum else None
+    return fix and replace(fix, done=fix.done.settle("restart"))
+
+
+def kubelet_is_restarting_etcd(now: Situation) -> Action | None:
+    """Wait after a fix for which kubelet was restarted. Under another node name, it replaces every static pod."""
+    starting = {host.name for host in now.survey.hosts if host.node and host.node.starting}
+    down = [it.name for it in now.survey.members if it.host in starting and state_of(it).state != "serving"]
+    if not down or not now.answers.has("restart") or now.answers.has("waited", "restart"):
+        return None
+    return Wait(
+        command=suggest("check", *powered_off_args(now), purpose="after a few seconds", needs="repair"),
+        reason=f"kubelet is starting etcd again on {join_names(down)}",
+        done=now.answers.settle("waited", "restart"),
+        soon=True,
+    )
 
 
 def cluster_serves(now: Situation) -> Action | None:

@@ -41,7 +41,7 @@ from requorum.run.steps.power import (
     verify_startup,
     wait_for_workloads,
 )
-from requorum.run.steps.repair import change_address, renew_certificates, update_cluster, update_peer_urls
+from requorum.run.steps.repair import change_address, renew_certificates, repair_files, update_cluster, update_peer_urls
 from requorum.run.steps.replace import add_learner, promote, rejoin, remove_member
 from requorum.run.steps.restore import (
     build_snapshot,
@@ -62,6 +62,7 @@ _ALL: tuple[StepType[Any, Any], ...] = (
     put_back_keys.STEP,
     change_address.STEP,
     renew_certificates.STEP,
+    repair_files.STEP,
     copy_binaries.STEP,
     resurvey.STEP,
     copy_aside.STEP,

@@ -20,7 +20,7 @@ from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.shell.connection import SHELL_FALLBACKS, Shell
 from requorum.hosts.system import files
 from requorum.shell import shell_scripts
-from requorum.survey.member import preparations
+from requorum.survey.member import node, preparations
 from requorum.survey.readers import data_dir, start_facts
 from requorum.survey.readers.start_facts import Needs, Peer
 
@@ -35,14 +35,17 @@ _SHELL_OUTCOMES: dict[str, Outcome] = {
 def measure(
     members: Sequence[MemberEvidence], hosts: Sequence[HostEvidence], connections: Connections
 ) -> tuple[list[StartFacts], list[HostEvidence]]:
-    """Return each member's start facts, and the hosts with their Kubernetes certificates.
+    """Return each member's start facts, and the hosts with their Kubernetes certificates and links.
 
     A cluster in which every member serves has shown that its connections and certificates work, so they are skipped.
     """
     serving = all(state_of(member).state == "serving" for member in members)
-    with_certificates = Task(
-        lambda: [*hosts] if serving else parallel_map(lambda it: _with_certificates(it, connections[it.name]), hosts)
-    )
+
+    def examine(host: HostEvidence) -> HostEvidence:
+        host = node.with_node(host, members, connections[host.name])
+        return host if serving else _with_certificates(host, connections[host.name])
+
+    examined = Task(lambda: parallel_map(examine, hosts))
     untrusted = Task(lambda: {} if serving else _find_untrusted(members, connections))
     peers = () if serving else tuple(peer for member in members for peer in _peer_urls(member))
     measured = parallel_map(lambda member: _facts(member, peers, connections[member.host]), members)
@@ -54,7 +57,7 @@ def measure(
         )
         for member, facts in zip(members, measured, strict=True)
     ]
-    return completed, with_certificates.result()
+    return completed, examined.result()
 
 
 def with_facts(member: MemberEvidence, facts: StartFacts) -> MemberEvidence:

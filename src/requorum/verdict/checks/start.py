@@ -9,7 +9,7 @@ from requorum.evidence.start import TakenPort
 from requorum.messages.hint import Hint
 from requorum.messages.suggestion import Suggestion, on_host, suggest
 from requorum.shell.shellwords import AND, join, quote
-from requorum.verdict.checks import certificates, peer_connections
+from requorum.verdict.checks import certificates, node, peer_connections
 from requorum.verdict.cluster.addresses import suggest_addresses
 from requorum.verdict.model import Finding
 
@@ -23,7 +23,7 @@ MIN_INODES = 16
 
 def findings(survey: Survey) -> list[Finding]:
     """Return the findings of the start checks that are measured on the hosts."""
-    found = [*certificates.kubernetes_findings(survey), *peer_connections.findings(survey)]
+    found = [*certificates.kubernetes_findings(survey), *peer_connections.findings(survey), *node.findings(survey)]
     repair = _repair_command(survey, found)
     for member in survey.members:
         found += [

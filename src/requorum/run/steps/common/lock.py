@@ -105,6 +105,8 @@ def _require_image(context: Context, member: PlanMember) -> None:
     """
     if not member.pod_image or member.role in ("keep", "leave fenced"):
         return
+    if context.plan.repairs.on(member.host).containerd:
+        return  # the repair imports it
     if reason := kubelet.missing_image_problem(context.host(member), member.pod_image):
         raise Refused(
             f"{member.name} would fail to start: {reason}",

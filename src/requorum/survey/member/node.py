@@ -1,0 +1,160 @@
+"""Follow the chain on a control plane host: the runtime, kubelet, the images, the control plane's pods, and its Node.
+
+Invariant: a host connects only to its own API server, and to the server in its own kubelet's kubeconfig.
+"""
+
+import os
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from requorum.deployments import kubelet, settings
+from requorum.deployments.controlplane import pods, programs, readiness
+from requorum.deployments.controlplane.programs import API_SERVER, Launch
+from requorum.deployments.kubelet import Kubelet
+from requorum.deployments.staticpod import cgroups, supervision
+from requorum.errors import RequorumError
+from requorum.evidence.model import ControlPod, HostEvidence, MemberEvidence, as_static_pod
+from requorum.evidence.node import Containerd, Image, NodeFacts, NodeFault
+from requorum.hosts.connection import Connection
+from requorum.hosts.system import commands, cri, files, processes, systemd
+from requorum.hosts.system.systemd import Unit
+from requorum.survey.readers import containerd_state, node_files
+from requorum.survey.readers.node_files import KubeletFiles
+
+_DEFAULT_ROOT = "/var/lib/containerd"
+
+
+def with_node(host: HostEvidence, members: Sequence[MemberEvidence], connection: Connection) -> HostEvidence:
+    """Return a host with the state of its links, if it runs kubelet."""
+    if host.unreachable or not (host.pods or any(service.unit == kubelet.UNIT for service in host.services)):
+        return host
+    if not host.python:
+        return replace(host, node=NodeFacts(unexamined=("Kubernetes (the host has no usable Python)",)))
+    try:
+        return replace(host, node=_examine(connection, host, members))
+    except (RequorumError, OSError) as err:  # the disks were read, and a missing diagnosis must not discard that
+        return replace(host, node=NodeFacts(unexamined=(f"Kubernetes ({err})",)))
+
+
+def _examine(host: Connection, evidence: HostEvidence, members: Sequence[MemberEvidence]) -> NodeFacts:
+    node = kubelet.read(host)
+    faults, starting = host.call(node_files.check_kubelet, _kubelet_files(host, node))
+    running = {programs.identify(it.words): it for it in host.call(processes.list_processes) if it.on_host}
+    # A pod that requorum has fenced is not broken, but its files must be sound before a run starts it.
+    down = [pod for pod in evidence.pods if pod.program not in running and not pods.read_state(host, pod).running]
+    for pod in down:
+        launch = pods.read_launch(host, pod)
+        faults += host.call(node_files.check_component, [launch.host_path(value) for _, value in launch.flags])
+    facts = NodeFacts(faults=faults, starting=starting)
+    member = next((member for member in members if member.host == evidence.name), None)
+    etcd = as_static_pod(member.known_deployment) if member else None
+    is_etcd_down = bool(member and etcd and not (member.known_process and member.known_process.running))
+    if down or is_etcd_down:
+        images = [Image(name=pod.images[0], program=pod.program) for pod in evidence.pods if pod.images]
+        images += [Image(name=etcd.image, program="etcd")] if etcd and etcd.image else []
+        stopped = [*(pod.program for pod in down), *(("etcd", "etcdctl") if is_etcd_down else ())]
+        facts = _with_runtime(host, node, facts, images, stopped)
+    if etcd is None:  # otherwise the member's own evidence has these
+        facts = replace(facts, faults=(*facts.faults, *_stopped_daemons(host, node)))
+    has_leader = any(member.status and member.status.leader for member in members)
+    if has_leader and not node.unit.fenced_by:
+        server = running.get(API_SERVER)
+        facts = _with_control_plane(host, node, facts, evidence, down, Launch(argv=server.words) if server else None)
+    unique = {(fault.name, fault.problem): fault for fault in reversed(facts.faults)}
+    return replace(facts, faults=tuple(reversed(unique.values())))
+
+
+def _kubelet_files(host: Connection, node: Kubelet) -> KubeletFiles:
+    return KubeletFiles(
+        pid=node.unit.main_pid,
+        root=node.root,
+        config=node.config_flag,
+        kubeconfig=node.kubeconfig,
+        cert_dir=node.cert_dir,
+        manifest_dir=str(node.manifest_dir),
+        node=node.node if node.certain and not node.is_named_by_cloud else "",
+        protects_kernel=node.certain and node.protects_kernel,
+        can_bootstrap=bool(node.bootstrap_flag) and host.call(files.check_exists, Path(node.bootstrap_flag)),
+    )
+
+
+def _with_runtime(
+    host: Connection, node: Kubelet, facts: NodeFacts, images: Sequence[Image], stopped: Sequence[str]
+) -> NodeFacts:
+    """Add the damage to containerd's dbs, and to the images of the ``stopped`` programs."""
+    (unit,) = host.call(systemd.show_units, [supervision.runtime_unit(node.socket)])
+    if Path(unit.program).name != "containerd":
+        return replace(facts, unexamined=(*facts.unexamined, "the runtime's db and images (it is not containerd)"))
+    runtime = _read_containerd(host, unit, node.socket, images)
+    is_down = bool(host.call(cri.diagnose_runtime, node.socket))
+    faults = host.call(containerd_state.find_damaged_dbs, runtime.root) if is_down else ()
+    # The runtime reads only some pages at its start, so one that is merely stopped may not notice the damage. One
+    # that cannot open a db keeps running, without the services that need it.
+    has_failed = unit.result not in ("", "success") or bool(unit.restarts or unit.main_pid)
+    faults = tuple(replace(fault, certain=has_failed) for fault in faults)
+    is_trying = bool(node.unit.main_pid) and not is_down
+    programs_in_use = [*stopped, containerd_state.SANDBOX_PROGRAM]
+    damaged = host.call(containerd_state.find_damaged_programs, runtime.root, programs_in_use)
+    # Beside an intact copy, a damaged one may be of an image that is no longer used.
+    faults += tuple(fault for fault in damaged if fault.certain or is_trying)
+    for image in runtime.images if is_trying and not facts.starting else ():  # kubelet has had time to pull it
+        if image.program in stopped and not host.call(cri.has_image, node.socket, image.name):
+            faults += (NodeFault(kind="image missing", name=image.name, problem="is not on the host"),)
+    return replace(facts, faults=(*faults, *facts.faults), containerd=runtime)
+
+
+def _read_containerd(host: Connection, unit: Unit, socket: str, images: Sequence[Image]) -> Containerd:
+    try:
+        config = cgroups.dump_containerd_config(host, unit)
+    except commands.ProgramError:
+        config = ""  # the member's own evidence says that containerd rejects it
+
+    def setting(name: str) -> str:
+        match = re.search(rf"""(?m)^{name} = ["']([^"']+)["']""", config)
+        return match[1] if match else ""
+
+    flags = {flag.name: flag.value for flag in settings.parse_flags(unit.argv)}
+    sandbox = Image(name=setting(r"\s*sandbox(?:_image)?"), program=containerd_state.SANDBOX_PROGRAM)
+    root = os.path.normpath(flags.get("root") or setting("root") or _DEFAULT_ROOT)
+    return Containerd(unit=unit.name, socket=socket, root=root, images=(*images, *([sandbox] if sandbox.name else [])))
+
+
+def _stopped_daemons(host: Connection, node: Kubelet) -> Iterator[NodeFault]:
+    if node.unit.fenced_by or not node.kubeconfig:
+        return
+    if host.call(cri.is_socket_closed, node.socket):
+        yield NodeFault(kind="runtime down", name=supervision.runtime_unit(node.socket), problem="is not running")
+    elif not node.unit.main_pid:
+        yield NodeFault(kind="kubelet down", name=kubelet.UNIT, problem="is not running")
+
+
+def _with_control_plane(
+    host: Connection,
+    node: Kubelet,
+    facts: NodeFacts,
+    evidence: HostEvidence,
+    down: Sequence[ControlPod],
+    server: Launch | None,
+) -> NodeFacts:
+    """Add the links that need etcd."""
+    faults = [
+        NodeFault(kind="api server" if pod.program == API_SERVER else "component down", name=pod.pod, problem="is down")
+        for pod in down
+        if not pod.fenced_by
+    ]
+    if server and (why := readiness.ask(host, server)):
+        faults.append(NodeFault(kind="api server", name=API_SERVER, problem=f"is not ready ({why})"))
+    unexamined = [f"{it.unit} (it is not a static pod)" for it in evidence.services if it.program != programs.KUBELET]
+    is_blocked = any(fault.kind in ("api server", "host name") for fault in (*faults, *facts.faults))
+    if is_blocked or any(pod.program == API_SERVER for pod in down):
+        unexamined.append("the endpoint and the Node (an earlier link is broken)")
+    elif not (node.kubeconfig and node.certain) or node.is_named_by_cloud:
+        unexamined.append("the endpoint and the Node (kubelet's kubeconfig or name is not known)")
+    else:
+        try:
+            faults += filter(None, [host.call(node_files.ask_for_node, node.kubeconfig, node.node)])
+        except RequorumError as err:
+            unexamined.append(f"the endpoint and the Node ({err})")
+    return replace(facts, faults=(*facts.faults, *faults), unexamined=(*facts.unexamined, *unexamined))

@@ -1,0 +1,98 @@
+"""Report the broken links between a host's container runtime and its Node.
+
+A finding is a danger only if etcd's own pod is certain to fail on it.
+"""
+
+from collections.abc import Iterator
+from typing import get_args
+
+from requorum.evidence.model import HostEvidence, MemberEvidence, Survey, as_static_pod
+from requorum.evidence.node import FaultKind, NodeFault
+from requorum.messages.hint import Hint
+from requorum.messages.suggestion import suggest
+from requorum.shell.shellwords import AND, INTO, Syntax, join
+from requorum.verdict.codes import FindingCode
+from requorum.verdict.explain import renewal
+from requorum.verdict.model import Finding, Level
+
+REPAIR = Hint("run ", suggest("recover", "--repair-files"))
+_SYSCTL_FILE = "/etc/sysctl.d/99-zz-kubelet.conf"
+_CODES: dict[FaultKind, tuple[FindingCode, str]] = {
+    "runtime db": ("runtime-db-damaged", "containerd's db {name} {problem}; this is not etcd's db"),
+    "runtime down": ("node-daemon-down", "{name} {problem}"),
+    "kubelet state": ("kubelet-state-damaged", "kubelet's file {name} {problem}"),
+    "kubelet certificate": ("kubelet-certificate-damaged", "kubelet's client certificate {name} {problem}"),
+    "kubelet file": ("kubelet-file-damaged", "kubelet's file {name} {problem}"),
+    "sysctl": ("sysctl-rejected", "{name} {problem}, but with protectKernelDefaults, kubelet requires {wanted}"),
+    "kubelet down": ("node-daemon-down", "{name} {problem}"),
+    "image files": ("image-damaged", "an unpacked image is damaged: {name} {problem}"),
+    "image missing": ("image-damaged", "the image {name} {problem}, and kubelet has not pulled it"),
+    "manifest": ("manifest-damaged", "the manifest {name} {problem}, so kubelet does not start its pod"),
+    "component file": ("control-plane-file-damaged", "the control plane's file {name} {problem}"),
+    "api server": ("control-plane-pod-down", "{name} {problem}"),
+    "endpoint": ("api-endpoint-down", "the API endpoint {name} {problem}"),
+    "component down": ("control-plane-pod-down", "{name} {problem}"),
+    "host name": ("node-name-changed", "kubelet's node name is now {name}, but its certificate is for {wanted}"),
+    "node": ("node-not-ready", "the Node {name} {problem}"),
+}
+"""Each kind's code and text."""
+CHAIN: tuple[FindingCode, ...] = tuple(dict.fromkeys(_CODES[kind][0] for kind in get_args(FaultKind)))
+"""The codes, in the order of the links."""
+SYMPTOMS: tuple[FindingCode, ...] = (
+    "node-daemon-down",
+    "control-plane-pod-down",
+    "api-endpoint-down",
+    "node-not-ready",
+)
+"""The findings that show that a link is broken, but not why."""
+REPAIRED: tuple[FindingCode, ...] = ("runtime-db-damaged", "kubelet-state-damaged", "image-damaged")
+"""The findings that ``--repair-files`` removes."""
+
+
+def findings(survey: Survey) -> Iterator[Finding]:
+    """Yield the findings about every host's links."""
+    for host in survey.hosts:
+        if host.node is None:
+            continue
+        member = next((member for member in survey.members if member.host == host.name), None)
+        runs_etcd = member is not None and as_static_pod(member.known_deployment) is not None
+        subject = member.name if member and runs_etcd else host.name
+        for fault in host.node.faults:
+            code, text = _CODES[fault.kind]
+            level: Level = "danger" if fault.certain and runs_etcd else "warning"
+            if code in SYMPTOMS and host.node.starting:
+                level, text = "info", f"{text}; kubelet has only just started"
+            text = text.format(name=fault.name, problem=fault.problem, wanted=fault.wanted)
+            yield Finding(code=code, level=level, subject=subject, text=text, fix=_fix(host, member, fault))
+        if host.node.unexamined:
+            text = f"not examined: {'; '.join(host.node.unexamined)}"
+            yield Finding(code="links-not-examined", level="info", subject=subject, text=text)
+
+
+def _fix(host: HostEvidence, member: MemberEvidence | None, fault: NodeFault) -> str:
+    if _CODES[fault.kind][0] in REPAIRED:
+        return REPAIR
+    if fault.kind == "kubelet certificate":
+        return renewal.REPAIR if member and member.start.kubeadm else f"on {host.name}, issue a new one for kubelet"
+    if fault.kind == "sysctl":
+        now = join(["printf", r"%s\n", fault.wanted, INTO, f"/proc/sys/{fault.name.replace('.', '/')}"])
+        at_boot = join(["printf", r"%s\n", f"{fault.name}={fault.wanted}", Syntax(">>"), _SYSCTL_FILE])
+        return f"on {host.name}, run `{now} && {at_boot}`, and remove any setting that overrides it at boot"
+    if fault.kind == "host name":
+        rename = join(["printf", r"%s\n", fault.wanted, INTO, "/etc/hostname", AND, "hostname", "-F", "/etc/hostname"])
+        return (
+            f"on {host.name}, run `{rename} && systemctl restart kubelet`; keep cloud-init or DHCP from renaming the "
+            "host, and correct any --hostname-override"
+        )
+    if fault.kind in ("kubelet file", "manifest", "component file"):
+        return (
+            f"on {host.name}, put {fault.name} back from a backup, or have your installer write it again; "
+            "`requorum backup get latest DIR` unpacks the copies in a stored backup"
+        )
+    if fault.kind == "endpoint":
+        return "check the load balancer, virtual IP or DNS name of the control plane"
+    if fault.kind in ("api server", "component down"):
+        logs = ["find", "/var/log/pods", "-path", f"*_{fault.name}*.log", "-exec", "tail", "{}", "+"]
+        return f"on {host.name}, read its log with `{join(logs)}`"
+    unit = fault.name if fault.kind == "runtime down" else "kubelet"
+    return f"on {host.name}, read the log with `{join(['journalctl', '-u', unit, '-n', '50'])}`"

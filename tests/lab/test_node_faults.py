@@ -1,0 +1,116 @@
+"""Faults beside etcd on kubeadm: the first screen names each, and one on-call ends with a working Kubernetes."""
+
+import pytest
+
+from requorum.etcdfiles.bolt.bbolt import Bolt
+from requorum.survey.readers.containerd_state import BLOBS, METADATA
+
+from . import host_faults as faults
+
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1800), pytest.mark.kubeadm]
+CONTAINERD = "var/lib/containerd"
+
+
+def empty_images(root):
+    for program in ("etcd", "etcdctl", "kube-apiserver", "kube-controller-manager", "kube-scheduler"):
+        for path in (root / CONTAINERD).glob(f"io.containerd.snapshotter.v1.*/snapshots/*/usr/local/bin/{program}"):
+            path.write_bytes(b"")
+    return "an unpacked image is damaged"
+
+
+def tear_freelist(root):
+    path = root / CONTAINERD / METADATA
+    with Bolt(str(path)) as bolt:
+        meta = bolt.meta
+    with path.open("r+b") as file:
+        if meta.freelist < meta.hwm:
+            file.seek(meta.freelist * meta.page_size)
+        else:  # containerd 1.7 and later store no freelist
+            file.seek(meta.root * meta.page_size)
+        file.write(bytes(meta.page_size))
+    return METADATA
+
+
+def zero_runtime_db(root):
+    """No image's name survives, so the repair must recognize the blobs, or ask another host."""
+    path = root / CONTAINERD / METADATA
+    path.write_bytes(bytes(path.stat().st_size))
+    return METADATA
+
+
+def lose_blobs(root):
+    for path in (root / CONTAINERD / BLOBS).glob("sha256/*"):
+        path.write_bytes(b"")
+    return zero_runtime_db(root)
+
+
+def reset_sysctl(root):
+    unit = root / "etc/systemd/system/lab-kubelet-host.service"
+    unit.write_text(unit.read_text().replace("echo 10 >", "echo 0 >"))
+    with (root / "var/lib/kubelet/config.yaml").open("a") as config:
+        config.write("protectKernelDefaults: true\n")
+    return "kernel.panic is 0"
+
+
+def rename_host(root):
+    (root / "etc/hostname").write_text("localhost-" + (root / "etc/hostname").read_text())
+    return "kubelet's node name"
+
+
+def empty(path):
+    def damage(root):
+        faults.on_disk(root, path).write_bytes(b"")
+        return path
+
+    return damage
+
+
+FAULTS = {
+    "images": empty_images,
+    "freelist": tear_freelist,
+    "runtime-db": zero_runtime_db,
+    "blobs": lose_blobs,
+    "sysctl": reset_sysctl,
+    "host-name": rename_host,
+    "checkpoint": empty("var/lib/kubelet/cpu_manager_state"),
+    "serving-key": empty("var/lib/kubelet/pki/kubelet.key"),
+    "client-certificate": empty(faults.KUBELET_PEM),
+}
+
+
+def outage(world, fault, *, torn, damaged):
+    """Cut the power, cause a fault on some hosts, and follow on-call."""
+    objects = faults.create_objects(world)
+    world.lab.cut()
+    named = [FAULTS[fault](host.root) for host in damaged]
+    if torn:
+        faults.tear_dbs(world)
+    world.lab.boot()
+    transcript = faults.Follower(world=world).follow()
+    first_screen = "".join(transcript.screen.partition(transcript.questions[0].text)[0].split())
+    assert "".join(named[0].split()) in first_screen, transcript.screen
+    assert transcript.code in (0, 3), f"{transcript.screen}\n{world.diagnosis()}"
+    faults.assert_kubernetes_works(world, objects)
+    return transcript
+
+
+@pytest.mark.parametrize("torn", [False, True], ids=["intact", "torn"])
+@pytest.mark.parametrize("hosts", [1, 3])
+@pytest.mark.parametrize("fault", ["images", "freelist", "sysctl", "host-name"])
+def test_outage_beside_etcd(up, fault, hosts, torn):
+    world = up(kubeadm=True, hosts=hosts)
+    outage(world, fault, torn=torn, damaged=world.hosts)
+
+
+@pytest.mark.parametrize("fault", ["runtime-db", "checkpoint", "serving-key", "client-certificate"])
+def test_file_that_can_be_rebuilt(up, fault):
+    world = up(kubeadm=True, hosts=1)
+    outage(world, fault, torn=False, damaged=world.hosts)
+    world.requorum("cleanup", world.run_name(), *world.yes, codes=(0, 3))
+    root = world.hosts[0].root
+    assert [*root.glob(f"{CONTAINERD}/*/*.requorum-*"), *root.glob("var/lib/kubelet/**/*.requorum-*")] == []
+
+
+def test_images_come_from_another_host_if_the_blobs_are_gone(up):
+    world = up(kubeadm=True, hosts=3)
+    outage(world, "blobs", torn=False, damaged=world.hosts[1:])
