@@ -14,6 +14,7 @@ from random import Random
 import pytest
 
 from requorum.evidence.node import Image, NodeFacts, NodeFault
+from requorum.hosts.system import tar_files
 from requorum.proof.actions import Ask, Done, Fix, Situation
 from requorum.proof.next_step import next_action
 from requorum.survey.readers import containerd_state, node_files
@@ -150,3 +151,24 @@ def test_no_content_crashes_the_readers(tmp_path):
         assert len(containerd_state.find_damaged_dbs(str(tmp_path))) == 1
         assert containerd_state.list_images(db) == ()
         assert len(kubelet_faults(tmp_path, "kubelet.conf", KUBECONFIG[: rng.randrange(200)] + noise[:9])) <= 1
+
+
+def test_tar_files_agree_with_the_standard_library_and_survive_damage(tmp_path):
+    rng, archive, source = Random(1), tmp_path / "a.tar", tmp_path / "source"
+    source.write_bytes(rng.randbytes(3_000_001))
+    tar_files.write(archive, [("empty", b""), ("dir/text", b"abc"), ("blobs/large", source)])
+    with tarfile.open(archive) as tar:
+        found = {member.name: tar.extractfile(member).read() for member in tar}
+    assert found == {"empty": b"", "dir/text": b"abc", "blobs/large": source.read_bytes()}
+
+    source.write_bytes(content := rng.randbytes(700))
+    for mode in ("w", "w:gz"):
+        with tarfile.open(archive, mode) as tar:
+            tar.add(tmp_path, "program", recursive=False)
+            tar.add(source, "bin/program")
+        assert tar_files.read_file(archive, "program") == content
+        whole = archive.read_bytes()
+        for _ in range(200):
+            cut = rng.randrange(len(whole))
+            archive.write_bytes(whole[:cut] + rng.randbytes(1) + whole[cut + 1 :] * rng.randrange(2))
+            assert len(tar_files.read_file(archive, "program")) <= 10240

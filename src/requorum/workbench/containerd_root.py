@@ -9,14 +9,12 @@ Invariants:
 from __future__ import annotations
 
 import contextlib
-import io
 import json
-import tarfile
 from collections.abc import Sequence
 from pathlib import Path
 
 from requorum.errors import RequorumError
-from requorum.hosts.system import commands, cri, files
+from requorum.hosts.system import commands, cri, files, tar_files
 from requorum.hosts.timeouts import time_limit
 from requorum.survey.readers import containerd_state
 
@@ -114,14 +112,11 @@ def import_from(root: str, run: str, socket: str, namespace: str, digest: str, n
     }
     named = [{**target, "annotations": {"io.containerd.image.name": name}} for name in names]
     layout = {"oci-layout": {"imageLayoutVersion": "1.0.0"}, "index.json": {"schemaVersion": 2, "manifests": named}}
+    members: list[tuple[str, bytes | Path]] = [(name, json.dumps(content).encode()) for name, content in layout.items()]
+    for blob in containerd_state.blobs_of(blobs, digest):
+        members.append((f"blobs/{blob.replace(':', '/')}", containerd_state.blob_path(blobs, blob)))
     try:
-        with tarfile.open(archive, "w") as tar:
-            for name, content in layout.items():
-                raw, header = json.dumps(content).encode(), tarfile.TarInfo(name)
-                header.size = len(raw)
-                tar.addfile(header, io.BytesIO(raw))
-            for blob in containerd_state.blobs_of(blobs, digest):
-                tar.add(containerd_state.blob_path(blobs, blob), f"blobs/{blob.replace(':', '/')}")
+        tar_files.write(archive, members)
     except OSError as err:
         files.remove_created(archive)
         return err.strerror or str(err)

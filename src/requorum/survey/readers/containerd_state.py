@@ -12,7 +12,6 @@ import json
 import os
 import re
 import struct
-import tarfile
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,7 +21,7 @@ from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt, Bucket
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.evidence.node import Image, NodeFault
-from requorum.hosts.system import cri
+from requorum.hosts.system import cri, tar_files
 from requorum.hosts.timeouts import time_limit
 
 METADATA = "io.containerd.metadata.v1.bolt/meta.db"
@@ -196,10 +195,4 @@ def _has_version(program: bytes, version: str) -> bool:
 
 
 def _read_program(blobs: Path, layer: str, program: str) -> bytes:
-    if not _DIGEST.fullmatch(layer):
-        return b""
-    with contextlib.suppress(OSError, EOFError, tarfile.TarError), tarfile.open(blob_path(blobs, layer)) as archive:
-        for member in archive:
-            if member.isfile() and os.path.basename(member.name) == program and (file := archive.extractfile(member)):
-                return file.read()
-    return b""
+    return tar_files.read_file(blob_path(blobs, layer), program) if _DIGEST.fullmatch(layer) else b""

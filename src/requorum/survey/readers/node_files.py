@@ -26,6 +26,7 @@ API_SECONDS = 2.0
 STARTING_SECONDS = 120.0
 """How long after kubelet's start its pods and its Node may still be on their way."""
 _MAX_BYTES = 1 << 20
+_OK, _NOT_FOUND = 200, 404
 _CHECKPOINTS = {
     "cpu_manager_state": True,
     "memory_manager_state": True,
@@ -167,17 +168,19 @@ def ask_for_node(kubeconfig: str, node: str) -> NodeFault | None:
     server, context = _value(config, "server"), _tls_context(config)
     try:
         url = urlsplit(server)
-        connection = http.client.HTTPSConnection(url.hostname or "", url.port, timeout=API_SECONDS, context=context)
+        connection = http.client.HTTPSConnection(
+            url.hostname or "", url.port or 443, timeout=API_SECONDS, context=context
+        )
         with contextlib.closing(connection):
             connection.request("GET", f"{url.path.rstrip('/')}/api/v1/nodes/{quote(node)}")
             response = connection.getresponse()
             status, body = response.status, response.read(_MAX_BYTES)
-        document = json.loads(body) if status == http.client.OK else {}
+        document = json.loads(body) if status == _OK else {}
     except (OSError, ValueError, http.client.HTTPException) as err:
         return NodeFault(kind="endpoint", name=server, problem=f"does not answer kubelet: {str(err) or 'timed out'}")
-    if status == http.client.NOT_FOUND:
+    if status == _NOT_FOUND:
         return NodeFault(kind="node", name=node, problem="does not exist")
-    if status != http.client.OK:
+    if status != _OK:
         return NodeFault(kind="endpoint", name=server, problem=f"answers kubelet with status {status}")
     conditions = document.get("status", {}).get("conditions", ())
     ready: dict[str, str] = next((condition for condition in conditions if condition.get("type") == "Ready"), {})
