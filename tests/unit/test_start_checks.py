@@ -15,6 +15,7 @@ from requorum.hosts.workload_target import Target
 from requorum.procedures.recover import make_plan
 from requorum.procedures.replace import replace_plan
 from requorum.proof import readiness
+from requorum.survey.readers.start_facts import parse_input_chains
 from requorum.verdict.checks.peer_connections import covers
 from requorum.verdict.decide import decide
 from requorum.verdict.start_checks import START_CHECKS
@@ -373,3 +374,10 @@ def test_advice_for_a_full_disk_protects_etcds_files_and_leaves_something_to_del
     member = replace(stopped(3), data_dir="/data", wal_dir=wal_dir, start=StartFacts(file_systems=(full,)))
     (finding,) = (it for it in decide(cluster(stopped(1), stopped(2), member)).findings if it.code == "disk-full")
     assert finding.fix.endswith(f"nothing in {kept}")
+
+
+def test_only_the_hosts_own_nftables_chains_get_a_rule():
+    chains = ("inet filter input", "inet nftables_svc INPUT", "ip filter INPUT", "ip kube-proxy filter-input")
+    hook = "\t\ttype filter hook input priority filter; policy accept;"
+    listing = "".join("table {} {{\n\tchain {} {{\n{}\n\t}}\n}}\n".format(*it.rsplit(" ", 1), hook) for it in chains)
+    assert parse_input_chains(listing) == chains[:2]

@@ -26,6 +26,7 @@ CONNECT_SECONDS = 4.0
 STARTING_SECONDS = 10.0
 """How long after its start an etcd may hold its ports without having opened its files."""
 _NFT_ITEM = re.compile(r"^table (\w+ [\w.-]+) \{|^\s*chain ([\w.-]+) \{\s*type filter hook input\b", re.MULTILINE)
+_OTHERS_CHAIN = re.compile(r"ip6? (filter|mangle|security) INPUT|\w+ kube-proxy .*")
 KUBEADM_CA = "/etc/kubernetes/pki/ca.crt"
 _OUTCOMES: dict[int, Outcome] = {
     0: "connected",
@@ -166,14 +167,19 @@ def _firewall() -> Firewall:
 
 
 def _input_chains() -> tuple[str, ...]:
-    """A packet must pass every chain of the input hook. Those of iptables and kube-proxy belong to other programs."""
+    try:
+        return parse_input_chains(commands.run(["nft", "list", "chains"], seconds=CONNECT_SECONDS).out)
+    except (OSError, commands.ProgramError):
+        return ()
+
+
+def parse_input_chains(listing: str) -> tuple[str, ...]:
+    """Return the chains that an incoming packet must pass, except those that belong to iptables and kube-proxy."""
     chains, table = [], ""
-    with contextlib.suppress(OSError, commands.ProgramError):
-        listing = commands.run(["nft", "list", "chains"], seconds=CONNECT_SECONDS).out
-        for match in _NFT_ITEM.finditer(listing):
-            table = match[1] or table
-            if match[2] and match[2] != "INPUT" and not table.endswith(" kube-proxy"):
-                chains.append(f"{table} {match[2]}")
+    for match in _NFT_ITEM.finditer(listing):
+        table = match[1] or table
+        if match[2] and not _OTHERS_CHAIN.fullmatch(chain := f"{table} {match[2]}"):
+            chains.append(chain)
     return tuple(chains)
 
 
