@@ -1094,6 +1094,20 @@ def test_lagging_member_may_be_rolled_back_if_another_was_restored(last: int, un
     assert bool(verdict.sources[0].loss.unproven) == bool(unproven)
 
 
+def test_record_that_a_forced_start_cut_from_the_wal_is_no_flipped_bit():
+    altered = WalAlignment(kind="altered", index=100, why="revision 90 matches no WAL entry")
+    wal = dataclasses.replace(log(1, 100, sets=voters((0, (1,)))), overwritten_writes=(90,))
+    only = member(1, dataclasses.replace(db(100, revision=101), footing=altered), wal, of=(1,))
+    tail = ReplayResult(
+        from_index=0, to_index=100, to_term=2, revision=100, writes=(IndexRange(first=1, last=100),), doubts=()
+    )
+    merged = MergedWal(follows="m1", base="", pieces=(WalSlice(member="m1", first=1, last=100, why=""),), tail=tail)
+    verdict = decide(dataclasses.replace(survey(only), merged=(merged,)))
+    assert verdict.kind == model.UNDECIDED
+    assert {source.revision for source in verdict.sources} == {100, 101}
+    assert not any(source.loss.known for source in verdict.sources)
+
+
 def test_db_ahead_of_a_wal_that_etcd_repaired_is_undecided() -> None:
     """The db seems to contradict the WAL, but the repair may have removed those entries and later ones."""
     altered = WalAlignment(kind="altered", index=100, why="revision 102 matches no WAL entry")

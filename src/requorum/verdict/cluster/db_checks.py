@@ -167,6 +167,9 @@ def _why_rejected(member: MemberEvidence, members: Sequence[MemberEvidence], mer
     # The db or the WAL was replaced.
     if alignment and alignment.kind == "refuted":
         return f"replaying the WAL cannot produce this db ({alignment.why})"
+    # The record that matches no entry may be right. Taking it for a flipped bit would drop an acknowledged write.
+    if alignment and alignment.kind == "altered" and _discarded_writes_alone(member.wal):
+        return f"the db may have applied entries that `--force-new-cluster` then cut from the WAL ({alignment.why})"
     # A corrupt index would make a db without newer data look ahead of every WAL.
     index_unchecked = alignment is None or alignment.kind == "beyond"
     if index_unchecked and (reason := check_index_beyond_wals(member, db, members, merged)):
@@ -176,6 +179,14 @@ def _why_rejected(member: MemberEvidence, members: Sequence[MemberEvidence], mer
     if not records_match and (reason := _check_member_list(member, db)):
         return f"replaying the WAL cannot produce this db ({reason})"
     return ""
+
+
+def _discarded_writes_alone(wal: LogEvidence | None) -> bool:
+    """Return whether a WAL has replaced writes, and its member is the only voter.
+
+    ``--force-new-cluster`` discards the entries after the saved commit index. etcd applies an entry before it saves that.
+    """
+    return bool(wal and wal.overwritten_writes and wal.voter_sets and wal.voter_sets[-1].voters == (wal.member_id,))
 
 
 def _why_index_in_doubt(member: MemberEvidence, members: Sequence[MemberEvidence], merged: Sequence[MergedWal]) -> str:
