@@ -11,10 +11,11 @@ import socket
 from requorum.rehearsal import cluster
 from tests import suggested
 from tests.backup.archiving import Archived
-from tests.damage.histories.machines import DONE_OR_FAILED, Finding
+from tests.damage.histories.machines import DONE, DONE_OR_FAILED, Finding
 from tests.damage.histories.steps import OTHER_CLUSTER, History, error_code
 
 UNDECIDED = "timelines-undecided"
+OVER_ANOTHER = "--from-other-cluster"
 
 
 class Sites(History):
@@ -35,7 +36,13 @@ class Sites(History):
         self.site = self._other_site(offset, keep_disks=declared)
         self.here, self.site.count = (self.here + offset) % 3, count
         self._write_inventory()
-        result = self._run("restore", "latest", *["--move"] * declared, *self._all_keys(), *self._yes())
+        restore = "restore", "latest", *["--move"] * declared, *self._all_keys(), *self._yes()
+        result = self._run(*restore, codes=DONE_OR_FAILED)
+        if result.code not in DONE:
+            # Hosts with the data from before an accepted wipe hold another cluster, which is not replaced unasked.
+            if not (self.before_wipes and OVER_ANOTHER in result.err):
+                raise Finding("exit code", f"`restore latest` exited with {result.code}", result)
+            result = self._run(*restore, OVER_ANOTHER)
         self._audit(self.shipped, self.live, result)
         self._recovered(result)
         if not declared:
