@@ -1,5 +1,6 @@
 """The start checks refuse only on what is certain, and the verdict names the right cause."""
 
+import os
 from dataclasses import replace
 
 import pytest
@@ -10,6 +11,7 @@ from requorum.errors import Refused
 from requorum.evidence.model import Certificate, Ending, OffHost, Unknown
 from requorum.evidence.start import FileSystem, PeerProbe, Preparation, StartFacts, TakenPort
 from requorum.hosts.system import container_endings
+from requorum.hosts.system.files import free_for_root
 from requorum.hosts.system.peer_transfer import PeerTls
 from requorum.hosts.workload_target import Target
 from requorum.procedures.recover import make_plan
@@ -381,3 +383,9 @@ def test_only_the_hosts_own_nftables_chains_get_a_rule():
     hook = "\t\ttype filter hook input priority filter; policy accept;"
     listing = "".join("table {} {{\n\tchain {} {{\n{}\n\t}}\n}}\n".format(*it.rsplit(" ", 1), hook) for it in chains)
     assert parse_input_chains(listing) == chains[:2]
+
+
+@pytest.mark.parametrize(("free", "available", "usable"), [(4096, 0, 0), (20_000, 0, 15_904), (100, 100, 100)])
+def test_blocks_that_ext4_keeps_for_itself_are_not_free(free, available, usable):
+    usage = os.statvfs_result((4096, 4096, 1_000_000, free, available, 0, 0, 0, 0, 255))
+    assert free_for_root(usage) == usable * 4096

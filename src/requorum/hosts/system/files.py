@@ -426,3 +426,8 @@ def finish_transfer(part: Path, target: Path, sha256: str, known_sha256: str = "
 def make_executable(path: Path) -> None:
     """Make a file executable, and accessible only to its owner."""
     path.chmod(0o700)
+
+
+def free_for_root(usage: os.statvfs_result) -> int:
+    """Return the bytes that root can still write. ext4 counts as free up to 4,096 blocks that it keeps for itself."""
+    return max(usage.f_bavail, usage.f_bfree - min(usage.f_blocks // 50, 4096)) * usage.f_frsize

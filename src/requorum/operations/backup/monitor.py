@@ -20,6 +20,7 @@ from requorum.errors import RequorumError, UsageError
 from requorum.evidence.model import Survey
 from requorum.hosts import activity
 from requorum.hosts.parallel import call_with_timeout, parallel_map
+from requorum.hosts.system.files import free_for_root
 from requorum.inventory.backups import BackupSettings, StoreSettings
 from requorum.operations.backup import admission, own_runs, ownership, targets
 from requorum.operations.backup.members import Member
@@ -113,7 +114,7 @@ def _obstacle_to_writing(settings: StoreSettings, found: StoreFreshness) -> str:
     disk = os.statvfs(settings.url)
     if disk.f_flag & os.ST_RDONLY:
         return "its file system is mounted read-only"
-    return "its file system is full" if disk.f_blocks and disk.f_bfree * disk.f_frsize < _MIN_FREE_BYTES else ""
+    return "its file system is full" if disk.f_blocks and free_for_root(disk) < _MIN_FREE_BYTES else ""
 
 
 def _with_refusal(

@@ -20,6 +20,7 @@ from pathlib import Path
 from requorum.evidence.start import FileSystem, Firewall, Outcome, PeerProbe, StartFacts, TakenPort
 from requorum.hosts.parallel import Task
 from requorum.hosts.system import commands, etcd_cmdline, ownership, processes, sockets
+from requorum.hosts.system.files import free_for_root
 
 CONNECT_SECONDS = 4.0
 """The time for one connection. The kernel repeats a lost SYN after one and three seconds."""
@@ -132,7 +133,7 @@ def _file_system(directory: str) -> FileSystem | None:
     return FileSystem(
         path=directory,
         mount_point=str(next(parent for parent in (existing, *existing.parents) if os.path.ismount(parent))),
-        free=usage.f_bfree * usage.f_frsize,
+        free=free_for_root(usage),
         free_inodes=usage.f_favail if usage.f_files else None,
     )
 
