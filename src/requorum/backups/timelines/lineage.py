@@ -86,7 +86,9 @@ class Lineage:
                 # `--make-current` also puts a timeline after its own copies.
                 followed = [name for name in followed if not self.descends_from(name, timeline)]
                 followed = [name for name in followed if not self._leads_nowhere(name)]
-                parent = event.record.parent or min(event.follows - self.began.keys(), default="")
+                parent = event.record.parent
+                if not followed and (not parent or (parent in self.began and self._leads_nowhere(parent))):
+                    followed = sorted(event.follows - self.began.keys())  # the first timeline may have no record
                 is_known = (parent in self.began and not self._leads_nowhere(parent)) or not followed
                 timeline = (parent or timeline) if is_known else followed[-1]
         return timeline
