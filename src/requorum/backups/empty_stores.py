@@ -35,7 +35,9 @@ def observe(store: Store, cluster: str, ids: Collection[str]) -> list[Reason]:
     with contextlib.suppress(OSError):
         recorded = record.read_text(errors="replace")
     seen = recorded.removesuffix(_GONE)
-    is_gone = bool(seen) and (not ids or (recorded.endswith(_GONE) and min(ids) > seen))
+    # An ID's suffix is random, so it does not order two backups of the same second.
+    all_later = seen not in ids and all(it.partition("-")[0] >= seen.partition("-")[0] for it in ids)
+    is_gone = bool(seen) and (not ids or (recorded.endswith(_GONE) and all_later))
     if (text := seen + _GONE if is_gone else max(ids, default="")) != recorded:
         with contextlib.suppress(OSError):
             files.make_dir(record.parent)
