@@ -102,7 +102,7 @@ SINGLE_ONLY = {
     "--pod-overlay",  # and this one
     *("--explain", "--nagios", "--ready"),  # other reports
     *("--from", "--wal-dir", "--plan"),  # files instead of a cluster
-    *("--renew-certificates", "--change-address"),  # repairs of one cluster's hosts, which a fleet does not make
+    *("--renew-certificates", "--change-address", "--repair-files"),  # a fleet repairs no hosts
 }
 
 
