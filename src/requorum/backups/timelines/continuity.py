@@ -219,7 +219,8 @@ def _is_from(history: History, live: Live, run: Run, newest: Backup) -> bool:
     if (run.record.fork.backup or run.record.parent) and any(ours.identity.peer_urls & {*it.peer_urls} for it in moves):
         return True
     # The restored backup may be too old to have been read, and from before the cluster was replaced.
-    return ours.same_cluster(theirs) or (bool(run.record.fork.backup) and ours.shares_addresses(theirs))
+    ran_here = any(ours.shares_addresses(backup.manifest) for backup in history.backups)
+    return ours.same_cluster(theirs) or (bool(run.record.fork.backup) and ran_here)
 
 
 def source_of(history: History, run: Run) -> Backup | None:
