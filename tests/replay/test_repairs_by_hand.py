@@ -2,10 +2,12 @@
 
 import os
 import shutil
+from contextlib import closing
 
 import pytest
 
 from requorum.etcdfiles.wal.reading import SEGMENT_BYTES
+from requorum.rehearsal.gateway import Gateway
 
 from .recording import TOKEN, record
 from .scene import corrupt, purge
@@ -42,6 +44,10 @@ def run_from(etcd, moment, members, name):
     etcd.start()
     etcd.save(f"{name} idle")
     etcd.puts(name, 3)
+    for member in members:
+        with closing(Gateway(member.client_url)) as gateway:
+            gateway.call("/v3/kv/range", {"key": "Lw=="})  # waits until the member has applied every write
+            gateway.call("/v3/maintenance/hash", {})  # commits its db
     etcd.save(f"{name} used")
 
 
