@@ -1,7 +1,9 @@
 """Decide whether a plan needs approval, and whether a saved plan still describes the cluster. Does no I/O."""
 
 from collections.abc import Collection, Iterator
+from dataclasses import replace
 
+from requorum.deployments.config import MemberConfig
 from requorum.deployments.run_names import is_power_run
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.evidence.model import Survey
@@ -56,8 +58,13 @@ def differences(saved: Proposal, survey: Survey, current: Plan, skipped_hosts: C
 
 def same_setup(plan: Plan, current: Plan) -> bool:
     """Return whether two plans configure their members in the same way."""
-    before, after = ([member.config for member in version.members] for version in (plan, current))
+    before, after = ([_as_configured(member.config) for member in version.members] for version in (plan, current))
     return before == after
+
+
+def _as_configured(config: MemberConfig) -> MemberConfig:
+    """Drop the versions of etcd that know each setting. They depend on the release that made the plan."""
+    return replace(config, settings=tuple(replace(setting, known_in=()) for setting in config.settings))
 
 
 def _actions(plan: Plan) -> tuple[object, ...]:
