@@ -114,43 +114,66 @@ def _taken_port(member: MemberEvidence, taken: TakenPort) -> Finding:
 
 def _exhausted_file_systems(member: MemberEvidence) -> Iterator[Finding]:
     seen: set[str] = set()
-    own = (member.data_dir, member.wal_dir)
     for disk in member.start.file_systems:
-        if disk.mount_point in seen:
-            continue
-        seen.add(disk.mount_point)
-        holds_data = disk.path in own
-        where = f"the file system at {disk.mount_point}, which holds {disk.path},"
-        keep = _what_to_keep(member, disk.mount_point) if holds_data else ""
-        du_flags = f"-x --max-depth=3 {quote(disk.mount_point)} | sort -n | tail"
-        if disk.free_inodes is not None and disk.free_inodes < MIN_INODES:
-            is_shared = any(
-                it.mount_point == disk.mount_point and it.path not in own for it in member.start.file_systems
-            )
-            has_none = is_shared or member.wal is None or disk.free_inodes < MIN_DATA_INODES
-            yield Finding(
-                code="no-inodes",
-                level="danger" if has_none else "warning",
-                subject=member.name,
-                text=f"{where} has {'' if has_none else 'nearly '}run out of inodes",
-                evidence=f"{disk.free_inodes} inodes and {disk.free >> 20} MiB are free",
-                fix=advice_for(member).free_space
-                or f"on {member.host}, run `du --inodes {du_flags}` to find the files, and remove some{keep}",
-            )
-        free = _free_bytes(member, disk)
-        if free < (MIN_DATA_BYTES if holds_data else MIN_STATE_BYTES):
-            has_run_out = member.ending is not None and "no space left" in member.ending.last_fatal_line
-            needs_more = free < MIN_STATE_BYTES or member.wal is None or has_run_out
-            stops = needs_more and state_of(member).state != "serving"
-            yield Finding(
-                code="disk-full",
-                level="danger" if stops else "warning",
-                subject=member.name,
-                text=f"{where} is {'full' if stops or free < MIN_STATE_BYTES else 'nearly full'}",
-                evidence=f"{free >> 20} MiB is free",
-                fix=advice_for(member).free_space
-                or f"on {member.host}, run `du -am {du_flags}` to find large files, and remove some{keep}",
-            )
+        if disk.mount_point not in seen:
+            seen.add(disk.mount_point)
+            yield from _few_inodes(member, disk)
+            yield from _little_space(member, disk)
+
+
+def _few_inodes(member: MemberEvidence, disk: FileSystem) -> Iterator[Finding]:
+    if disk.free_inodes is None or disk.free_inodes >= MIN_INODES:
+        return
+    stops = _holds_node_state(member, disk) or member.wal is None or disk.free_inodes < MIN_DATA_INODES
+    yield Finding(
+        code="no-inodes",
+        level="danger" if stops else "warning",
+        subject=member.name,
+        text=f"{_describe(disk)} has {'' if stops else 'nearly '}run out of inodes",
+        evidence=f"{disk.free_inodes} inodes and {disk.free >> 20} MiB are free",
+        fix=_advice_to_free(member, disk, "--inodes", "the files"),
+    )
+
+
+def _little_space(member: MemberEvidence, disk: FileSystem) -> Iterator[Finding]:
+    free = _free_bytes(member, disk)
+    if free >= (MIN_DATA_BYTES if _holds_data(member, disk) else MIN_STATE_BYTES):
+        return
+    is_full, ending = free < MIN_STATE_BYTES, member.ending
+    needs_more = member.wal is None or (ending is not None and "no space left" in ending.last_fatal_line)
+    # Without a free byte, etcd still runs on the space within its WAL and its db. If it has failed, the full disk may
+    # have swallowed the log line that says why.
+    has_failed = ending is not None and (ending.looping or ending.result == "failed")
+    if is_full and (has_failed or _holds_node_state(member, disk)):
+        needs_more = True
+    stops = needs_more and state_of(member).state != "serving"
+    yield Finding(
+        code="disk-full",
+        level="danger" if stops else "warning",
+        subject=member.name,
+        text=f"{_describe(disk)} is {'full' if stops or is_full else 'nearly full'}",
+        evidence=f"{free >> 20} MiB is free",
+        fix=_advice_to_free(member, disk, "-am", "large files"),
+    )
+
+
+def _holds_data(member: MemberEvidence, disk: FileSystem) -> bool:
+    return disk.path in (member.data_dir, member.wal_dir)
+
+
+def _holds_node_state(member: MemberEvidence, disk: FileSystem) -> bool:
+    """Return whether kubelet or the runtime writes to the same file system."""
+    return any(it.mount_point == disk.mount_point and not _holds_data(member, it) for it in member.start.file_systems)
+
+
+def _describe(disk: FileSystem) -> str:
+    return f"the file system at {disk.mount_point}, which holds {disk.path},"
+
+
+def _advice_to_free(member: MemberEvidence, disk: FileSystem, du_flag: str, what: str) -> str:
+    command = f"du {du_flag} -x --max-depth=3 {quote(disk.mount_point)} | sort -n | tail"
+    keep = _what_to_keep(member, disk.mount_point) if _holds_data(member, disk) else ""
+    return advice_for(member).free_space or f"on {member.host}, run `{command}` to find {what}, and remove some{keep}"
 
 
 def _free_bytes(member: MemberEvidence, disk: FileSystem) -> int:
