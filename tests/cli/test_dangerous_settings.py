@@ -42,6 +42,16 @@ def test_unsafe_no_fsync_is_a_danger(requorum: Requorum, three: Cluster) -> None
     assert any("unsafe-no-fsync: true" in text for text in texts)
 
 
+def test_an_unresolvable_client_url_does_not_block_a_start(requorum: Requorum, three: Cluster) -> None:
+    victim = three.members[2]
+    three.replace_in_config(
+        victim, f"advertise-client-urls: {victim.client_url}", "advertise-client-urls: http://etcd-c.invalid:2379"
+    )
+    findings = requorum.json("survey", "-i", three.inventory)["verdict"]["findings"]
+    assert [it["level"] for it in findings if it["code"] == "unresolved-name"] == ["warning"]
+    requorum("recover", "-i", three.inventory, *three.yes)
+
+
 def test_unresolvable_name_blocks_recovery_before_fencing(requorum: Requorum, three: Cluster) -> None:
     victim = three.members[2]
     three.replace_in_config(victim, victim.client_url, "http://etcd-c.invalid:2379")

@@ -253,6 +253,7 @@ BY_NAME = {
         (FORGET.format("123"), unit("ExecStartPre=+/bin/cp /root/saved/hosts /etc/hosts")),
         (on("3", FORGET.format("12")), on("12", FORGET.format("3"))),
         (on("12", FORGET.format("3")),),
+        (on("3", FORGET.format("3")),),
         (setting("ADVERTISE_CLIENT_URLS", "https://gone.invalid:2379"),),
         ("sed -i 's#^ETCD_INITIAL_CLUSTER=.*#&,gone=https://gone.invalid:2380#' /etc/etcd.env",),
     ]

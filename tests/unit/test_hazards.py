@@ -293,7 +293,11 @@ class TestVerdict:
     def test_unresolved_name_blocks_recovery_only_if_a_member_uses_it(self) -> None:
         node = with_settings(sound(1), peer_urls=("http://etcd-a.internal:2380",))
         unresolved = dataclasses.replace(node, unresolved=("etcd-a.internal",))
-        surveyed = survey(unresolved, sound(2), sound(3))
+        alone = survey(unresolved, sound(2), sound(3))
+        assert {it.level for it in decide(alone).findings if it.code == "unresolved-name"} == {"warning"}
+        surveyed = survey(
+            dataclasses.replace(lost(1), config=node.config, unresolved=("etcd-a.internal",)), sound(2), lost(3)
+        )
         with pytest.raises(Refused) as err:
             make_plan(surveyed, decide(surveyed), run="r1", bin_dir="/opt/etcd")
         assert "do not resolve on host1: etcd-a.internal" in err.value.message

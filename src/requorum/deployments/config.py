@@ -72,6 +72,7 @@ class MemberConfig:
     """A member's configuration, read from its config file, env file or manifest.
 
     - ``endpoint``: the client URL
+    - ``unresolved_endpoint``: the advertised client URL, if it does not resolve and a listener has taken its place
     - ``quota``: the backend quota in bytes
     - ``ca``, ``cert``, ``key``: TLS files on the host for connecting as a client; empty without TLS
     - ``client``: the files that replace those three if they cannot work
@@ -115,12 +116,19 @@ class MemberConfig:
     client_files: tuple[str, ...] | None = field(default=None, compare=False)
     peer_files: tuple[str, ...] = field(default=(), compare=False)
     discovery: str = field(default="", compare=False)
+    listen_client_urls: tuple[str, ...] = field(default=(), compare=False)
+    unresolved_endpoint: str = field(default="", compare=False)
     client: ClientTls | None = field(default=None, compare=False)
 
     @property
     def tls(self) -> ClientTls:
         """The files to connect with."""
         return self.client or ClientTls(ca=self.ca, cert=self.cert, key=self.key)
+
+    @property
+    def advertised_client_url(self) -> str:
+        """The URL that the member gives its clients."""
+        return self.unresolved_endpoint or self.endpoint
 
     def loads(self, path: str) -> bool:
         """Return whether a start of etcd, or a query by requorum, needs a TLS file."""

@@ -108,7 +108,7 @@ def unresolved_names(host: Connection, config: MemberConfig, registered: Sequenc
     """
     is_set = any(setting.name == "initial-cluster" for setting in config.settings)
     listed = [peer.partition("=")[2] for peer in config.initial_cluster.split(",")]
-    names = net.host_names([*config.peer_urls, config.endpoint, *listed, *(() if is_set else registered)])
+    names = net.host_names([*config.peer_urls, config.advertised_client_url, *listed, *(() if is_set else registered)])
     return host.call(net.find_unresolvable, list(names)) if names else ()
 
 
@@ -153,8 +153,15 @@ def _host_and_port(url: str) -> tuple[str, int]:
         return "", 0
 
 
-def resolution_problem(host: Connection, config: MemberConfig) -> str:
-    """Return a message if the member's host cannot resolve a name in the member's own URLs, or an empty string."""
-    names = net.host_names([*config.peer_urls, config.endpoint])
-    failed = host.call(net.find_unresolvable, list(names)) if names else ()
-    return f"{host.name} cannot resolve {', '.join(failed)}" if failed else ""
+def listeners_for_endpoint(host: Connection, config: MemberConfig) -> tuple[str, ...]:
+    """Return the client URLs that the member listens at, if its advertised one does not resolve on its host."""
+    names = net.host_names([config.endpoint])
+    if not (names and config.listen_client_urls and host.call(net.find_unresolvable, list(names))):
+        return ()
+    loopback = {"0.0.0.0": "127.0.0.1", "::": "[::1]"}  # noqa: S104 - compared, not bound
+    urls = []
+    for url in config.listen_client_urls:
+        name, port = _host_and_port(url)
+        if url.startswith(("http:", "https:")) and name and name not in names:
+            urls.append(f"{urlsplit(url).scheme}://{loopback[name]}:{port}" if name in loopback else url)
+    return tuple(urls)

@@ -197,6 +197,7 @@ def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] 
         key=files["key"],
         peer=_peer_tls(data),
         listen_peer_urls=tuple(_split_list(data.get("listen-peer-urls"))),
+        listen_client_urls=tuple(_split_list(data.get("listen-client-urls"))),
         listen_urls=listen_urls(data),
         discovery=next((name for name in ("discovery", "discovery-endpoints") if data.get(name)), ""),
         server_certificate=str(data.get("cert-file") or ""),

@@ -48,9 +48,9 @@ class OnHost:
         """Return the names of the member and its peers that do not resolve."""
         return name_resolution.unresolved_names(self.host, config, registered)
 
-    def resolution_problem(self, config: MemberConfig) -> str:
-        """Return a message if one of the member's own names does not resolve."""
-        return name_resolution.resolution_problem(self.host, config)
+    def listeners_for_endpoint(self, config: MemberConfig) -> tuple[str, ...]:
+        """Return the URLs at which the member can be asked, if its advertised client URL does not resolve."""
+        return name_resolution.listeners_for_endpoint(self.host, config)
 
     def transfer_address(self) -> str:
         """Return the address for transfers between members, or an empty string to use the peer URL."""
@@ -91,8 +91,8 @@ class InHelper:
     def unresolved_names(self, config: MemberConfig, registered: Sequence[str]) -> tuple[str, ...]:
         return ()  # the name of a pod or container exists only while it runs
 
-    def resolution_problem(self, config: MemberConfig) -> str:
-        return ""
+    def listeners_for_endpoint(self, config: MemberConfig) -> tuple[str, ...]:
+        return ()
 
     def transfer_address(self) -> str:
         return self.host.describe().helper_address

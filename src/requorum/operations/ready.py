@@ -230,7 +230,6 @@ def _check_prerequisites(
             "danger",
             path and f"{path} is write-protected; run `chattr -i -a {quote(path)}` to allow changes",
         )
-        yield "settings", "danger", surroundings.of(connection).resolution_problem(member.config)
         for denied in kinds.denied_paths(connection, member.deployment, member.config)[:1]:
             yield "data", "danger", f"user {member.deployment.user} is denied access to {denied}; correct its owner"
         images += filter(None, [member.pod_image])

@@ -13,7 +13,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.deployments import hostfile, name_resolution, settings
+from requorum.deployments import hostfile, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import discovery, engines, options, restarts
 from requorum.deployments.container.values import ContainerDeployment
@@ -130,8 +130,9 @@ def start(host: Connection, deployment: ContainerDeployment, etcd: Path) -> None
 
 
 def start_blocker(host: Connection, deployment: ContainerDeployment) -> str:
-    """Return a DNS problem that would prevent the member from starting, or an empty string."""
-    return name_resolution.resolution_problem(host, read_config(host, deployment))
+    """Return an empty string, because the survey's start checks cover this kind. Raises if its settings are invalid."""
+    read_config(host, deployment)
+    return ""
 
 
 def failure_reason(host: Connection, deployment: ContainerDeployment, directories: Sequence[Path]) -> str:

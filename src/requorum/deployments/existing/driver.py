@@ -14,7 +14,6 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.deployments import name_resolution
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import engines, fences
 from requorum.deployments.container.engines import Container
@@ -161,8 +160,9 @@ def start(host: Connection, deployment: ExistingDeployment, _: Path) -> None:
 
 
 def start_blocker(host: Connection, deployment: ExistingDeployment) -> str:
-    """Return a DNS problem that would prevent the member from starting, or an empty string."""
-    return name_resolution.resolution_problem(host, read_config(host, deployment))
+    """Return an empty string, because the survey's start checks cover this kind. Raises if its settings are invalid."""
+    read_config(host, deployment)
+    return ""
 
 
 def failure_reason(host: Connection, deployment: ExistingDeployment, directories: Sequence[Path]) -> str:

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.deployments import configfile, hazards, hostfile, name_resolution, settings
+from requorum.deployments import configfile, hazards, hostfile, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.process.values import ProcessDeployment, ProcessSpec
 from requorum.errors import RequorumError
@@ -174,8 +174,9 @@ def start(host: Connection, deployment: ProcessDeployment, etcd: Path) -> None:
 
 
 def start_blocker(host: Connection, deployment: ProcessDeployment) -> str:
-    """Return a DNS problem that would prevent the member from starting, or an empty string."""
-    return name_resolution.resolution_problem(host, read_config(host, deployment))
+    """Return an empty string, because the survey's start checks cover this kind. Raises if its settings are invalid."""
+    read_config(host, deployment)
+    return ""
 
 
 def _log_offset_path(deployment: ProcessDeployment) -> Path:

@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.deployments import hazards, hostfile, kubelet, manifest, name_resolution, parked_manifests, settings
+from requorum.deployments import hazards, hostfile, kubelet, manifest, parked_manifests, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.podvariables import Node
 from requorum.deployments.staticpod import supervision
@@ -365,15 +365,15 @@ def _explain_daemon(host: Connection, unit: str) -> str:
 
 
 def start_blocker(host: Connection, deployment: StaticPodDeployment) -> str:
-    """Return a kubelet, image or DNS problem that would prevent the pod from starting, or an empty string."""
+    """Return a kubelet or image problem that would prevent the pod from starting, or an empty string."""
     if (
         problem := kubelet.foreign_fence_problem(host, Path(deployment.manifest), deployment.fenced_by)
         or kubelet.read(host).error
     ):
         return problem
     ensure_runtime(host, deployment.socket)
-    config = read_config(host, deployment)
-    return kubelet.missing_image_problem(host, deployment.image) or name_resolution.resolution_problem(host, config)
+    read_config(host, deployment)  # raises if the settings are invalid
+    return kubelet.missing_image_problem(host, deployment.image)
 
 
 def failure_reason(host: Connection, deployment: StaticPodDeployment, directories: Sequence[Path]) -> str:

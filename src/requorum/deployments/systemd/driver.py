@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.deployments import configfile, hostfile, name_resolution, settings
+from requorum.deployments import configfile, hostfile, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.systemd import finding, observation, old_drop_in, unitfile, unitsettings
 from requorum.deployments.systemd.editing import Draft, Reader
@@ -235,8 +235,9 @@ def start(host: Connection, deployment: SystemdDeployment, _: Path) -> None:
 
 
 def start_blocker(host: Connection, deployment: SystemdDeployment) -> str:
-    """Return a DNS or flag problem that would prevent the member from starting, or an empty string."""
-    return name_resolution.resolution_problem(host, read_config(host, deployment)) or _flag_problem(host, deployment)
+    """Return a flag problem that would prevent the member from starting, or an empty string."""
+    read_config(host, deployment)  # raises if the settings are invalid
+    return _flag_problem(host, deployment)
 
 
 def _flag_problem(host: Connection, deployment: SystemdDeployment) -> str:

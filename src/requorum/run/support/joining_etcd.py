@@ -39,7 +39,7 @@ def command(etcd: str, config: MemberConfig, initial_cluster: str) -> list[str]:
         "initial-cluster-state": "existing",
         "initial-advertise-peer-urls": ",".join(config.peer_urls),
         "listen-peer-urls": ",".join(config.listen_peer_urls or config.peer_urls),
-        "advertise-client-urls": config.endpoint,
+        "advertise-client-urls": config.advertised_client_url,
         "listen-client-urls": "unix://client:0",
         "enable-grpc-gateway": "false",
         "quota-backend-bytes": str(config.quota),

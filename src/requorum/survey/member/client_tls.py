@@ -1,4 +1,4 @@
-"""Choose the TLS files with which a member's own host can query it.
+"""Choose the URL and the TLS files with which a member's own host can query it.
 
 By default, requorum presents the server's certificate and verifies it with the CA for clients. Many guides issue
 certificates for which that fails. The choice reads only certificates, so it also works while etcd is down.
@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
+from requorum.deployments import surroundings
 from requorum.deployments.config import ClientTls, MemberConfig
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files, net
@@ -24,7 +25,29 @@ MAX_BYTES = 1 << 20
 
 
 def choose(host: Connection, config: MemberConfig) -> MemberConfig:
-    """Return the configuration, with other files in ``client`` if the default ones cannot work."""
+    """Return the configuration, with another ``endpoint`` and ``client`` if the default ones cannot work."""
+    return _with_tls_files(host, _with_resolvable_endpoint(host, config))
+
+
+def _with_resolvable_endpoint(host: Connection, config: MemberConfig) -> MemberConfig:
+    """etcd never resolves the client URL that it advertises, so it serves even if that name is gone."""
+    for url in surroundings.of(host).listeners_for_endpoint(config):
+        if url.startswith("http:") or not config.server_certificate or _is_certified(host, config, url):
+            return replace(config, endpoint=url, unresolved_endpoint=config.endpoint)
+    return config
+
+
+def _is_certified(host: Connection, config: MemberConfig, url: str) -> bool:
+    from cryptography import x509
+
+    for certificate in _read(host, config.server_certificate)[:1]:
+        with contextlib.suppress(x509.ExtensionNotFound, ValueError):
+            names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+            return urlsplit(url).hostname in {str(name.value) for name in names}
+    return False
+
+
+def _with_tls_files(host: Connection, config: MemberConfig) -> MemberConfig:
     if not config.endpoint.startswith("https:"):
         return config
     if not config.cert:

@@ -81,8 +81,12 @@ def _hazard_finding(member: MemberEvidence, config: MemberConfig, hazard: Hazard
 
 
 def _resolution_level(survey: Survey, member: MemberEvidence, config: MemberConfig) -> Level:
-    """Two members can talk if either resolves the other. A run needs the member's own URLs, to verify its start."""
-    if {urlsplit(url).hostname for url in (*config.peer_urls, config.endpoint)}.intersection(member.unresolved):
+    """Two members can talk if either resolves the other. etcd resolves its own peer URLs only if it has no WAL.
+
+    The endpoint is unresolved only if no listener could take its place. No start can then be verified.
+    """
+    own = (config.endpoint, *(config.peer_urls if member.wal is None else ()))
+    if {urlsplit(url).hostname for url in own}.intersection(member.unresolved):
         return "danger"
 
     def resolves(source: MemberEvidence, target: MemberEvidence) -> bool:
@@ -98,7 +102,7 @@ def _resolution_fix(survey: Survey, member: MemberEvidence, names: Sequence[str]
         urlsplit(url).hostname: address
         for other in survey.members
         if other.known_config and (address := _only_address(other.known_config, other.start.host_addresses))
-        for url in (*other.known_config.peer_urls, other.known_config.endpoint)
+        for url in (*other.known_config.peer_urls, other.known_config.advertised_client_url)
     }
     if not all(name in addresses for name in names):
         return f"on {member.host}, repair DNS or add the names to /etc/hosts"
@@ -122,7 +126,7 @@ def member_host_names(survey: Survey) -> set[str]:
         url
         for member in survey.members
         if member.known_config
-        for url in (*member.known_config.peer_urls, member.known_config.endpoint)
+        for url in (*member.known_config.peer_urls, member.known_config.advertised_client_url)
     ]
     return {urlsplit(url).hostname or "" for url in urls}
 
