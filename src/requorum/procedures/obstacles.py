@@ -23,8 +23,6 @@ _RELEASED_CODES: dict[str, ErrorCode] = {
 """The checks that had an error code of their own before there was one table."""
 _LASTING_CAUSES = ("oom-killed", "start-timed-out", "probe-killed", "cgroup-driver-mismatch", "settings-not-in-effect")
 """The causes that are in a member's limits, probes or unit. A run changes none of those."""
-_LEFTOVER_SANDBOX = "leftover sandbox"
-"""kubelet often gets past such a sandbox by itself. Any other reason why it cannot run a pod outlasts a run."""
 UNEXPLAINED_EXITS = ("restart-loop", "kubelet-down", "runtime-down")
 """The findings that show that a program fails, but not why."""
 
@@ -57,19 +55,28 @@ def failing_starts(
     for member in survey.members:
         if member.name not in names or (member.name, _last_exit(member)) in explained:
             continue
-        codes = _failing_daemons(member)
-        if member.hindrance and as_static_pod(member.known_deployment) and _LEFTOVER_SANDBOX not in member.hindrance:
-            codes.append("start-blocked")
-        left_to_unit = verdict.cause and changed_by_unit(member, check_of(verdict.cause.code)) and has_failed(member)
-        if verdict.cause and (verdict.cause.code in _LASTING_CAUSES or left_to_unit):
-            codes.append(verdict.cause.code)
-        elif verdict.cause and verdict.cause.code == "unknown" and member.ending and member.ending.looping:
-            # A rebuild replaces the files on which etcd fails, even if the survey found no damage in them.
-            codes += ["restart-loop"] if verdict.kind != REBUILD else []
+        codes = [*_failing_daemons(member), *_lasting_causes(member, verdict)]
         found += [
             it for it in verdict.findings if it.subject == member.name and it.code in codes and it.level != "info"
         ]
     return found
+
+
+def _lasting_causes(member: MemberEvidence, verdict: Verdict) -> list[str]:
+    """Return the codes of the findings that say why a member's etcd has failed, and would fail again."""
+    codes, cause, ending = [], verdict.cause, member.ending or Ending()
+    # kubelet often gets past a leftover sandbox by itself. Any other reason why it cannot run a pod outlasts a run.
+    if member.hindrance and as_static_pod(member.known_deployment) and not ending.leftover_sandbox:
+        codes.append("start-blocked")
+    if cause is None:
+        return codes
+    was_left_to_unit = changed_by_unit(member, check_of(cause.code)) and has_failed(member)
+    if cause.code in _LASTING_CAUSES or was_left_to_unit:
+        codes.append(cause.code)
+    # A rebuild replaces the files on which etcd fails, even if the survey found no damage in them.
+    elif cause.code == "unknown" and ending.looping and verdict.kind != REBUILD:
+        codes.append("restart-loop")
+    return codes
 
 
 def explained_exits(survey: Survey, failing: Sequence[Finding]) -> set[Exit]:

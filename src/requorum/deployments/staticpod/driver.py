@@ -418,7 +418,8 @@ def read_ending(host: Connection, deployment: StaticPodDeployment, running: bool
     # kubelet repeats an error that persists. One from before the last container ended did not prevent that container.
     age = min(host.call(processes.read_process_age, unit.main_pid), host.call(net.read_clock) - ending.at)
     seconds = max(min(age, RECENT_LOG_SECONDS), 1.0)
-    return replace(ending, hindrance=host.call(pod_logs.read_kubelet_error, kubelet.UNIT, deployment.pod, seconds))
+    error, is_sandbox = host.call(pod_logs.read_kubelet_error, kubelet.UNIT, deployment.pod, seconds)
+    return replace(ending, hindrance=error, leftover_sandbox=is_sandbox)
 
 
 def remove_set_aside(host: Connection, deployment: StaticPodDeployment, run: str) -> None:

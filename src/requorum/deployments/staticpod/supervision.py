@@ -121,6 +121,7 @@ def _read_daemon(host: Connection, unit: Unit, now: float) -> Daemon:
         state=f"{unit.active} ({unit.sub})" if unit.load != "not-found" else "not installed",
         ending=host.call(unit_endings.read_for, unit, "daemon", now),
         disabled=unit.enabled == "disabled",
+        installed=unit.load != "not-found",
     )
     if unit.load == "masked":
         return replace(daemon, obstacle="masked", path=unit.fragment)

@@ -143,6 +143,7 @@ class Daemon:
     path: str = ""
     error: str = ""
     disabled: bool = False
+    installed: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -55,6 +55,7 @@ class Ending:
     - ``memory_scope``: whether the kernel ran out of the memory within a limit, or of the host's. Empty if unknown.
     - ``start_timeout``: the unit's current TimeoutStartSec, as systemd prints it.
     - ``hindrance``: why the supervisor does not start it now.
+    - ``leftover_sandbox``: whether that is a sandbox which still has the pod's name.
     - ``scaled_down``: whether it has no pod, because its StatefulSet has too few replicas.
     - ``log_command``: the command that shows its log.
     - ``enable_command``: the command that gives a restart policy to a stopped Docker container that has none.
@@ -81,6 +82,7 @@ class Ending:
     failed_command: str = ""
     enable_command: str = ""
     scaled_down: bool = False
+    leftover_sandbox: bool = False
 
     @property
     def disaster(self) -> str:

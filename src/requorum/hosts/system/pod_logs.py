@@ -51,19 +51,19 @@ def without_prefixes(lines: Sequence[str]) -> str:
     return "".join(text if tag == "P" else f"{text}\n" for tag, text in parts)
 
 
-def read_kubelet_error(unit: str, pod: str, seconds: float) -> str:
+def read_kubelet_error(unit: str, pod: str, seconds: float) -> tuple[str, bool]:
     """Return the last error about a pod that kubelet logged within the past ``seconds``, or an empty string.
 
-    CrashLoopBackOff errors are ignored, because their cause is in the container's own log.
+    The second value says whether the error is about a leftover sandbox. CrashLoopBackOff errors are ignored, because their cause is in the container's own log.
     """
     journal = systemd.read_log_or_error(unit, _LINES, seconds).splitlines()
     lines = [line for line in journal if pod in line and _SYNC_ERROR in line and "CrashLoopBackOff" not in line]
     if not lines:
-        return ""
+        return "", False
     name_conflict = _NAME_RESERVED.search(lines[-1])
     if name_conflict:
         return (
             f"kubelet cannot run {pod}: a leftover sandbox is using its name (run "
             f"`crictl rmp --force {quote(name_conflict.group(1))}` to remove the sandbox)"
-        )
-    return f"kubelet cannot run {pod}: {lines[-1].rpartition(' desc = ')[2][:500]}"
+        ), True
+    return f"kubelet cannot run {pod}: {lines[-1].rpartition(' desc = ')[2][:500]}", False

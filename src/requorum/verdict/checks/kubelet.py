@@ -13,7 +13,6 @@ from requorum.verdict.model import Finding, Level
 
 _SWAP_OFF = ("swapoff", "-a")
 _DISABLE_IN_FSTAB = ("sed", "-i.bak", r"/^[^#]*\sswap\s/s/^/#/", "/etc/fstab")
-_NOT_INSTALLED = "not installed"
 _NOT_ENABLED = "is stopped, and not enabled at boot"
 _DOCKER_SHIMS = ("cri-docker.service", "cri-dockerd.service")
 _SYSTEMD_DRIVER = {
@@ -77,7 +76,7 @@ def _down(code: FindingCode, member: MemberEvidence, daemon: Daemon) -> Finding:
         text = "keeps exiting" if ending.looping else ending.describe()
         text += f": {ending.last_fatal_line}" if ending.last_fatal_line else ""
         fix = f"run `{ending.log_command}` to read its log, and correct the error"
-    elif daemon.state == _NOT_INSTALLED:
+    elif not daemon.installed:
         text, fix = "is not installed", "install it, or start whatever provides it under another name"
     elif daemon.disabled:
         now = ["--now"] if member.status else []
