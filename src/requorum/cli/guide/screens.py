@@ -18,6 +18,7 @@ from requorum.proof import next_step
 from requorum.proof.actions import Action, Answers, Ask, Fix, Run, Wait, Way
 from requorum.reports.contents import Fork
 from requorum.verdict import model
+from requorum.verdict.checks import node
 from requorum.verdict.model import Source
 
 
@@ -83,7 +84,11 @@ def _after_password(action: Action, look: Look) -> Action:
 def _has_own_fix(action: Action, look: Look) -> bool:
     """Return whether the action prints the cause's fix, or one that takes its place."""
     cause = look.judged.verdict.cause
-    return isinstance(action, Fix) and cause is not None and bool(action.findings or cause.fix in action.remedy)
+    if not isinstance(action, Fix) or cause is None:
+        return False
+    # The cause's fix is a command that has just run, without repairing everything.
+    was_tried = cause.code in node.WRITTEN_AGAIN and look.now.answers.last == ("regenerate",)
+    return bool(action.findings) or cause.fix in action.remedy or was_tried
 
 
 def _named_source(look: Look, action: Action) -> Source | None:
