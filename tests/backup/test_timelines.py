@@ -119,7 +119,6 @@ def test_pruning_keeps_the_backup_before_a_wipe_that_an_earlier_release_adopted(
 
 def test_archiving_goes_on_when_the_data_is_back(start):
     site = start()
-    time.sleep(2)  # dates have whole seconds, so a backup right after the bootstrap can seem to precede it
     site.rounds(2)
     site.writes = come_back_empty(site)
     site("backup", "archive", code=4)

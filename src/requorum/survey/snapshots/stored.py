@@ -41,6 +41,8 @@ from requorum.survey.snapshots.disks import Disks
 
 _MAX_REVISION = 1 << 52
 """A higher revision is the result of damage, and a bump past it could overflow."""
+_DATE_PRECISION = 2.0
+"""The seconds by which a backup can seem to precede a bootstrap that it follows. Both dates are rounded."""
 
 
 class StoredBackups:
@@ -144,9 +146,16 @@ class StoredBackups:
         for backup in owned:
             # A live cluster may have been backed up after its disks were read, but not before it was bootstrapped.
             recent = disks.live and self._began - 1 < backup.taken <= time.time()
-            if (item := _compare(backup, disks)) and (item.wiped or not recent):
+            if (item := self._compare(backup, disks)) and (item.wiped or not recent):
                 missed.append(item)
         return [*self._undecided(owned, disks), *self._missed_archive(disks), *missed]
+
+    def _compare(self, backup: Backup, disks: Disks) -> MissedBackup | None:
+        """Dates have whole seconds, so only the WAL shows whether a backup directly follows the bootstrap."""
+        born = _birth(disks)
+        if born - _DATE_PRECISION <= backup.taken < born and self._is_back(backup, None, disks):
+            born = 0.0
+        return _compare(backup, disks, born)
 
     def _undecided(self, owned: Sequence[Backup], disks: Disks) -> list[MissedBackup]:
         """Return an item for the latest stored state, if the disks were wiped or have diverged since."""
@@ -157,7 +166,7 @@ class StoredBackups:
         archived = span is not None and span.last > latest.manifest.index
         # The last shipment's time can be within a second of the bootstrap, so the backup's own date decides.
         end = replace(_at_end_of(span, latest), taken=latest.taken, stored=latest.stored) if span else latest
-        if (item := _compare(end, disks)) and item.wiped:
+        if (item := self._compare(end, disks)) and item.wiped:
             return [replace(item, archived=archived, undecided=True)]
         recorded = {parse_id(wipe.cluster_id) for wipe in self.history.lineage.undecided}
         if not recorded & disks.identity.cluster_ids or self._is_back(latest, span, disks):
@@ -211,7 +220,7 @@ class StoredBackups:
         end = spans[-1]
         same = [backup for backup in self.backups if backup.manifest.cluster_id == end.series.cluster_id]
         bases = [backup for backup in same if any(span is end for span in self.history.spans_with(backup))]
-        items = (_compare(_at_end_of(end, backup), disks) for backup in bases or same[:1])
+        items = (_compare(_at_end_of(end, backup), disks, _birth(disks)) for backup in bases or same[:1])
         return [replace(item, archived=True) for item in items if item and item.higher and not item.wiped]
 
     def other_names(self) -> tuple[str, ...]:
@@ -367,12 +376,12 @@ def _header(backup: Backup) -> DbEvidence:
     )
 
 
-def _compare(backup: Backup, disks: Disks) -> MissedBackup | None:
+def _compare(backup: Backup, disks: Disks, born: float) -> MissedBackup | None:
     """Return how a backup shows writes that the disks lack, unless a restore or a rollback gave them up on purpose."""
     db, wals = _header(backup), disks.wals
     if db.revision <= 1 or not disks.ids:
         return None
-    same_ids, higher, born = disks.shares_ids(db), db.revision > disks.revision, _birth(disks)
+    same_ids, higher = disks.shares_ids(db), db.revision > disks.revision
     # With the same IDs, only the dates tell incarnations apart, so the writer's and the store's clocks must agree.
     earlier = (max(backup.taken, backup.stored) if same_ids else backup.taken) < born
     bootstrapped = any(wal.restored_at == 0 for wal in wals) and not any(wal.restored_at for wal in wals)
