@@ -54,7 +54,8 @@ def without_prefixes(lines: Sequence[str]) -> str:
 def read_kubelet_error(unit: str, pod: str, seconds: float) -> tuple[str, bool]:
     """Return the last error about a pod that kubelet logged within the past ``seconds``, or an empty string.
 
-    The second value says whether the error is about a leftover sandbox. CrashLoopBackOff errors are ignored, because their cause is in the container's own log.
+    The second value says whether the error is about a leftover sandbox. CrashLoopBackOff errors are ignored, because
+    their cause is in the container's own log.
     """
     journal = systemd.read_log_or_error(unit, _LINES, seconds).splitlines()
     lines = [line for line in journal if pod in line and _SYNC_ERROR in line and "CrashLoopBackOff" not in line]
