@@ -141,6 +141,7 @@ REGENERATED = {
         *(f"{PKI}/{name}" for name in ("etcd/peer.key", "etcd/server.crt", "apiserver.crt", "sa.pub")),
         *(f"{PKI}/front-proxy-ca.crt", f"{KUBERNETES}/scheduler.conf", f"{KUBERNETES}/admin.conf"),
     ],
+    "runtime": ["etc/containerd/config.toml"],
     "shared": ["etc/containerd/config.toml", f"{PKI}/ca.key", f"{PKI}/sa.key", f"{PKI}/etcd/ca.crt"],
 }
 
@@ -153,7 +154,13 @@ def names_in(root):
 
 @pytest.mark.parametrize(
     ("group", "hosts", "torn"),
-    [("manifests", 1, True), ("kubelet", 1, False), ("certificates", 1, True), ("shared", 3, False)],
+    [
+        ("manifests", 1, True),
+        ("kubelet", 1, False),
+        ("certificates", 1, True),
+        ("runtime", 1, False),
+        ("shared", 3, False),
+    ],
 )
 def test_emptied_files_are_regenerated(up, group, hosts, torn):
     world = up(kubeadm=True, hosts=hosts)
@@ -247,4 +254,22 @@ def test_kubelets_dns_file_is_missing_after_a_boot(up):
     )
     world.lab.boot()
     assert "resolv.conf does not exist" in faults.Follower(world=world).follow().text
+    faults.assert_kubernetes_works(world, objects)
+
+
+def test_a_module_is_not_loaded_after_a_boot(up):
+    """Modules belong to the kernel, which the lab shares. So a mount hides this one, and modprobe unmounts that."""
+    world = up(kubeadm=True, hosts=1)
+    objects, root = faults.create_objects(world), world.hosts[0].root
+    modprobe = root / "usr/local/sbin/modprobe"
+    modprobe.parent.mkdir(parents=True, exist_ok=True)
+    modprobe.write_text('#!/bin/sh\n[ "$*" = br_netfilter ] && umount /proc/sys/net/bridge\n')
+    modprobe.chmod(0o755)
+    world.lab.ssh(
+        "node1", "mkdir -p /etc/cni/net.d; : >/etc/cni/net.d/99-flannel; mount -t tmpfs none /proc/sys/net/bridge"
+    )
+    transcript = faults.Follower(world=world).follow()
+    assert "br_netfilter is not loaded" in transcript.text
+    assert (transcript.code in (0, 3), len(transcript.fixes)) == (True, 1), transcript.screen
+    assert world.lab.ssh("node1", "cat /etc/modules-load.d/kubernetes.conf").split() == ["br_netfilter"]
     faults.assert_kubernetes_works(world, objects)

@@ -131,7 +131,10 @@ def _find_origins(access: ClusterAccess, judged: SurveyAndVerdict) -> tuple[dict
             evidence, host = next(it for it in survey.hosts if it.name == name), access.connections[name]
             node_name = node.registered_name(evidence, kubelet.read(host).node)
             is_alone = len(survey.hosts) == 1 and certificates.is_alone(survey)
-            origins[name] = file_origins.find(host, node_name, faults, others, stored, is_alone=is_alone)
+            root = evidence.node.containerd.root if evidence.node and evidence.node.containerd else ""
+            origins[name] = file_origins.find(
+                host, node_name, faults, others, stored, is_alone=is_alone, runtime_root=root
+            )
         issues = any(origin.issued for found in origins.values() for origin in found)
         return origins, stored.cluster_configuration() if issues else {}
 

@@ -8,6 +8,7 @@ Invariants:
 """
 
 import contextlib
+import json
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -36,7 +37,7 @@ from requorum.hosts.system import files
 from requorum.operations.support import stored_settings
 from requorum.operations.support.stored_settings import StoredSettings
 from requorum.survey.member import kubeadm, locating
-from requorum.survey.readers import node_files
+from requorum.survey.readers import containerd_state, node_files
 
 _PAIRS = (
     ("ca.crt", "ca.key"),
@@ -79,6 +80,7 @@ class _Place:
     host: Connection
     node: str
     is_alone: bool
+    runtime_root: str
     setup: Setup
     others: Sequence[Connection]
     stored: StoredSettings
@@ -92,6 +94,7 @@ def find(
     stored: StoredSettings,
     *,
     is_alone: bool,
+    runtime_root: str,
 ) -> list[Origin]:
     """Return the origin of each of a host's damaged files. ``others`` are the other control plane hosts.
 
@@ -100,7 +103,9 @@ def find(
     is_kubespray = any(fault.name.startswith(f"{KUBESPRAY_PKI}/") for fault in faults)
     setup = Setup(pki=KUBESPRAY_PKI if is_kubespray else f"{ROOT}/pki")
     others = [other for other in others if _shares_a_key(host, other, setup.pki)]
-    place = _Place(host=host, node=node, is_alone=is_alone, setup=setup, others=others, stored=stored)
+    place = _Place(
+        host=host, node=node, is_alone=is_alone, runtime_root=runtime_root, setup=setup, others=others, stored=stored
+    )
     issued = {path: name for name in (*CERTIFICATES, *KUBECONFIGS) for path in setup.files_of(name)}
     shared = {f"{setup.pki}/{name}": pair for pair in _PAIRS for name in pair}
     damaged = {fault.name: fault for fault in (*host.call(node_files.check_component, [*issued, *shared]), *faults)}
@@ -172,7 +177,35 @@ def _runtime_config(place: _Place, fault: NodeFault) -> Origin:
     for other in place.others:
         if not other.call(node_files.check_runtime_config, fault.name) and (content := _read(other, fault.name)):
             return Origin(fault=fault, text=f"from {other.name}", content=content)
-    return Origin(fault=fault, text="there is no intact copy")
+    implied = place.host.call(containerd_state.infer_settings, place.runtime_root) if place.runtime_root else None
+    if implied is None:
+        return Origin(fault=fault, text="there is no intact copy")
+    # Every containerd from 1.3 on reads version 2. A JSON string or boolean is also valid TOML.
+    cri = 'plugins."io.containerd.grpc.v1.cri"'
+    lines = (
+        "version = 2",
+        f"root = {json.dumps(place.runtime_root)}",
+        f"[{cri}]",
+        f"sandbox_image = {json.dumps(implied.sandbox_image)}",
+        f"restrict_oom_score_adj = {json.dumps(implied.is_confined)}",
+        f"[{cri}.cni]",
+        f"bin_dir = {json.dumps(implied.cni_bin_dir)}",
+        f"[{cri}.containerd]",
+        f"snapshotter = {json.dumps(implied.snapshotter)}",
+        f"[{cri}.containerd.runtimes.runc]",
+        'runtime_type = "io.containerd.runc.v2"',
+        f"[{cri}.containerd.runtimes.runc.options]",
+        f"SystemdCgroup = {json.dumps(_cgroup_driver(place) == 'systemd')}",
+    )
+    text = "from the host's images and kubelet's cgroup driver; add any registry settings and further runtimes again"
+    return Origin(fault=fault, text=text, content="".join(f"{line}\n" for line in lines).encode())
+
+
+def _cgroup_driver(place: _Place) -> str:
+    """Return kubelet's driver. If its configuration is lost too, it gets the stored one."""
+    if place.host.call(node_files.is_damaged, kubelet.CONFIG):
+        return "systemd" if "cgroupDriver: systemd" in place.stored.config_map("kubelet-config", "kubelet") else ""
+    return kubelet.read(place.host).cgroup_driver
 
 
 def _shared_key(place: _Place, fault: NodeFault, pair: tuple[str, str]) -> Origin:

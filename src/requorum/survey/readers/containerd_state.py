@@ -28,6 +28,9 @@ METADATA = "io.containerd.metadata.v1.bolt/meta.db"
 BLOBS = "io.containerd.content.v1.content/blobs"
 SANDBOX_PROGRAM = "pause"
 _SNAPSHOTTERS = "io.containerd.snapshotter.v1.*"
+_SANDBOX_IMAGE = re.compile(r"/pause(-\w+)?:[\w.-]+$")
+_CNI_BIN_DIRS = ("/opt/cni/bin", "/usr/lib/cni")
+_CAP_SYS_RESOURCE = 1 << 24
 _NO_FREELIST = 2**64 - 1
 _MAX_DEPTH = 32
 _MAX_JSON_BYTES = 1 << 20
@@ -103,6 +106,37 @@ def _images_in(bolt: Bolt, namespace: str, images: Bucket | None) -> Iterator[St
             if digest := (bolt.get(target, b"digest") if target else None):
                 text = bytes(digest.value).decode(errors="replace")
                 yield StoredImage(namespace=namespace, name=name.decode(errors="replace"), digest=text)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ImpliedSettings:
+    """What a host shows of containerd's lost configuration.
+
+    - ``is_confined``: whether the host, such as an LXC container, may not lower a process's OOM score.
+    """
+
+    sandbox_image: str
+    snapshotter: str
+    cni_bin_dir: str
+    is_confined: bool
+
+
+def infer_settings(root: str) -> ImpliedSettings | None:
+    """Return the settings with which containerd finds its images again, or None if ``root`` has none in use."""
+    names = [image.name for image in list_images(Path(root, METADATA)) if image.namespace == "k8s.io"]
+    sandboxes = [name for name in names if _SANDBOX_IMAGE.search(name)]
+    layers = glob.glob(f"{glob.escape(root)}/{_SNAPSHOTTERS}/snapshots/*")
+    if not (sandboxes and layers):
+        return None
+    # Upgrades leave old sandbox images behind, and a changed snapshotter its old layers.
+    newest_layer = Path(max(layers, key=os.path.getmtime))
+    capabilities = re.search(r"CapBnd:\s*(\w+)", Path("/proc/1/status").read_text())
+    return ImpliedSettings(
+        sandbox_image=max(sandboxes, key=lambda name: [int(it) for it in re.findall(r"\d+", name.rpartition(":")[2])]),
+        snapshotter=newest_layer.parent.parent.name.rpartition(".")[2],
+        cni_bin_dir=next((path for path in _CNI_BIN_DIRS if os.path.exists(f"{path}/loopback")), _CNI_BIN_DIRS[0]),
+        is_confined=bool(capabilities and not int(capabilities[1], 16) & _CAP_SYS_RESOURCE),
+    )
 
 
 def find_damaged_programs(root: str, programs: Sequence[str]) -> tuple[NodeFault, ...]:
