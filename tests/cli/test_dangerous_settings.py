@@ -42,6 +42,7 @@ def test_unsafe_no_fsync_is_a_danger(requorum: Requorum, three: Cluster) -> None
     assert any("unsafe-no-fsync: true" in text for text in texts)
 
 
+@pytest.mark.etcd
 def test_an_unresolvable_client_url_does_not_block_a_start(requorum: Requorum, three: Cluster) -> None:
     victim = three.members[2]
     three.replace_in_config(
@@ -49,7 +50,7 @@ def test_an_unresolvable_client_url_does_not_block_a_start(requorum: Requorum, t
     )
     findings = requorum.json("survey", "-i", three.inventory)["verdict"]["findings"]
     assert [it["level"] for it in findings if it["code"] == "unresolved-name"] == ["warning"]
-    requorum("recover", "-i", three.inventory, *three.yes)
+    requorum("recover", "-i", three.inventory, *three.yes, code=0)
 
 
 def test_unresolvable_name_blocks_recovery_before_fencing(requorum: Requorum, three: Cluster) -> None:
